@@ -1,8 +1,9 @@
 """What adopting costs an application, and how late its SQL is a row elsewhere, on a machine that does nothing else.
 
 `python tests/bench/capturing.py` times the same writes to a plain table and to an adopted one, a transaction each and
-in bulk, from this process and with no node running; then how long a write by SQL takes to be a visible row of another
-node on loopback, at the median; and what the pair costs while nothing happens.
+in bulk, from this process and with no node running, and to a table whose triggers do nothing: what no capture by
+triggers can undercut, since SQLite updates and deletes in two passes once there is any. Then how long a write by SQL takes
+to be a visible row of another node on loopback, at the median; and what the pair costs while nothing happens.
 """
 
 from __future__ import annotations
@@ -29,7 +30,7 @@ from meshnode.node.founding import found
 
 ROWS = 100_000  # of a bulk write
 SINGLE = 2_000  # writes in a transaction each
-ROUNDS = 3
+ROUNDS = 7
 WRITES = 60  # that are followed to the other node
 IDLE_S = 10.0
 CREATE = "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, body TEXT, done INTEGER, at REAL)"
@@ -71,17 +72,13 @@ WORKS: dict[str, Work] = {
 }
 
 
-def costs(path: Path) -> dict[str, float]:
-    """Seconds of each kind of write."""
-    found = {}
-    with closing(sqlite3.connect(path, isolation_level=None)) as app:
-        app.execute("PRAGMA synchronous = NORMAL")
-        for name, work in WORKS.items():
-            begun = time.perf_counter()
-            work(app)
-            found[name] = time.perf_counter() - begun
-            app.execute("PRAGMA wal_checkpoint(TRUNCATE)")
-    return found
+def cost(app: sqlite3.Connection, work: Work) -> float:
+    """Seconds of one kind of write."""
+    begun = time.perf_counter()
+    work(app)
+    seconds = time.perf_counter() - begun
+    app.execute("PRAGMA wal_checkpoint(TRUNCATE)")
+    return seconds
 
 
 def database(path: Path) -> Path:
@@ -106,22 +103,28 @@ async def founded(home: Path) -> None:
     await found(place, name="bench")
 
 
+def one_round(folder: Path) -> dict[str, list[float]]:
+    """Seconds of each kind of write, plain, with idle triggers and adopted: in turn, so a slow moment strikes all."""
+    asyncio.run(founded(folder / "home"))
+    paths = [database(folder / f"{name}.db") for name in ("plain", "idle", "adopted")]
+    adopt(folder / "home", paths[2])
+    with contextlib.ExitStack() as stack:
+        apps = [stack.enter_context(closing(sqlite3.connect(path, isolation_level=None))) for path in paths]
+        for app in apps:
+            app.execute("PRAGMA synchronous = NORMAL")
+        for verb in ("INSERT", "UPDATE", "DELETE"):
+            apps[1].execute(f"CREATE TRIGGER idle_{verb} AFTER {verb} ON notes BEGIN SELECT 1 WHERE 0; END")
+        return {name: [cost(app, work) for app in apps] for name, work in WORKS.items()}
+
+
 def measure_costs(folder: Path) -> None:
-    """Plain and adopted in turn, the best of a few rounds."""
-    best: list[dict[str, float]] = [{}, {}]
-    for number in range(ROUNDS):
-        home = folder / f"home{number}"
-        asyncio.run(founded(home))
-        for at, adopted in enumerate((False, True)):
-            path = database(folder / f"{number}-{at}.db")
-            if adopted:
-                adopt(home, path)
-            for name, seconds in costs(path).items():
-                best[at][name] = min(seconds, best[at].get(name, seconds))
+    """Medians of the ratios within each round."""
+    rounds = [one_round(folder / str(number)) for number in range(ROUNDS)]
     for name in WORKS:
-        count = SINGLE if name.startswith("single") else ROWS
-        plain, captured = (each[name] * 1e6 / count for each in best)
-        print(f"{name:14} plain {plain:7.2f} µs a row, adopted {captured:7.2f}, {captured / plain:.2f} times")
+        found = [each[name] for each in rounds]
+        plain = statistics.median(each[0] for each in found) * 1e6 / (SINGLE if name.startswith("single") else ROWS)
+        idle, adopted = (statistics.median(each[at] / each[0] for each in found) for at in (1, 2))
+        print(f"{name:14} plain {plain:6.2f} µs a row; adopted {adopted:.2f} times, idle triggers {idle:.2f}")
 
 
 async def measure_latency(folder: Path) -> None:
