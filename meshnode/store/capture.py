@@ -6,14 +6,15 @@ one event. The note commits and rolls back with the write itself. No trigger use
 that an older SQLite, another language's, or a connection with other settings does not know: REPLACE without recursive
 triggers fires no DELETE trigger, but the INSERT of the same key says all that is needed.
 
-The node's own writes are not noted: its transaction puts a row into `meshnode_gate` first and takes it out before it
-commits, so no other connection ever sees one.
+A trigger does not ask who writes, which would cost the application one more table to open for every row: the node takes
+the notes of its own writes out again before it commits, so no other connection ever sees them.
 """
 
 from __future__ import annotations
 
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterator, Sequence
+from contextlib import contextmanager
 from typing import Any, Final, NamedTuple
 
 import msgspec
@@ -29,7 +30,6 @@ _TRIGGER: Final = re.compile(f"{PREFIX}[0-9]+_(insert|update|move|delete)")
 BEGINNING: Final = b""
 """No row was compared yet."""
 
-_GATE: Final = "NOT EXISTS (SELECT 1 FROM meshnode_gate)"
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[bool, Any]]).decode
 
@@ -53,13 +53,13 @@ def triggers(destination: Destination) -> dict[str, str]:
         "insert": ("INSERT", "", _note(destination, "NEW", gone=False)),
         "update": ("UPDATE", "", _note(destination, "NEW", gone=False)),
         # UPDATE may name the rowid, by any of its names, in place of the column that is an alias of it.
-        "move": (_moves(destination), f" AND ({moved})", _note(destination, "OLD", gone=True)),
+        "move": (_moves(destination), f"WHEN ({moved}) ", _note(destination, "OLD", gone=True)),
         "delete": ("DELETE", "", _note(destination, "OLD", gone=True)),
     }
     return {
         f"{PREFIX}{destination.no}_{name}": (
             f"CREATE TRIGGER {PREFIX}{destination.no}_{name} AFTER {event} ON {quote(destination.text)} "
-            f"WHEN {_GATE}{condition} BEGIN {note}; END"
+            f"{condition}BEGIN {note}; END"
         )
         for name, (event, condition, note) in parts.items()
     }
@@ -119,6 +119,17 @@ def unwatch(tx: Tx, table_no: int) -> None:
     ).fetchall()
     for (name,) in found:
         tx.execute(f"DROP TRIGGER main.{quote(name)}")
+
+
+@contextmanager
+def unnoted(tx: Tx) -> Iterator[None]:
+    """What is written inside is the node's own, and so is what the application's triggers make of it."""
+    if not tx.adopted:
+        yield
+        return
+    (last,) = tx.execute("SELECT coalesce(max(seq), 0) FROM meshnode_captured").fetchone()
+    yield
+    tx.execute("DELETE FROM meshnode_captured WHERE seq > ?", (last,))
 
 
 # --- which tables, and how far their rows were looked at

@@ -56,25 +56,13 @@ def read_text(data: bytes) -> str | UnreadableText:
 class Tx:
     """An open write transaction; every statement of the node goes through it."""
 
-    __slots__ = ("_connection", "_fault", "adopted", "gate_closed", "log_touched")
+    __slots__ = ("_connection", "_fault", "adopted", "log_touched")
 
     def __init__(self, connection: Any, fault: Fault) -> None:
         self._connection = connection
         self._fault = fault
         self.adopted = False  # whether there are adopted tables
-        self.gate_closed = False
         self.log_touched = False  # whether rows that the log had before are others by now, or gone
-
-    def close_gate(self) -> None:
-        """What is written to adopted tables from here on is this node's own: no trigger notes it (store/capture.py)."""
-        if not self.gate_closed:
-            self.execute("INSERT INTO meshnode_gate VALUES (1)")
-            self.gate_closed = True
-
-    def open_gate(self) -> None:
-        """Before the commit: no other connection may ever see the gate closed."""
-        self.execute("DELETE FROM meshnode_gate")
-        self.gate_closed = False
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
         """Run one statement and return its cursor."""
@@ -95,11 +83,9 @@ class Tx:
     def savepoint(self, name: str = "meshnode_inner") -> Iterator[None]:
         """Undo only what happens inside, if it raises."""
         self.execute(f"SAVEPOINT {name}")
-        closed = self.gate_closed
         try:
             yield
         except BaseException:
-            self.gate_closed = closed  # its row goes with the rest
             if self.active:
                 self._connection.execute(f"ROLLBACK TO {name}")
                 self._connection.execute(f"RELEASE {name}")
@@ -165,8 +151,6 @@ class Database:
             tx.execute("BEGIN IMMEDIATE")
             begun = self._timing.now()
             yield tx
-            if tx.gate_closed:
-                tx.open_gate()
             done = self._timing.now()
             tx.execute("COMMIT")
             self._ended = self._timing.now()
@@ -210,7 +194,9 @@ class Database:
         """Every commit is on the disk when it returns, as usual; those that were early are when this returns."""
         self._connection.execute("PRAGMA synchronous = FULL")
         with self.transaction() as tx:
-            tx.close_gate()  # writes, so that there is a commit: its fsync is of all that is in the WAL
+            # Writes, so that there is a commit: its fsync is of all that is in the WAL.
+            tx.execute("INSERT INTO meshnode_meta (name) VALUES ('synced')")
+            tx.execute("DELETE FROM meshnode_meta WHERE name = 'synced'")
 
     def overwrite_deleted(self) -> None:
         """What is deleted from here on leaves no trace in the free pages."""

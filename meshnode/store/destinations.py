@@ -225,7 +225,7 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> Fault:
 
 
 def _has_triggers(tx: Tx, name: str) -> bool:
-    """Whether it has any of the application's: those that capture its writes are idle while the node writes."""
+    """Whether it has any of the application's: those that capture its writes refuse nothing."""
     found = tx.execute(
         "SELECT name FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", (name,)
     ).fetchall()

@@ -1,4 +1,4 @@
-"""How many events the log retains, by chunk of positions, author and table, kept by triggers (`store/schema.py`).
+"""How many events the log retains, by chunk of positions, author and table, kept by triggers (`store/formats.py`).
 
 Whoever asks how far behind a peer is looks at one chunk of the log at most, however long that is.
 """

@@ -16,6 +16,7 @@ from typing import Any, Final, TypeAlias
 from meshnode.errors import StoreError
 from meshnode.merge.rows import RowFold
 from meshnode.model.event import Scalar
+from meshnode.store.capture import unnoted
 from meshnode.store.database import Tx
 from meshnode.store.names import SiteNumbers
 from meshnode.store.recall import recall
@@ -86,11 +87,13 @@ class TableWriter:
 
     def write(self, writes: Sequence[RowWrite]) -> None:
         """Delete, update and insert. Raises only for what is wrong with the database itself."""
+        with unnoted(self._tx):
+            self._write(writes)
+
+    def _write(self, writes: Sequence[RowWrite]) -> None:
         inserts: list[RowWrite] = []
         deletes: list[RowWrite] = []
         updates: dict[tuple[str, ...], list[tuple[RowWrite, Parameters]]] = {}
-        if self._tx.adopted:
-            self._tx.close_gate()
         for write in writes:
             fold = write.fold
             if self._barred and self._is_barred(write):

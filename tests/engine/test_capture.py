@@ -5,7 +5,7 @@ from __future__ import annotations
 import sqlite3
 import subprocess
 from collections.abc import Iterator
-from contextlib import closing, suppress
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 
@@ -154,19 +154,14 @@ def test_what_the_node_writes_is_not_captured(tmp_path: Path) -> None:
     bench.deliver([bench.event(2, 3, {"id": "x"}, None)])
     assert bench.sql("SELECT id FROM t") == [("y",)]
     assert not bench.sql("SELECT * FROM meshnode_captured")
-    assert not bench.sql("SELECT * FROM meshnode_gate")
     assert authored(bench) == []
 
 
-def test_what_the_node_writes_is_not_captured_after_it_took_a_part_of_a_transaction_back(tmp_path: Path) -> None:
+def test_what_the_node_writes_leaves_the_notes_of_the_application(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
-    with bench.engine.context.transaction() as tx:
-        with suppress(ValueError), tx.savepoint():
-            tx.close_gate()
-            raise ValueError
-        tx.close_gate()
-        tx.execute("INSERT INTO t VALUES ('x', 1, 2)")
-    assert bench.sql("SELECT * FROM meshnode_captured") == []
+    bench.sql("INSERT INTO t VALUES ('mine', 1, 2)")
+    bench.deliver([bench.event(2, 1, {"id": "theirs"}, {"a": 1})])
+    assert bench.sql("SELECT k0 FROM meshnode_captured") == [("mine",)]
 
 
 def test_a_remote_change_in_between_does_not_swallow_the_local_one(tmp_path: Path) -> None:
@@ -441,3 +436,25 @@ def test_a_change_of_what_was_captured_tells_what_was_signed_before(tmp_path: Pa
         ("upsert", {"a": "new"}, {"a": "old"}),
         ("delete", {}, {"a": "new", "b": 1}),
     ]
+
+
+def test_triggers_of_the_format_before_are_made_anew_and_what_they_noted_is_signed(tmp_path: Path) -> None:
+    bench = adopted(tmp_path)
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 400)"
+    signed(bench, f"INSERT INTO t {numbers} SELECT i, i, 0 FROM n")
+    gate = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate)"
+    bench.sql("CREATE TABLE meshnode_gate (closed INTEGER PRIMARY KEY)")
+    for name, sql in bench.sql("SELECT name, sql FROM sqlite_master WHERE tbl_name = 't' AND type = 'trigger'"):
+        bench.sql(f"DROP TRIGGER {name}")
+        bench.sql(sql.replace("WHEN", f"{gate} AND") if "WHEN" in sql else sql.replace("BEGIN", f"{gate} BEGIN"))
+    bench.sql("UPDATE meshnode_meta SET value = 5 WHERE name = 'format'")
+    bench.sql("UPDATE t SET b = 1 WHERE a <= 200")
+    bench.sql("DELETE FROM t WHERE a > 200")
+    bench.reopen()
+    bench.sql("UPDATE t SET id = 'moved' WHERE a = 1")
+    while bench.engine.follow_schema():
+        pass
+    assert bench.sql("SELECT count(*), sum(b) FROM t") == [(200, 200)]
+    assert sum(columns is None for _, columns in authored(bench)) == 201
+    assert ({"id": "moved"}, {"a": 1, "b": 1}) in authored(bench)
+    assert "unwatched" not in bench.notices()

@@ -203,5 +203,5 @@ def test_rows_end_equal_and_nothing_is_lost(seed: int, table: str, tmp_path: Pat
     for side in pair.sides:
         found: Findings = side.bench.read(check_store, sqlite3, side.bench.membership.key_of)
         assert found.differences == []
-        assert side.app.execute("SELECT 1 FROM meshnode_captured UNION SELECT 1 FROM meshnode_gate").fetchall() == []
+        assert side.app.execute("SELECT 1 FROM meshnode_captured").fetchall() == []
     pair.close()

@@ -12,6 +12,7 @@ from support.engines import Bench
 from meshnode.errors import StoreError
 from meshnode.store import schema
 from meshnode.store.database import Database
+from meshnode.store.formats import MIGRATIONS
 from meshnode.store.reader import Reader
 
 
@@ -19,7 +20,7 @@ def of_format(path: Path, number: int) -> None:
     """An empty database as the program of that format made it."""
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
-        for script in schema._MIGRATIONS[:number]:
+        for script in MIGRATIONS[:number]:
             for statement in script.split(";\n"):
                 if statement.strip():
                     tx.execute(statement)

@@ -17,6 +17,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.store import backlog, log, logcounts, schema
 from meshnode.store.database import Database, Tx
 from meshnode.store.delivery import Outbound, Stream
+from meshnode.store.formats import MIGRATIONS
 from meshnode.store.reader import Reader
 
 RECOUNT = "SELECT position >> ?, site_no, table_no, count(*), sum(state = 2) FROM meshnode_log GROUP BY 1, 2, 3"
@@ -103,7 +104,7 @@ def test_a_database_of_the_format_before_is_counted_once(tmp_path: Path) -> None
     path = tmp_path / "old.db"
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
-        for script in schema._MIGRATIONS[:3]:
+        for script in MIGRATIONS[:3]:
             for statement in filter(str.strip, script.split(";\n")):
                 tx.execute(statement)
         tx.execute("INSERT INTO meshnode_meta (name, value) VALUES ('format', 3)")

@@ -340,7 +340,7 @@ def test_an_application_has_its_turns_while_its_rows_are_signed(
     done(home, "adopt", str(app))
     assert len([each for each in slept if each > 0]) >= 3  # between the transactions, each of at most 128 rows
     assert durable == [2]  # FULL
-    assert rows(app, "SELECT count(*), (SELECT count(*) FROM meshnode_gate) FROM meshnode_log") == [(300, 0)]
+    assert rows(app, "SELECT count(*), (SELECT count(*) FROM meshnode_captured) FROM meshnode_log") == [(300, 0)]
 
 
 def test_an_encrypted_database_is_refused_as_what_it_is(tmp_path: Path) -> None:
