@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 from typing import Any, Final, NoReturn, TypeAlias
 
 import cbor2
@@ -102,24 +102,28 @@ def dump(value: Value, *, floats: bool) -> bytes:
         raise CodecError(f"no deterministic encoding: {str(error)[:_QUOTED]}") from None
 
 
-def dump_flat(columns: dict[str, Any]) -> bytes:
-    """Encode a map of scalars already known to be in order; with floats in it this beats `dump` by half."""
+def dump_flat(keys: Iterable[bytes], values: Collection[Scalar]) -> bytes:
+    """Encode a map of scalars whose keys are encoded and in order already; with a float it beats `dump` by far."""
+    pieces = [head(0xA0, len(values))]
     try:
-        pieces = [cbor2.dumps(part, canonical=True) for column in columns.items() for part in column]
+        for key, value in zip(keys, values):  # noqa: B905  # the check costs as much as a column
+            pieces += key, cbor2.dumps(value, canonical=True)
     except (cbor2.CBOREncodeError, ValueError) as error:
         raise CodecError(f"no deterministic encoding: {str(error)[:_QUOTED]}") from None
-    return head(0xA0, len(columns)) + b"".join(pieces)
+    return b"".join(pieces)
 
 
 def head(major: int, length: int) -> bytes:
-    """The shortest head of an item of this major type (in the upper three bits) and length or number of entries."""
+    """The shortest head of an item of this major type (in the upper three bits) and length, count or value."""
     if length < 24:
-        return bytes((major | length,))
+        return (major | length).to_bytes()
     if length < 0x100:
-        return bytes((major | 24, length))
+        return ((major | 24) << 8 | length).to_bytes(2)
     if length < 0x1_0000:
-        return bytes((major | 25,)) + length.to_bytes(2, "big")
-    return bytes((major | 26,)) + length.to_bytes(4, "big")
+        return ((major | 25) << 16 | length).to_bytes(3)
+    if length < 0x1_0000_0000:
+        return ((major | 26) << 32 | length).to_bytes(5)
+    return ((major | 27) << 64 | length).to_bytes(9)
 
 
 def load_untrusted(data: bytes) -> Any:

@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import math
 from collections.abc import Callable, Iterable, Mapping
-from typing import Any, Final, TypeAlias
+from functools import lru_cache
+from typing import Any, Final, NamedTuple, TypeAlias
 
 import msgspec
 
@@ -33,7 +34,11 @@ _FIELDS: Final = (
     "hlc_physical_ms",
 )
 _OPENING: Final = cbor.head(0xA0, len(_FIELDS)) + cbor.encode(_FIELDS[0])
+_ROW_KEY: Final = cbor.encode(_FIELDS[1])
+_NULL: Final = cbor.encode(None)
 _PLAIN: Final = frozenset({str, type(None), bool, bytes})
+_TEXT: Final = frozenset({str})
+_LAYOUTS_KEPT: Final = 128  # each of 100 KiB at most: whoever invents names costs time, and no memory
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
 _RESERVED_STARTS: Final = (b"sqlite_", b"meshnode_")
@@ -56,6 +61,13 @@ class Event(msgspec.Struct, frozen=True, gc=False):
     def rank(self) -> Rank:
         """clock ‖ event id (profile §1)."""
         return rank_bytes(self.hlc, self.site, self.event_id)
+
+
+class _Layout(NamedTuple):
+    """The names of one map in deterministic order, as text and encoded."""
+
+    names: tuple[str, ...]
+    items: tuple[bytes, ...]
 
 
 def is_reserved(schema: str, table: str) -> bool:
@@ -82,10 +94,12 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
         value = cbor.load_untrusted(envelope.payload)
         if type(value) is not dict or tuple(value) != _FIELDS:
             raise MalformedError(f"an event's payload is a map of {', '.join(_FIELDS)}, in this order")
-        columns, key, _, table, logical, schema, physical = fields = tuple(value.values())
-        if _encode(value, floats=_check(*fields)) != envelope.payload:
+        columns, key, operation, table, logical, schema, physical = value.values()
+        if operation != (DELETE if columns is None else UPSERT):
+            raise MalformedError("the operation is upsert with a payload map or delete with null")
+        key_bytes = _encode_key(key)
+        if _encode(schema, table, key_bytes, columns, physical, logical) != envelope.payload:
             raise MalformedError("the payload is not deterministic CBOR")
-        key_bytes = cbor.dump(key, floats=False)
     except CodecError as error:
         raise MalformedError(str(error)) from None
     hlc = Hlc(physical, logical)
@@ -121,10 +135,8 @@ def author_event(
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
-        operation = DELETE if ordered is None else UPSERT
-        fields = (ordered, ordered_key, operation, table, hlc.logical, schema, hlc.physical)
-        payload = _encode(dict(zip(_FIELDS, fields, strict=True)), floats=_check(*fields))
-        key_bytes = cbor.dump(ordered_key, floats=False)
+        key_bytes = _encode_key(ordered_key)
+        payload = _encode(schema, table, key_bytes, ordered, *hlc)
     except (MalformedError, CodecError) as error:
         raise UsageError(str(error)) from None
     data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
@@ -133,42 +145,45 @@ def author_event(
     return Event(key.site, blake3_256(data), data, schema, table, ordered_key, key_bytes, ordered, hlc)
 
 
-def _encode(payload: dict[str, Any], *, floats: bool) -> bytes:
-    """The deterministic bytes of a checked payload; only columns hold floats, which need the shortest form."""
-    if not floats:
-        return cbor.dump(payload, floats=False)
-    rest = dict(payload)
-    columns = rest.pop("payload")
-    return _OPENING + cbor.dump_flat(columns) + cbor.dump(rest, floats=False)[1:]
-
-
 def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:
-    """A copy with its names in deterministic order; names that are no text are left for `_check` to refuse."""
-    if len(given) < 2 or not all(type(name) is str for name in given):
+    """A copy with its names in deterministic order."""
+    if not _TEXT.issuperset(map(type, given)):  # what only equals a text must not pass for one that is remembered
+        raise MalformedError(f"a column name is text of 1 to {NAME_BYTES} bytes")
+    if not 1 < len(given) <= PAYLOAD_COLUMNS:  # too many are refused where they are encoded
         return dict(given)
-    try:
-        return {name: given[name] for name in sorted(given, key=cbor.text_order)}
-    except UnicodeEncodeError:
-        raise MalformedError("a column name is not well-formed text") from None
+    return {name: given[name] for name in _layout(*given).names}
 
 
-def _check(columns: Any, key: Any, operation: Any, table: Any, logical: Any, schema: Any, physical: Any) -> bool:
-    """Raise MalformedError unless one event has the profile's shape; True where a column holds a float."""
-    _check_name(schema, "table_schema")
-    _check_name(table, "table_name")
+def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: Any, logical: Any) -> bytes:
+    """The deterministic bytes of a payload; MalformedError unless it has the profile's shape."""
+    if type(schema) is not str or type(table) is not str:
+        raise MalformedError(f"table_schema and table_name are text of 1 to {NAME_BYTES} bytes")
     if type(physical) is not int or not 0 <= physical <= U64_MAX:
         raise MalformedError("hlc_physical_ms is an unsigned 64-bit integer")
     if type(logical) is not int or not 0 <= logical <= U64_MAX:
         raise MalformedError("hlc_logical is an unsigned 64-bit integer")
-    if key is not None:
-        _check_key(key)
-    if columns is None:
-        if operation != DELETE:
-            raise MalformedError("an event without a payload map is a delete")
-        return False
-    if type(columns) is not dict or operation != UPSERT:
-        raise MalformedError("the operation is upsert with a payload map or delete with null")
-    return _check_columns(columns)
+    to_logical, to_physical = _around_logical(schema, table, DELETE if columns is None else UPSERT)
+    rest = to_logical + cbor.head(0, logical) + to_physical + cbor.head(0, physical)
+    return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
+
+
+@lru_cache(maxsize=_LAYOUTS_KEPT)
+def _around_logical(schema: str, table: str, operation: str) -> tuple[bytes, bytes]:
+    """What stands between the row key and the logical clock, and between that and the physical one."""
+    _check_name(schema, "table_schema")
+    _check_name(table, "table_name")
+    before = ("operation", operation, "table_name", table, "hlc_logical")
+    behind = ("table_schema", schema, "hlc_physical_ms")
+    return b"".join(map(cbor.encode, before)), b"".join(map(cbor.encode, behind))
+
+
+@lru_cache(maxsize=_LAYOUTS_KEPT)
+def _layout(*names: Any) -> _Layout:
+    """Events name the same few columns again and again: these are checked, sorted and encoded once."""
+    for name in names:
+        _check_name(name, "a column name")
+    ordered = tuple(sorted(names, key=cbor.text_order))
+    return _Layout(ordered, tuple(map(cbor.encode, ordered)))
 
 
 def _check_name(name: Any, what: str) -> None:
@@ -184,40 +199,34 @@ def _check_name(name: Any, what: str) -> None:
             raise MalformedError(f"{what} is text of 1 to {NAME_BYTES} bytes")
 
 
-def _check_key(key: Any) -> None:
+def _encode_key(key: Any) -> bytes:
     """A row key: few columns, and no value that SQLite would alias with another (profile §4)."""
+    if key is None:
+        return _NULL
     if type(key) is not dict or len(key) > KEY_COLUMNS:
         raise MalformedError(f"row_key is null or a map of at most {KEY_COLUMNS} columns")
-    before = (0, "")
+    if _layout(*key).names != tuple(key):
+        raise MalformedError("row_key is not in deterministic order")
     for name, value in key.items():
-        _check_name(name, "a key column's name")
-        order = cbor.text_order(name)
-        if order <= before:
-            raise MalformedError("row_key is not in deterministic order")
-        before = order
         kind = type(value)
         if kind is int:
             if not _INT_MIN <= value <= _INT_MAX:
                 raise MalformedError(f"key column {name!r}: an integer is signed 64-bit")
         elif kind is not str and kind is not bytes:
             raise MalformedError(f"key column {name!r}: a key is an integer, text or a byte string")
+    return cbor.dump(key, floats=False)
 
 
-def _check_columns(columns: dict[Any, Any]) -> bool:
-    """Column names and values of an upsert; True where one is a float."""
-    if len(columns) > PAYLOAD_COLUMNS:
-        raise MalformedError(f"a payload has at most {PAYLOAD_COLUMNS} columns")
-    floats = False
-    length_before, before = 0, ""
+def _encode_columns(columns: Any) -> bytes:
+    """The columns of an upsert, or the null of a delete."""
+    if columns is None:
+        return _NULL
+    if type(columns) is not dict or len(columns) > PAYLOAD_COLUMNS:
+        raise MalformedError(f"a payload is null or a map of at most {PAYLOAD_COLUMNS} columns")
+    layout, floats = _layout(*columns), False
+    if layout.names != tuple(columns):
+        raise MalformedError("the payload is not in deterministic order")
     for name, value in columns.items():
-        if type(name) is not str or not 0 < len(name) <= NAME_BYTES or not name.isascii():
-            _check_name(name, "a column name")
-            length = len(name.encode())
-        else:
-            length = len(name)
-        if length < length_before or (length == length_before and name <= before):
-            raise MalformedError("the payload is not in deterministic order")
-        length_before, before = length, name
         kind = type(value)
         if kind in _PLAIN:
             continue
@@ -228,4 +237,4 @@ def _check_columns(columns: dict[Any, Any]) -> bool:
             floats = True
         else:
             raise MalformedError(f"column {name!r}: a value is null, bool, integer, finite float, text or bytes")
-    return floats
+    return cbor.dump_flat(layout.items, columns.values()) if floats else cbor.dump(columns, floats=False)
