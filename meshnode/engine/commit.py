@@ -4,18 +4,18 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Sequence
+from itertools import groupby
 
 from meshnode.engine.batch import Signer, Target
 from meshnode.engine.contest import Contest
 from meshnode.engine.context import Context
-from meshnode.engine.judge import Judge
+from meshnode.engine.judge import APPLIED, Judge
 from meshnode.engine.materialize import Materializer
 from meshnode.engine.progress import Progress
-from meshnode.engine.verify import Checked, Refused, verify_untrusted
+from meshnode.engine.verify import Checked, Refused, Verified, verify_untrusted
 from meshnode.engine.whole import Whole
-from meshnode.errors import ClockExhaustedError
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc, beyond_skew, observe
+from meshnode.model.hlc import Hlc, beyond_skew, observe_all
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import ADVANCING_DROPS, FORGOTTEN, UNRESOLVED_KEY, Judgement, Verdict, key_differs
 from meshnode.model.wording import clock_text, key_text
@@ -74,7 +74,12 @@ class Batch:
         """Judge all, then write all; what is unsigned of their rows comes first (engine/capture.py)."""
         if self._context.adopted and not self._seen:
             self._context.settle(self._tx, self._keys(checked))
-        judgements = [self._one(each) for each in self._again(checked)]
+        judgements: list[Judgement] = []
+        for group, run in groupby(self._again(checked), _group):
+            if group is None:
+                judgements += [self._drop(each) for each in run if isinstance(each, Refused)]
+            else:
+                judgements += self._judge_group([each.event for each in run if isinstance(each, Verified)])
         self._write()
         self._context.judging.update(judgements)
         return judgements
@@ -98,65 +103,83 @@ class Batch:
             data, mesh_id=self._context.mesh_id, keyring=self._context.membership, generation=generation
         )
 
-    def _one(self, checked: Checked) -> Judgement:
-        if isinstance(checked, Refused):
-            # Unauthenticated bytes name nobody: a forgery must cost the forger (SSP/1 §4).
-            self._surface(checked.reason, self._peer, "", checked.detail)
-            return Judgement(Verdict.DROPPED, checked.reason)
-        event = checked.event
-        signer, target = self._judge.signer(event.site), self._judge.target(event)
-        judgement = self._judge.judge(event, signer, target)
+    def _drop(self, refused: Refused) -> Judgement:
+        """Unauthenticated bytes name nobody: a forgery must cost the forger (SSP/1 §4)."""
+        self._surface(refused.reason, self._peer, "", refused.detail)
+        return Judgement(Verdict.DROPPED, refused.reason)
+
+    def _judge_group(self, events: Sequence[Event]) -> list[Judgement]:
+        """Events of one group: each is judged by itself, and those that are applied in a row take effect together."""
+        signer, target = self._judge.signer(events[0].site), self._judge.target(events[0])
+        judgements: list[Judgement] = []
+        applied: list[Event] = []
+        for event in events:
+            judgement = self._judge.judge(event, signer, target)
+            judgements.append(judgement)
+            if judgement is APPLIED:
+                self._retain(event, signer, target)
+                applied.append(event)
+            else:
+                self._apply(applied, signer, target)
+                applied = []
+                self._set_aside(event, judgement, signer, target)
+        self._apply(applied, signer, target)
+        return judgements
+
+    def _apply(self, events: Sequence[Event], signer: Signer, target: Target) -> None:
+        if not events:
+            return
+        assert target.destination is not None
+        clocks = [event.hlc for event in events]
+        self._append(events, signer, target, log.APPLIED)
+        self._observe(clocks, signer)
+        self.rows.add(target.entry, target.destination, *events)
+        self._progress.settle(signer, target, clocks, advances=True)
+
+    def _set_aside(self, event: Event, judgement: Judgement, signer: Signer, target: Target) -> None:
+        """What follows from every verdict but `applied`."""
         verdict = judgement.verdict
-        if verdict is Verdict.APPLIED:
-            self._retain(event, signer, target, log.APPLIED)
-            assert target.destination is not None
-            self.rows.add(target.entry, target.destination, event)
-        elif verdict is Verdict.HELD:
+        if verdict is Verdict.HELD:
             self._hold(event, signer, target)
         elif verdict is Verdict.BELOW_HORIZON:
-            self._observe(event.hlc, signer)
+            self._observe([event.hlc], signer)
         elif verdict is not Verdict.DUPLICATE:
             self._refuse(event, judgement)
         if verdict is Verdict.REJECTED:
             if not self._judge.is_known(event, signer):  # a repeat that this clock, set back, takes for a future one
                 self._progress.reject(signer, target, event.hlc)
         elif verdict is not Verdict.DROPPED or judgement.reason in ADVANCING_DROPS:
-            self._progress.settle(signer, target, event.hlc, advances=verdict is not Verdict.DUPLICATE)
-        return judgement
+            self._progress.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
 
-    def _retain(self, event: Event, signer: Signer, target: Target, state: int) -> None:
-        """Append to the log; the first event of a clock or a retired signer is nothing special, the next one is."""
-        if self._judge.reuses_clock(event, signer):
+    def _retain(self, event: Event, signer: Signer, target: Target) -> None:
+        """Let the next event be judged knowing of this one, and surface what is remarkable about keeping it."""
+        if self._judge.retain(event, signer):
             self._surface("hlc-reuse", event.site, target.entry.text, _describe(event))
         if signer.retired:
             self._surface("late-below-cutoff", event.site, target.entry.text, _describe(event))
         if signer.own and beyond_skew(event.hlc.physical, self._judge.now_ms):
             text = f"this device's clock is behind its own event at {clock_text(event.hlc)}"
             self._surface("clock-behind", event.site, "", text)
-        self._judge.retain(event, signer)
+
+    def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         table_no = self._context.tables.number(self._tx, target.entry)
-        self._log.append(log.row(self._context.take_position(), signer.no, table_no, state, event))
-        self._observe(event.hlc, signer)
+        self._log += [log.row(self._context.take_position(), signer.no, table_no, state, event) for event in events]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
-        self._retain(event, signer, target, log.HELD)
+        self._retain(event, signer, target)
+        self._append([event], signer, target, log.HELD)
+        self._observe([event.hlc], signer)
         self._progress.open(signer, target)
         signer.held_bytes += len(event.data)
         group = (signer.no, self._context.tables.number(self._tx, target.entry))
         self._held[group] += 1
         self._held_bytes[group] += len(event.data)
 
-    def _observe(self, remote: Hlc, signer: Signer) -> None:
-        """Merge the event's clock (SSP/1 §12, step 5); one that ticked this very clock is in it already.
-
-        At the end of its range the clock stays there, and authoring refuses (profile §4).
-        """
-        if signer.own and remote <= self._clock:
-            return
-        try:
-            self._clock = observe(self._clock, remote, self._judge.now_ms)
-        except ClockExhaustedError:
-            self._clock = max(self._clock, remote)
+    def _observe(self, clocks: Sequence[Hlc], signer: Signer) -> None:
+        """Merge the events' clocks (SSP/1 §12, step 5); one that ticked this very clock is in it already."""
+        if signer.own:
+            clocks = [each for each in clocks if each > self._clock]
+        self._clock = observe_all(self._clock, clocks, self._judge.now_ms)
 
     def _refuse(self, event: Event, judgement: Judgement) -> None:
         """Surface what is not kept; of a forgotten row's event the id is kept."""
@@ -186,6 +209,14 @@ class Batch:
         self.rows.write(self._judge.now_ms)
         self._progress.write()
         self._judge.finish()
+
+
+def _group(checked: Checked) -> tuple[bytes, str, str] | None:
+    """Site, schema and table; what was refused is of none."""
+    if isinstance(checked, Verified):
+        event = checked.event
+        return event.site, event.schema, event.table
+    return None
 
 
 def _describe(event: Event) -> str:

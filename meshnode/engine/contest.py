@@ -35,14 +35,10 @@ class Contest:
         self._dropped: dict[int, int] = {}
         self._agreed = 0
 
-    def stake(self, table_no: int, key_bytes: bytes, state: RowState | None) -> RowState | None:
-        """A copy of the row's state where it has to be looked at, before the batch is folded into it."""
-        if state is None:
-            return None
-        mine = not self._local and _has(state, self._own)
-        if not mine and (table_no, hash(key_bytes)) not in self._context.contested(self._tx):
-            return None
-        return RowState(state.tombstone, state.upsert, dict(state.columns))
+    def is_at_stake(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
+        """Whether a row has to be looked at, by its state before the batch."""
+        mine = not self._local and _has(before, self._own)
+        return mine or (table_no, hash(key_bytes)) in self._context.contested(self._tx)
 
     def add(self, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied) -> None:
         """A row as it was, and its events in the order of their arrival."""

@@ -107,18 +107,15 @@ class Judge:
             return HELD if self._may_hold(event, signer, target) else REJECTED_QUOTA
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
 
-    def reuses_clock(self, event: Event, signer: Signer) -> bool:
-        """Whether another event has this one's clock; the event itself is not retained yet (profile §4)."""
-        if signer.newest is None or event.hlc > signer.newest:
-            return False
-        return event.hlc in signer.pending or log.has_clock(self._tx, signer.no, event.hlc)
-
-    def retain(self, event: Event, signer: Signer) -> None:
-        """Note an event that this batch appends to the log."""
+    def retain(self, event: Event, signer: Signer) -> bool:
+        """Note an event that this batch appends to the log; whether another one has its clock (profile §4)."""
         hlc = event.hlc
-        signer.pending[hlc] = (*signer.pending.get(hlc, ()), event.event_id)
         if signer.newest is None or hlc > signer.newest:
-            signer.newest = hlc
+            signer.newest, signer.pending[hlc] = hlc, (event.event_id,)
+            return False
+        others = signer.pending.get(hlc, ())
+        signer.pending[hlc] = (*others, event.event_id)
+        return bool(others) or log.has_clock(self._tx, signer.no, hlc)
 
     def finish(self) -> None:
         """Let later batches know the highest clocks."""

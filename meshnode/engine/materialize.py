@@ -6,7 +6,7 @@ Every touched row is loaded once and written once, however many events of the ba
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
@@ -16,11 +16,11 @@ from meshnode.engine.context import Context
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event, Scalar
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.model.wording import clock_text, key_text
 from meshnode.store import changes, notices, rows
 from meshnode.store import held as waiting
-from meshnode.store.before import Before, clocked, old_values
+from meshnode.store.before import clocked, old_values, shown_rows
 from meshnode.store.changes import RowChange
 from meshnode.store.database import Tx
 from meshnode.store.materialize import RowWrite, TableWriter
@@ -29,6 +29,8 @@ from meshnode.store.recall import recall
 from meshnode.store.tables import Destination
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
+Old: TypeAlias = Mapping[bytes, dict[str, Any]]
+"""By key bytes, what the columns of rows held before."""
 
 _WHOLE: Final = frozenset((changes.RESURRECT, changes.SHOW))  # what nobody saw before is told whole
 
@@ -49,16 +51,11 @@ class Materializer:
         self._changes: list[changes.ChangeRow] = []
         self.withheld: list[tuple[TableEntry, RowWrite]] = []
 
-    def add(self, entry: TableEntry, destination: Destination, event: Event) -> None:
-        """An event that was judged `applied`."""
-        table = self._tables.get(destination.no)
-        if table is None:
-            table = self._tables[destination.no] = (entry, destination, {})
-        events = table[2].get(event.key_bytes)
-        if events is None:
-            table[2][event.key_bytes] = [(event.rank, event)]
-        else:
-            events.append((event.rank, event))
+    def add(self, entry: TableEntry, destination: Destination, *events: Event) -> None:
+        """Events that were judged `applied`."""
+        _, _, by_key = self._tables.setdefault(destination.no, (entry, destination, {}))
+        for event in events:
+            by_key.setdefault(event.key_bytes, []).append((event.rank, event))
 
     def write(self, now_ms: int) -> None:
         """Load, fold, write: rows of the destinations, their states, the changes, the meters."""
@@ -76,34 +73,39 @@ class Materializer:
         names = [column.name for column in destination.key]
         contest = self._contest
         writes = []
-        # Before these events: the columns of the rows that readers see which hold something, and who won them.
-        held: dict[bytes, tuple[Container[str], Mapping[str, Rank]]] = {}
+        seen_before: list[tuple[RowWrite, RowState]] = []  # rows that change under the eyes of readers, as they were
         for key_bytes, ranked in events.items():
-            state, reason = states.get(key_bytes, (None, None))
-            if state is not None and reason is None:
-                held[key_bytes] = clocked(state, destination), dict(state.columns) if self._seen else {}
-            key = ranked[0][1].key or {}
-            before = None if contest is None else contest.stake(destination.no, key_bytes, state)
-            fold = self._fold(destination, state, ranked)
-            if contest is not None and before is not None:
+            before, reason = states.get(key_bytes, (None, None))
+            fold = self._fold(destination, before and before.copy(), ranked)
+            if before and contest and contest.is_at_stake(destination.no, key_bytes, before):
                 contest.add(entry, key_bytes, before, _applied(destination, ranked))
             if fold.touched or reason is not None:
-                writes.append(RowWrite(key_bytes, tuple([key[name] for name in names]), fold, reason))
-        sql = Before(self._tx, destination)
-        old = {
-            each.key_bytes: self._old(sql, each, *held[each.key_bytes])
-            for each in writes
-            if each.shown and each.fold.changed
-        }
+                key = ranked[0][1].key or {}
+                write = RowWrite(key_bytes, tuple(map(key.get, names)), fold, reason)
+                writes.append(write)
+                if before and write.shown and fold.changed:
+                    seen_before.append((write, before))
+        old = self._old_of_log(destination, seen_before) if self._seen else self._old_of_sql(destination, seen_before)
         self._write_rows(destination, writes)
         self._note_changes(entry, destination, writes, events, old)
 
-    def _old(self, sql: Before, write: RowWrite, held: Container[str], ranks: Mapping[str, Rank]) -> dict[str, Any]:
-        """What the row held: as SQL shows it, or as the log says where somebody wrote it there already."""
-        if not self._seen:
-            return sql.values(write.key, held)
-        nulls = {name: None for name in sql.names if name not in ranks}
-        return old_values({**nulls, **recall(self._tx, self._context.sites, ranks)}.items(), held)
+    def _old_of_sql(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
+        """What these rows hold before they are written; nothing of one that SQL does not have."""
+        old = {}
+        for shown in shown_rows(self._tx, destination, [write.key for write, _ in changing]):
+            write, before = changing[shown[-1]]
+            named = zip(destination.columns, shown, strict=False)
+            old[write.key_bytes] = old_values(named, clocked(before, destination))
+        return old
+
+    def _old_of_log(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
+        """The same where somebody wrote them in SQL already."""
+        old = {}
+        for write, before in changing:
+            nulls = {name: None for name in destination.columns if name not in before.columns}
+            signed = {**nulls, **recall(self._tx, self._context.sites, before.columns)}
+            old[write.key_bytes] = old_values(signed.items(), clocked(before, destination))
+        return old
 
     def retry(self, entry: TableEntry, destination: Destination, keys: Sequence[bytes]) -> None:
         """Try rows again that the table did not allow: its schema is another now."""
@@ -128,10 +130,12 @@ class Materializer:
         if not self._seen:
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.barred).write(writes)
         rows.save(self._tx, [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes])
+        allowed = False
         for each in writes:
-            if each.lost and each.reason is None:
+            if each.reason is None and each.lost:
                 note_lost(context, self._tx, destination, each)
-        allowed = any(each.reason is None and each.reason_before for each in writes)
+            if each.reason is None and each.reason_before:
+                allowed = True
         if allowed and not rows.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
 
@@ -171,7 +175,7 @@ class Materializer:
         destination: Destination,
         writes: Iterable[RowWrite],
         events: Mapping[bytes, Ranked],
-        old: Mapping[bytes, Mapping[str, Any]],
+        old: Old,
     ) -> None:
         for write in writes:
             fold = write.fold
@@ -192,7 +196,7 @@ class Materializer:
         destination: Destination,
         write: RowWrite,
         newest: Rank,
-        old: Mapping[str, Any],
+        old: dict[str, Any],
     ) -> None:
         """What readers of the table are told; of a row that they do not see any more, only that."""
         values: dict[str, Scalar] = {}
@@ -202,10 +206,10 @@ class Materializer:
             values = _values(write, destination)
             cleared = _cleared(op, write, destination)
             partial = bool(write.lost) or (op in _WHOLE and _is_cut(entry, write.fold.state))
-            old = {name: value for name, value in old.items() if name in values or name in cleared}
-        change = RowChange(
-            op, write.key_bytes, values, cleared, newest[16:32], *hlc_of_rank(newest), partial, old=dict(old)
-        )
+            if not old.keys() <= values.keys():
+                old = {name: value for name, value in old.items() if name in values or name in cleared}
+        physical, logical, site = split_clock(newest)
+        change = RowChange(op, write.key_bytes, values, cleared, site, physical, logical, partial, old=old)
         self._changes.append(changes.row(self._context.take_change(), destination.no, change))
 
     def _note_withheld(self, entry: TableEntry, write: RowWrite) -> None:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Sequence
+
 from meshnode.engine.batch import Signer, Target
 from meshnode.engine.context import Context
 from meshnode.engine.whole import Whole
@@ -22,19 +24,19 @@ class Progress:
         self._groups: list[Group] = []
         self._unkept: dict[int, Group] = {}  # by site number: those that changed
 
-    def settle(self, signer: Signer, target: Target, hlc: Hlc, *, advances: bool) -> None:
-        """An event got a verdict that offering it again would not change."""
+    def settle(self, signer: Signer, target: Target, clocks: Sequence[Hlc], *, advances: bool) -> None:
+        """Events got a verdict that offering them again would not change."""
         reaches = advances and signer.streams and self._shows_whole(signer, target)
         if signer.unkept is not None and signer.unkept.is_open:
-            signer.unkept.settle(hlc)
+            signer.unkept.settle(*clocks)
             self._unkept[signer.no] = signer.unkept
         group = self.open(signer, target) if reaches else self._find(signer, target)
         if group is None:
             return
         if group.is_open:
-            group.settle(hlc)
+            group.settle(*clocks)
         if reaches:
-            group.reach(hlc)
+            group.reach(max(clocks))
 
     def _shows_whole(self, signer: Signer, target: Target) -> bool:
         """Whether nothing of the group is missing: our policy takes all of it, the stream shows it whole."""

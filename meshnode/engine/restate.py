@@ -10,6 +10,8 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Final, TypeAlias
 
+import msgspec
+
 from meshnode.engine.context import Context
 from meshnode.engine.materialize import note_lost
 from meshnode.merge.rows import RowFold, RowState
@@ -261,7 +263,8 @@ class Restater:
         were_cleared, were_not_there = set(before.cleared(known)), set(before.unmaterialized(known))
         cleared = [name for name in each.after.cleared(known) if name not in were_cleared]
         unmaterialized = tuple(name for name in each.after.unmaterialized(known) if name not in were_not_there)
-        return change._replace(
+        return msgspec.structs.replace(
+            change,
             values=values,
             cleared=cleared,
             partial=change.partial or bool(write.lost),

@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
 from typing import Final
+
+import msgspec
 
 from meshnode.codec import cbor
 from meshnode.engine.commit import Batch
@@ -29,8 +30,7 @@ UNSIGNED: Final = "unsigned"
 _WHY = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # what the reasons of a judgement mean here
 
 
-@dataclass(frozen=True, slots=True)
-class LocalChange:
+class LocalChange(msgspec.Struct, frozen=True, gc=False):
     """One row to write: these columns get these values, the others stay; None deletes the row."""
 
     schema: str
@@ -46,13 +46,16 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
         raise UsageError("this device's site key is not loaded: nothing can be written")
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
-    destinations = [required(context, tx, change.schema, change.table)[1] for change in changes]
+    names = [(change.schema, change.table) for change in changes]
+    tables = {name: required(context, tx, *name)[1] for name in dict.fromkeys(names)}
+    destinations = [tables[name] for name in names]
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
     _settle(context, tx, changes, destinations)
     now_ms = context.env.wall_ms()
     events = [_author(context, key, change, now_ms) for change in changes]
-    _check_deleted(tx, changes, destinations, events)
+    if any(change.columns is None for change in changes):
+        _check_deleted(tx, changes, destinations, events)
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None)
     judgements = batch.run([Verified(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
@@ -117,7 +120,9 @@ def _check(change: LocalChange, destination: Destination) -> None:
             f"{key_text(change.key) or 'nothing'} is no key of table {destination.text!r}: it has exactly the key "
             f"columns {named}, each a value of that type"
         )
-    for name, value in (change.columns or {}).items():
+    if change.columns is None or destination.accepted(change.columns) is change.columns:
+        return
+    for name, value in change.columns.items():
         if name in destination.key_names:
             raise UsageError(
                 f"column {quoted(name)} is part of the key of table {destination.text!r}: it cannot be changed"

@@ -40,6 +40,10 @@ class RowState:
         """Whether the highest existence event is an upsert (SSP/1 §13.2)."""
         return self.upsert is not None
 
+    def copy(self) -> RowState:
+        """One to fold into while this stays as it is."""
+        return RowState(self.tombstone, self.upsert, self.columns.copy())
+
     def cleared(self, names: Iterable[str]) -> list[str]:
         """Of these columns, those that a delete cleared and nothing wrote since: a null with a clock (profile §5)."""
         return [] if self.tombstone is None else [name for name in names if name not in self.columns]
@@ -55,11 +59,10 @@ class RowState:
             return _encode((self.tombstone, ()))
         groups: dict[Rank, list[str]] = {upsert: []}
         for name, rank in self.columns.items():
-            names = groups.get(rank)
-            if names is None:
-                groups[rank] = [name]
+            if rank in groups:
+                groups[rank].append(name)
             else:
-                names.append(name)
+                groups[rank] = [name]
         return _encode((self.tombstone, list(groups.items())))
 
     @classmethod
@@ -114,10 +117,6 @@ class RowFold:
         if state.upsert is None or rank > state.upsert:
             state.upsert = rank
         ranks, values = state.columns, self.values
-        if not ranks and not values:
-            ranks.update(dict.fromkeys(columns, rank))
-            values.update(columns)
-            return
         for name, value in columns.items():
             if rank > ranks.get(name, _LOWEST):
                 ranks[name] = rank
@@ -140,7 +139,7 @@ class RowFold:
     @property
     def changed(self) -> bool:
         """Whether anything that a reader can see may differ from before."""
-        exists = self.state.exists
+        exists = self.state.upsert is not None
         return exists != self.existed or (exists and bool(self.values or self.tombstone_moved))
 
     @property
@@ -151,7 +150,7 @@ class RowFold:
     @property
     def resurrected(self) -> bool:
         """Whether a row that had been deleted exists again."""
-        return self.state.exists and not self.existed and self.tombstone_before is not None
+        return self.tombstone_before is not None and not self.existed and self.state.exists
 
 
 def fold(state: RowState | None, events: Iterable[tuple[Rank, Mapping[str, Any] | None]]) -> RowFold:

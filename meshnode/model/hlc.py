@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import struct
+from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from meshnode.errors import ClockExhaustedError
@@ -12,6 +13,7 @@ U64_MAX: Final = 2**64 - 1
 CLOCK_BYTES: Final = 32  # physical, logical, site
 RANK_BYTES: Final = 64  # clock, event id
 _PAIR: Final = struct.Struct(">QQ")
+_CLOCK: Final = struct.Struct(">QQ16s")
 
 Rank: TypeAlias = bytes
 
@@ -53,6 +55,20 @@ def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
     return _carried(physical, logical + 1)
 
 
+def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
+    """As `observe` of one after the other; at the end of its range the clock stays there (profile §4)."""
+    physical = max(last.physical, now_ms)
+    logical = (last.logical if last.physical == physical else -1) + len(remotes)
+    if remotes and max(remotes).physical < physical and logical <= U64_MAX:
+        return Hlc(physical, logical)  # what is older only counts
+    for remote in remotes:
+        try:
+            last = observe(last, remote, now_ms)
+        except ClockExhaustedError:
+            last = max(last, remote)
+    return last
+
+
 def beyond_skew(physical: int, now_ms: int) -> bool:
     """Whether a peer's reading is too far ahead; exactly the bound is accepted (SSP/1 §5.1, profile §6)."""
     return physical > now_ms + SKEW_MS
@@ -66,6 +82,11 @@ def clock_bytes(hlc: Hlc, site: bytes) -> bytes:
 def rank_bytes(hlc: Hlc, site: bytes, event_id: bytes) -> Rank:
     """What every stored winner keeps and every comparison of events uses (profile §1)."""
     return _PAIR.pack(*hlc) + site + event_id
+
+
+def split_clock(rank: Rank) -> tuple[int, int, bytes]:
+    """Physical part, logical part and site of a rank or a clock."""
+    return _CLOCK.unpack_from(rank)
 
 
 def hlc_of_rank(rank: Rank) -> Hlc:

@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
-from dataclasses import dataclass
 from enum import StrEnum
 from typing import Final
+
+import msgspec
 
 
 class Verdict(StrEnum):
@@ -46,8 +47,7 @@ def key_differs(table: str) -> str:
     )
 
 
-@dataclass(frozen=True, slots=True)
-class Judgement:
+class Judgement(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     """A verdict with its reason, which only `rejected` and `dropped` have."""
 
     verdict: Verdict

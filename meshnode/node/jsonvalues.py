@@ -59,7 +59,8 @@ def parse_value(text: str | bytes) -> Any:
 
 def checked_value(value: Any) -> Any:
     """The value, if it exists in the profile (§4); raises UsageError."""
-    if value is None or isinstance(value, bool | bytes):
+    if isinstance(value, str):
+        _check_text(value)
         return value
     if isinstance(value, int):
         if not INTEGER_LOW <= value <= INTEGER_HIGH:
@@ -71,8 +72,7 @@ def checked_value(value: Any) -> Any:
         if math.isinf(value):
             raise UsageError("infinity, or a number too large for a 64-bit float: write it as text")
         return value
-    if isinstance(value, str):
-        _check_text(value)
+    if value is None or isinstance(value, bytes):
         return value
     kind = "an array" if isinstance(value, list) else "an object"
     if not isinstance(value, list | dict):
@@ -85,7 +85,7 @@ def checked_value(value: Any) -> Any:
 
 def checked_values(values: Mapping[str, Any]) -> dict[str, Any]:
     """Columns with their values, each checked; raises UsageError."""
-    if not isinstance(values, Mapping):
+    if not isinstance(values, (dict, Mapping)):
         raise UsageError(f"columns are given as a mapping of names to values, not as {type(values).__name__}")
     checked = {}
     for name, value in values.items():

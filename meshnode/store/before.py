@@ -2,46 +2,42 @@
 
 from __future__ import annotations
 
-from collections.abc import Container, Iterable, Sequence
+from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from meshnode.merge.rows import RowState
+from meshnode.store import bulk
 from meshnode.store.changes import OLD_BYTES
 from meshnode.store.database import Tx
 from meshnode.store.queries import presentable
 from meshnode.store.tables import Destination, quote
 
 NOTHING: Final[frozenset[str]] = frozenset()
+_SIZED: Final = (str, bytes)
+_AS_THEY_ARE: Final = frozenset({str, int, type(None)})
 
 
 def clocked(state: RowState, destination: Destination) -> Container[str]:
     """The columns of a row that hold something: a value that was written, or the null of a delete."""
     if not state.exists:
         return NOTHING
-    return frozenset(destination.columns) if state.tombstone is not None else frozenset(state.columns)
+    return destination.columns if state.tombstone is not None else state.columns
 
 
 def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[str, Any]:
     """Of what SQL shows of a row, the columns that hold something, but for what is too long to be kept twice."""
-    values = {name: presentable(value) for name, value in shown if name in held}
-    return {name: value for name, value in values.items() if not _is_long(value)}
+    values = {}
+    for name, value in shown:
+        if name in held and not (isinstance(value, _SIZED) and len(value) > OLD_BYTES):
+            values[name] = value if type(value) in _AS_THEY_ARE else presentable(value)
+    return values
 
 
-class Before:
-    """Reads the rows of one table as they are in SQL."""
-
-    def __init__(self, tx: Tx, destination: Destination) -> None:
-        self._tx = tx
-        self.names = list(destination.columns)
-        names = ", ".join(map(quote, self.names)) or "1"
-        where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
-        self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
-
-    def values(self, key: Sequence[Any], held: Container[str]) -> dict[str, Any]:
-        """What a row holds; nothing where SQL has no such row."""
-        found = self._tx.execute(self._select, key).fetchone()
-        return {} if found is None else old_values(zip(self.names, found, strict=False), held)
-
-
-def _is_long(value: Any) -> bool:
-    return isinstance(value, str | bytes) and len(value) > OLD_BYTES
+def shown_rows(tx: Tx, destination: Destination, keys: Sequence[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
+    """Of the rows that SQL has the values in the order of the columns, and last the place of the key among `keys`."""
+    names = "".join(f"t.{quote(name)}, " for name in destination.columns)
+    same = " AND ".join(f"t.{quote(column.name)} = k.column{at}" for at, column in enumerate(destination.key, 2))
+    for listed, parameters in bulk.values([(at, *key) for at, key in enumerate(keys)]):
+        # CROSS JOIN keeps the order of the two: each key is looked up, whatever the statistics say.
+        sql = f"SELECT {names}k.column1 FROM ({listed}) AS k CROSS JOIN {destination.quoted} AS t ON {same}"  # noqa: S608
+        yield from tx.execute(sql, parameters)

@@ -5,11 +5,12 @@
 
 from __future__ import annotations
 
-from typing import Any, Final, NamedTuple, TypeAlias
+from typing import Any, Final, TypeAlias
 
 import msgspec
 
 from meshnode.limits import CHANGES_KEPT
+from meshnode.store import bulk
 from meshnode.store.database import Tx
 
 UPSERT: Final = "upsert"
@@ -29,7 +30,7 @@ _TRIM_EVERY: Final = 1024  # changes between two trims
 ChangeRow: TypeAlias = tuple[int, int, bytes]
 
 
-class RowChange(NamedTuple):
+class RowChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
     """What one batch did to one row; the newest event that touched it is named by its site and clock.
 
     A row that no reader saw before is told whole, so who applies the changes in order has what the table shows. What
@@ -46,7 +47,7 @@ class RowChange(NamedTuple):
     partial: bool = False  # possibly without values from below the horizon (SSP/1 §13.4)
     gone: bool = False  # taken back, and no reader sees the row any more
     unmaterialized: tuple[str, ...] = ()  # columns that lost their value as if nobody had ever written it
-    old: dict[str, Any] = {}  # noqa: RUF012 - what the columns held before, but for what is longer than `OLD_BYTES`
+    old: dict[str, Any] = {}  # what the columns held before, but for what is longer than `OLD_BYTES`
 
     @property
     def exists(self) -> bool:
@@ -67,7 +68,7 @@ def append(tx: Tx, rows: list[ChangeRow]) -> None:
     """Write the changes of one batch and forget those that are too old."""
     if not rows:
         return
-    tx.executemany("INSERT INTO meshnode_changes VALUES (?, ?, ?)", rows)
+    bulk.insert(tx, "INSERT INTO meshnode_changes", rows)
     first, last = rows[0][0], rows[-1][0]
     if first // _TRIM_EVERY != (last + 1) // _TRIM_EVERY:
         tx.execute("DELETE FROM meshnode_changes WHERE seq <= ?", (last - CHANGES_KEPT,))

@@ -420,6 +420,8 @@ CREATE TRIGGER meshnode_log_added AFTER INSERT ON meshnode_log BEGIN
 
 _FORMAT_6 = """
 DROP TABLE meshnode_gate;
+-- It cost as much as the event itself: what is appended is counted once a batch (store/log.py).
+DROP TRIGGER IF EXISTS meshnode_log_added;
 """
 
 MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6)

@@ -2,13 +2,14 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from typing import Final, NamedTuple, NoReturn, TypeAlias
 
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
 from meshnode.model.hlc import ZERO, Hlc
+from meshnode.store import bulk, logcounts
 from meshnode.store.database import Tx
 from meshnode.store.u64 import from_sql, to_sql
 
@@ -47,12 +48,13 @@ def row(position: int, site_no: int, table_no: int, state: int, event: Event) ->
 
 def id_prefix(event_id: bytes) -> int:
     """The first 8 bytes of an event id as SQLite's signed integer."""
-    return int.from_bytes(event_id[:8], "big", signed=True)
+    return int.from_bytes(event_id[:8], signed=True)
 
 
-def append(tx: Tx, rows: Iterable[LogRow]) -> None:
-    """Write the rows of one batch."""
-    tx.executemany("INSERT INTO meshnode_log VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rows)
+def append(tx: Tx, rows: Sequence[LogRow]) -> None:
+    """Write the rows of one batch, each applied or held."""
+    bulk.insert(tx, "INSERT INTO meshnode_log", rows)
+    logcounts.add(tx, [(row[0], row[1], row[5]) for row in rows])
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:

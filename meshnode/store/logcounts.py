@@ -1,10 +1,13 @@
-"""How many events the log retains, by chunk of positions, author and table, kept by triggers (`store/formats.py`).
+"""How many events the log retains, by chunk of positions, author and table.
 
+What is appended is counted by the batch; what is taken out or changes its state, by triggers (`store/formats.py`).
 Whoever asks how far behind a peer is looks at one chunk of the log at most, however long that is.
 """
 
 from __future__ import annotations
 
+from collections import Counter
+from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 from meshnode.store import meta, removed
@@ -20,6 +23,16 @@ class Part(NamedTuple):
     table_no: int
     site_no: int
     events: int
+
+
+def add(tx: Tx, events: Iterable[tuple[int, int, int]]) -> None:
+    """Count `(position, site, table)` of events that were appended; none of them is unresolved."""
+    counts = Counter([(position >> CHUNK_BITS, site_no, table_no) for position, site_no, table_no in events])
+    tx.executemany(
+        "INSERT INTO meshnode_log_counts VALUES (?, ?, ?, ?, 0)"
+        " ON CONFLICT (chunk, site_no, table_no) DO UPDATE SET events = events + excluded.events",
+        [(*part, count) for part, count in counts.items()],
+    )
 
 
 def total(reads: Reads) -> int:

@@ -8,10 +8,12 @@ triggers are therefore written one row at a time inside a savepoint.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from collections.abc import Mapping, Sequence
+from operator import length_hint
 from types import ModuleType
 from typing import Any, Final, TypeAlias
+
+import msgspec
 
 from meshnode.errors import StoreError
 from meshnode.merge.rows import RowFold
@@ -44,8 +46,7 @@ class TransactionLostError(StoreError):
         self.row = row
 
 
-@dataclass(slots=True)
-class RowWrite:
+class RowWrite(msgspec.Struct, gc=False):
     """One row of one batch: what became of it, and whether SQL takes it."""
 
     key_bytes: bytes
@@ -53,7 +54,7 @@ class RowWrite:
     fold: RowFold
     reason_before: str | None = None  # why it was withheld
     reason: str | None = None  # why it is withheld now
-    recalled: Mapping[str, Scalar] = field(default_factory=dict)  # values from before this batch that SQL did not hold
+    recalled: Mapping[str, Scalar] = {}  # values from before this batch that SQL did not hold
     lost: tuple[str, ...] = ()  # columns that have to be shown and whose winning event is not in the log any more
 
     @property
@@ -141,14 +142,13 @@ class TableWriter:
     def _full_row(self, write: RowWrite) -> tuple[tuple[str, ...], Parameters]:
         """The columns that show their default, and the values of all others."""
         state, values = write.fold.state, write.fold.values
-        missing = state.columns.keys() - values.keys()
-        if missing:  # written before this batch, and not in SQL now
+        if missing := state.columns.keys() - values:  # written before this batch, and not in SQL now
             write.recalled = recall(self._tx, self._sites, {name: state.columns[name] for name in missing})
             values = {**values, **write.recalled}
             write.lost = tuple(sorted(missing - values.keys()))
         columns = self._table.columns
         if not self._table.shows_defaults or state.tombstone is not None:
-            return (), write.key + tuple([values.get(name) for name in columns])
+            return (), (*write.key, *map(values.get, columns))
         left_out = tuple(name for name in self._table.shows_defaults if name not in state.columns)
         return left_out, write.key + tuple([values.get(name) for name in columns if name not in left_out])
 
@@ -221,18 +221,18 @@ class TableWriter:
 
     def _run_many(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
         """The fast way: one call; after a refusal it goes on behind the row that was refused."""
-        changed = 0
-        feed = _Feed(group)
-        while feed.next < len(group):
-            before = feed.next
+        changed = taken = 0
+        feed = iter([values for _, values in group])
+        while taken < len(group):
             try:
                 changed += self._tx.executemany(sql, feed).rowcount
+                break
             except self._error as error:
+                before, taken = taken, len(group) - length_hint(feed)
                 # Rows are taken one by one, so the last one taken is the one refused; none taken: the statement is.
-                refused = group[feed.next - 1 : feed.next] if feed.next > before else group[before:]
-                for write, _ in refused:
+                for write, _ in group[taken - 1 : taken] if taken > before else group[before:]:
                     self._refuse(write, error)
-                if feed.next == before:
+                if taken == before:
                     break
         return [] if changed == len(group) else [write for write, _ in group if write.reason is None]
 
@@ -255,20 +255,6 @@ class TableWriter:
         if not self._tx.active:
             raise TransactionLostError(self._table.no, write.row, error) from error
         write.reason = str(error)[:REASON_CHARACTERS]
-
-
-class _Feed(Iterator[Parameters]):
-    """Hands out parameters one by one and knows how many were taken."""
-
-    def __init__(self, group: Sequence[tuple[RowWrite, Parameters]]) -> None:
-        self._group = group
-        self.next = 0
-
-    def __next__(self) -> Parameters:
-        if self.next == len(self._group):
-            raise StopIteration
-        self.next += 1
-        return self._group[self.next - 1][1]
 
 
 def is_row_level(error: Exception) -> bool:

@@ -76,9 +76,9 @@ class Group:
             self.rejected_highest = tuple(sorted((*self.rejected_highest, hlc)))[-REJECTED_PER_GROUP:]
         self.changed = True
 
-    def settle(self, hlc: Hlc) -> None:
-        """An event that may have been rejected before got another verdict."""
-        self.forgive(lambda rejected: rejected == hlc)
+    def settle(self, *clocks: Hlc) -> None:
+        """Events that may have been rejected before got another verdict."""
+        self.forgive(lambda rejected: rejected in clocks)
 
     def forgive(self, is_void: Callable[[Hlc], bool]) -> None:
         """Rejected events that would be dropped now are not waited for any more."""

@@ -408,7 +408,7 @@ def test_keys_of_several_columns(tmp_path: Path) -> None:
 def test_no_trigger_of_the_file_says_what_an_older_sqlite_does_not_read(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     found = [sql for (sql,) in bench.sql("SELECT upper(sql) FROM sqlite_master WHERE type = 'trigger'")]
-    assert len(found) == 7
+    assert len(found) == 6
     newer = ("ON CONFLICT", "RETURNING", "UPDATE FROM", "IIF(", "->", "NULLS ", "FILTER", "OVER (")
     assert [sql for sql in found if any(word in sql for word in newer)] == []
 

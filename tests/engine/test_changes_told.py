@@ -236,7 +236,7 @@ def test_a_change_kept_by_an_earlier_program_is_still_read(tmp_path: Path) -> No
     (change,) = told(bench)
     assert (shape(change), change.partial) == (("upsert", True, {"a": 1}, [], []), False)
     assert changes.unpack(earlier) == changes.unpack(stored)
-    assert len(RowChange._fields) > 7
+    assert len(RowChange.__struct_fields__) > 7
 
 
 # --- a subscriber that was away

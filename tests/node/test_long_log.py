@@ -20,6 +20,7 @@ from meshnode.node.founding import found
 from meshnode.node.home import Home
 from meshnode.node.local import LocalNode, open_local
 from meshnode.store import logcounts, queries
+from meshnode.store.database import Tx, no_fault
 
 STEP = 100  # instructions between two counts
 SHORT, LONG = 20_000, 60_000  # events: both beyond every bound on what is looked at
@@ -60,6 +61,7 @@ async def of_length(folder: Path, events: int) -> Home:
         )
         connection.execute(f"INSERT INTO {TABLE} {numbers} SELECT 'more' || i, 'title', 0 FROM n")
         connection.execute("UPDATE meshnode_meta SET value = value + ? WHERE name = 'next_position'", (events,))
+        logcounts.count_again(Tx(connection, no_fault))
         connection.commit()
     return home
 
