@@ -2,14 +2,13 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from typing import TypeAlias
 
 import msgspec
 
 from meshnode.engine.keyring import Keyring
-from meshnode.errors import EnvelopeError
-from meshnode.model.event import Event, open_event_untrusted, reopen_event
+from meshnode.model.event import Event, open_events_untrusted
 
 
 class Verified(msgspec.Struct, frozen=True, gc=False):
@@ -33,28 +32,21 @@ Checked: TypeAlias = Verified | Refused
 
 def verify_untrusted(events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int) -> list[Checked]:
     """Check every event by itself; never raises for what is in one. Any thread may run it."""
-    key_of = keyring.key_of
-    return [_verify_one_untrusted(data, mesh_id, key_of, generation) for data in events]
-
-
-def accept_passed(
-    events: Sequence[bytes], passed: Sequence[int], *, mesh_id: bytes, keyring: Keyring, generation: int
-) -> list[Checked]:
-    """What `verify_untrusted` finds, where another process found already which events pass every check of it.
-
-    Whatever did not pass there is checked here, which gives the reason: nothing is refused on another's word.
-    """
-    key_of = keyring.key_of
     return [
-        Verified(reopen_event(data), generation) if good else _verify_one_untrusted(data, mesh_id, key_of, generation)
-        for data, good in zip(events, passed, strict=True)
+        Verified(each, generation) if isinstance(each, Event) else Refused(data, each.reason, str(each), generation)
+        for data, each in zip(
+            events, open_events_untrusted(events, mesh_id=mesh_id, key_of=keyring.key_of), strict=True
+        )
     ]
 
 
-def _verify_one_untrusted(
-    data: bytes, mesh_id: bytes, key_of: Callable[[bytes], bytes | None], generation: int
-) -> Checked:
-    try:
-        return Verified(open_event_untrusted(data, mesh_id=mesh_id, key_of=key_of), generation)
-    except EnvelopeError as error:
-        return Refused(data, error.reason, str(error), generation)
+def accept_opened(
+    events: Sequence[bytes], opened: Sequence[Event | None], *, mesh_id: bytes, keyring: Keyring, generation: int
+) -> list[Checked]:
+    """What `verify_untrusted` finds, where another process opened the events that pass every check of it.
+
+    Whatever did not pass there is checked here, which gives the reason: nothing is refused on another's word.
+    """
+    others = [data for data, event in zip(events, opened, strict=True) if event is None]
+    checked = iter(verify_untrusted(others, mesh_id=mesh_id, keyring=keyring, generation=generation))
+    return [next(checked) if event is None else Verified(event, generation) for event in opened]

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import lru_cache
 from typing import Any, Final, NamedTuple, TypeAlias
 
@@ -11,7 +11,7 @@ import msgspec
 
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
-from meshnode.errors import CodecError, MalformedError, UsageError
+from meshnode.errors import CodecError, EnvelopeError, MalformedError, UsageError
 from meshnode.limits import EVENT_BYTES, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.hlc import U64_MAX, Hlc, Rank, rank_bytes
 from meshnode.model.site import SiteKey
@@ -108,17 +108,41 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
 
 def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> Event:
     """Size, envelope, signer, signature, shape: the first that fails raises its EnvelopeError (profile §6)."""
-    envelope = split_event_untrusted(data)
-    cose.check_envelope(envelope, external_aad=mesh_id, key_of=key_of)
-    return parse_event_untrusted(envelope, data)
+    (opened,) = open_events_untrusted([data], mesh_id=mesh_id, key_of=key_of)
+    if isinstance(opened, EnvelopeError):
+        raise opened
+    return opened
 
 
-def reopen_event(data: bytes) -> Event:
-    """The event of bytes that passed `open_event_untrusted` before, with none of its checks."""
-    envelope = split_event_untrusted(data)
-    columns, key, _, table, logical, schema, physical = cbor.load_untrusted(envelope.payload).values()
-    key_bytes = cbor.dump(key, floats=False)
-    return Event(envelope.kid, blake3_256(data), data, schema, table, key, key_bytes, columns, Hlc(physical, logical))
+def open_events_untrusted(
+    events: Sequence[bytes], *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]
+) -> list[Event | EnvelopeError]:
+    """What `open_event_untrusted` returns or raises, of each.
+
+    All signatures come before all payloads, which is a tenth faster: taking turns, libsodium and the interpreter push
+    each other out of the processor's caches.
+    """
+    signed: list[cose.Envelope | EnvelopeError] = []
+    for data in events:
+        try:
+            envelope = split_event_untrusted(data)
+            cose.check_envelope(envelope, external_aad=mesh_id, key_of=key_of)
+            signed.append(envelope)
+        except EnvelopeError as error:
+            signed.append(_bare(error))
+    opened: list[Event | EnvelopeError] = []
+    for data, each in zip(events, signed, strict=True):
+        try:
+            opened.append(parse_event_untrusted(each, data) if isinstance(each, cose.Envelope) else each)
+        except EnvelopeError as error:
+            opened.append(_bare(error))
+    return opened
+
+
+def _bare(error: EnvelopeError) -> EnvelopeError:
+    """Without the frames that it came through: they hold whatever was decoded of the event."""
+    error.__context__ = None
+    return error.with_traceback(None)
 
 
 def author_event(

@@ -12,21 +12,25 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+import msgspec
+
 import meshnode
-from meshnode.node.verifierprocess import PASSED, REFUSED, Asked, encode
+from meshnode.model.event import Event
+from meshnode.node.verifierprocess import HEAD_BYTES, Asked, encode, events_of
 
 ANSWER_S: Final = 30.0  # for one batch, which takes a twentieth of a second: against a process that hangs
 IDLE_S: Final = 10.0  # without a batch, until the process ends
 LOOK_S: Final = 1.0  # between two looks at whether either is over
 END_S: Final = 5.0  # for a process whose input ended, until it is killed
 
+_GROWTH: Final = 4  # times the bytes of a question that an answer may have: keys come twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.node.verifierprocess import main; main()"
 _FLAGS: Final = ("CREATE_NEW_PROCESS_GROUP", "CREATE_NO_WINDOW")  # on Windows
 _KEPT: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # of the environment: what Python starts by
 
 
 class VerifierProcess:
-    """One process; OSError from `passed` means that it is of no use any more."""
+    """One process; OSError from `opened` means that it is of no use any more."""
 
     def __init__(self, command: Sequence[str], *, answer_s: float = ANSWER_S, idle_s: float = IDLE_S) -> None:
         """Start it; OSError where that cannot be."""
@@ -56,22 +60,19 @@ class VerifierProcess:
         """The number of the process."""
         return self._process.pid
 
-    def passed(self, asked: Asked) -> bytes:
-        """Which events pass, a byte each. OSError: it died, hangs or answers what is no answer."""
+    def opened(self, asked: Asked) -> list[Event | None]:
+        """The events that pass, None for each other one. OSError: it died, hangs or answers what is no answer."""
+        question = encode(asked)
         self._turn(asked=True)
         try:
-            self._requests.write(encode(asked))
+            self._requests.write(question)
             self._requests.flush()
-            answer = self._answers.read(len(asked.events))
-        except ValueError:  # the pipe is closed
-            raise OSError("it was ended") from None
+            length = int.from_bytes(self._answers.read(HEAD_BYTES))
+            return events_of(asked, self._answers.read(min(length, _GROWTH * len(question))))
+        except (ValueError, msgspec.DecodeError):  # a pipe that is closed too
+            raise OSError("it ended, or what it answers is no answer") from None
         finally:
             self._turn(asked=False)
-        if len(answer) < len(asked.events):
-            raise OSError("it ended before it answered")
-        if not set(answer) <= {PASSED, REFUSED}:
-            raise OSError("what it answers is no answer")
-        return answer
 
     def close(self) -> None:
         """End it, and wait until it is gone."""

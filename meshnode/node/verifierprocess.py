@@ -1,60 +1,62 @@
-"""A process that verifies events for a node: it holds no key, opens no file, and ends when its input does.
+"""A process that verifies events for a node: it holds no secret, opens no file, and ends when its input does.
 
-It says of each event whether it passes the door's first step (profile §6), and nothing else: what does not pass is
-looked at again by the node, which gives the reason. Signatures are verified without the GIL, but every one of them
-gives it up and takes it back, and the writer does the same with every statement: in one process they spend their time
-waking each other.
+It tells what each event that passes the door's first step (profile §6) says, and nothing of the others: those are
+looked at again by the node, which gives the reason. Signatures are verified without the GIL, but a thread needs it back
+after every one of them, and waits for a writer that keeps it for milliseconds.
 """
 
 from __future__ import annotations
 
 import sys
-from collections.abc import Callable
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final, TypeAlias
 
 import msgspec
 
-from meshnode.errors import EnvelopeError
-from meshnode.model.event import open_event_untrusted
+from meshnode.model.event import Event, open_events_untrusted
+from meshnode.model.hlc import Hlc
 
-HEAD_BYTES: Final = 4  # the length of what is asked, in network order
-REFUSED: Final = 0
-PASSED: Final = 1
+HEAD_BYTES: Final = 4  # the length of a question or an answer, in network order
+
+_Said: TypeAlias = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc]
+_Opened: TypeAlias = tuple[bytes, bytes, _Said]
+"""The fields of an event before its bytes, which the node has, and those behind them."""
+
+_decode_answer = msgspec.msgpack.Decoder(list[_Opened | None]).decode
 
 
 class Asked(msgspec.Struct, frozen=True, array_like=True):
-    """One batch; the answer is one byte for each event of it, PASSED or REFUSED."""
+    """One batch."""
 
     mesh_id: bytes
     keys: list[tuple[bytes, bytes]]  # site and public key of whoever may have signed
     events: list[bytes]
 
 
-def encode(asked: Asked) -> bytes:
-    """What is written to the process."""
-    body = msgspec.msgpack.encode(asked)
-    return len(body).to_bytes(HEAD_BYTES, "big") + body
+def encode(message: Asked | list[_Opened | None]) -> bytes:
+    """What goes through a pipe, either way."""
+    body = msgspec.msgpack.encode(message)
+    return len(body).to_bytes(HEAD_BYTES) + body
 
 
-def answer(asked: Asked) -> bytes:
-    """Which events pass."""
-    key_of = dict(asked.keys).get
-    return bytes(_passes_untrusted(data, asked.mesh_id, key_of) for data in asked.events)
+def events_of(asked: Asked, answer: bytes) -> list[Event | None]:
+    """The events that passed, None for each other one; ValueError or DecodeError where it is no answer to this."""
+    return [
+        None if opened is None else Event(opened[0], opened[1], data, *opened[2])
+        for data, opened in zip(asked.events, _decode_answer(answer), strict=True)
+    ]
 
 
-def _passes_untrusted(data: bytes, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> int:
-    try:
-        open_event_untrusted(data, mesh_id=mesh_id, key_of=key_of)
-    except EnvelopeError:
-        return REFUSED
-    return PASSED
+def _told(event: Event) -> _Opened:
+    return event.site, event.event_id, (event.schema, event.table, event.key, event.key_bytes, event.columns, event.hlc)
 
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:
     """Answer batch after batch until there are no more."""
     decoder = msgspec.msgpack.Decoder(Asked)
     while len(head := requests.read(HEAD_BYTES)) == HEAD_BYTES:
-        answers.write(answer(decoder.decode(requests.read(int.from_bytes(head, "big")))))
+        asked = decoder.decode(requests.read(int.from_bytes(head)))
+        opened = open_events_untrusted(asked.events, mesh_id=asked.mesh_id, key_of=dict(asked.keys).get)
+        answers.write(encode([_told(each) if isinstance(each, Event) else None for each in opened]))
         answers.flush()
 
 

@@ -3,8 +3,11 @@
 from __future__ import annotations
 
 import logging
+import os
+import signal
 import subprocess
 import sys
+import threading
 from collections.abc import Sequence
 from contextlib import closing
 from pathlib import Path
@@ -13,16 +16,17 @@ import pytest
 from support.engines import members
 from support.records import MESH_ID, site_key
 
-from meshnode.engine.verify import Checked, verify_untrusted
+from meshnode.engine.verify import Checked, Verified, verify_untrusted
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.node import verifier, verifiers
 from meshnode.node.verifier import VerifierProcess, command
-from meshnode.node.verifierprocess import PASSED, REFUSED, Asked
+from meshnode.node.verifierprocess import Asked, encode
 from meshnode.node.verifiers import MANY_EVENTS, SOME_EVENTS, Door, Verifiers
 
 AUTHOR, STRANGER = site_key(1), site_key(9)
 DOOR = Door(MESH_ID, members([AUTHOR.public_key]), 7)
+ONE_REFUSED = repr(encode([None]))
 
 
 def signed(number: int, key: object = None, mesh_id: bytes = MESH_ID) -> bytes:
@@ -33,8 +37,8 @@ def signed(number: int, key: object = None, mesh_id: bytes = MESH_ID) -> bytes:
         schema="main",
         table="notes",
         row_key={"id": f"{number}"},
-        columns={"n": number, "x": 0.5, "blob": b"\x00", "title": None},
-        hlc=Hlc(1_000, number),
+        columns={"n": number, "x": 0.5, "blob": b"\x00", "title": None, "t": True, "z": -0.0, "low": -(2**63)},
+        hlc=Hlc(2**64 - 1, number),
     ).data
 
 
@@ -74,19 +78,20 @@ def test_a_process_says_which_events_pass() -> None:
     events = all_sorts()
     keys = [(AUTHOR.site, AUTHOR.public_key)]
     with closing(ordinary()) as process:
-        answer = process.passed(Asked(MESH_ID, keys, events))
-        assert [at for at, each in enumerate(answer) if each == REFUSED] == [3, 13, 23, 33, 43, 53]
-        assert set(answer) == {PASSED, REFUSED}
-        assert process.passed(Asked(MESH_ID, [], events[:1])) == bytes([REFUSED])
+        answer = process.opened(Asked(MESH_ID, keys, events))
+        assert [at for at, each in enumerate(answer) if each is None] == [3, 13, 23, 33, 43, 53]
+        opened = [each.event for each in here(events) if isinstance(each, Verified)]
+        assert repr([each for each in answer if each is not None]) == repr(opened)  # True is not 1, nor -0.0 0
+        assert process.opened(Asked(MESH_ID, [], events[:1])) == [None]
 
 
 def test_what_a_process_finds_is_what_is_found_here(rush: list[bytes]) -> None:
     events = all_sorts()
     with closing(Verifiers(ordinary)) as pool:
         assert pool.verify(events, DOOR).result() == here(events)
-        assert pool.pid is None  # few events are no reason to start one
+        assert not pool.pids  # few events are no reason to start one
         pool.verify(rush, DOOR).result()
-        assert pool.pid is not None
+        assert pool.pids
         assert pool.verify(events, DOOR).result() == here(events)
         assert pool.verify(events[:3], DOOR).result() == here(events[:3])
 
@@ -97,7 +102,7 @@ def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
     with closing(Verifiers(ordinary, now=lambda: float(next(seconds)))) as pool:
         for _ in range(4):
             pool.verify(rush[: MANY_EVENTS // 2], DOOR).result()
-        assert pool.pid is None
+        assert not pool.pids
 
 
 @pytest.mark.parametrize(
@@ -106,7 +111,7 @@ def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
         "",  # ends at once
         "import sys; sys.stdin.buffer.read(9)",  # dies at work
         "import sys; sys.stdin.buffer.read(9); sys.stdout.write('garbage' * 99)",
-        "import sys; sys.stdin.buffer.read(9); sys.stdout.write('\\1')",  # answers one event
+        f"import sys; sys.stdout.buffer.write({ONE_REFUSED}); sys.stdout.flush(); sys.stdin.buffer.read()",
     ],
 )
 def test_a_process_of_no_use_is_done_without(program: str, rush: list[bytes], caplog: pytest.LogCaptureFixture) -> None:
@@ -121,7 +126,7 @@ def test_a_process_of_no_use_is_done_without(program: str, rush: list[bytes], ca
         for _ in range(3):
             assert pool.verify(events, DOOR).result() == here(events)
             pool.verify(rush, DOOR).result()
-        assert pool.pid is None
+        assert not pool.pids
     assert len(begun) == 1
     assert [record.getMessage().split()[0] for record in caplog.records] == ["work-waits"]
 
@@ -131,7 +136,7 @@ def test_a_process_that_hangs_is_killed(rush: list[bytes]) -> None:
     with closing(Verifiers(lambda: saying("import time; time.sleep(3600)", answer_s=0.05))) as pool:
         pool.verify(rush, DOOR).result()
         assert pool.verify(events, DOOR).result() == here(events)
-        assert pool.pid is None
+        assert not pool.pids
 
 
 def test_a_process_that_cannot_start_is_done_without(rush: list[bytes], tmp_path: Path) -> None:
@@ -149,7 +154,7 @@ def test_a_program_that_is_no_python_starts_none(
     assert command() is None
     with closing(Verifiers(verifiers.start)) as pool:
         pool.verify(rush, DOOR).result()
-        assert pool.pid is None
+        assert not pool.pids
 
 
 def test_a_process_that_nobody_asks_ends(rush: list[bytes]) -> None:
@@ -158,18 +163,47 @@ def test_a_process_that_nobody_asks_ends(rush: list[bytes]) -> None:
     assert line is not None
     with closing(Verifiers(lambda: VerifierProcess(line, idle_s=0.01))) as pool:
         pool.verify(rush, DOOR).result()
-        first = pool._process
+        first = pool._seats[-1].process
         assert first is not None
         first._process.wait()
         first._over.wait()
         pool.verify(rush, DOOR).result()
-        assert pool._process is not first
+        assert pool._seats[-1].process is not first
 
 
 def test_a_process_is_given_no_secret_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHNODE_PASSPHRASE", "a secret")
-    with closing(saying("import os, sys; sys.stdout.write(chr('MESHNODE_PASSPHRASE' in os.environ))")) as process:
-        assert process.passed(Asked(MESH_ID, [], [b""])) == bytes([False])
+    program = "import os, sys; sys.stdin.buffer.read(1); assert 'MESHNODE_PASSPHRASE' not in os.environ"
+    with closing(saying(f"{program}; sys.stdout.buffer.write({ONE_REFUSED})")) as process:
+        assert process.opened(Asked(MESH_ID, [], [b""])) == [None]
+
+
+def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) -> None:
+    seconds = [0.0]
+    with closing(Verifiers(ordinary, now=lambda: seconds[0])) as pool:
+        pool.verify(rush, DOOR).result()
+        os.kill(*pool.pids, signal.SIGKILL)
+        for _ in range(2):
+            assert pool.verify(rush, DOOR).result() == here(rush)
+        assert not pool.pids
+        seconds[0] += verifiers.AGAIN_S
+        pool.verify(rush, DOOR).result()
+        assert pool.pids
+
+
+@pytest.mark.parametrize(("cores", "processes"), [(1, 1), (2, 2), (64, verifiers.MOST_PROCESSES)])
+def test_batches_that_wait_have_a_process_for_each_core(cores: int, processes: int, rush: list[bytes]) -> None:
+    side_by_side = threading.Barrier(processes, timeout=60)
+
+    def start() -> VerifierProcess:
+        side_by_side.wait()
+        return ordinary()
+
+    batches = [[*rush, signed(number)] for number in range(12)]
+    with closing(Verifiers(start, cores=cores)) as pool:
+        begun = [pool.verify(batch, DOOR) for batch in batches]
+        assert [each.result() for each in begun] == [here(batch) for batch in batches]
+        assert len(pool.pids) == processes
 
 
 def test_a_process_ends_with_the_node_that_was_killed() -> None:
@@ -179,7 +213,7 @@ def test_a_process_ends_with_the_node_that_was_killed() -> None:
         "from meshnode.node.verifier import VerifierProcess, command\n"
         "from meshnode.node.verifierprocess import Asked\n"
         "process = VerifierProcess(command())\n"
-        "process.passed(Asked(b'', [], [b'']))\n"
+        "process.opened(Asked(b'', [], [b'']))\n"
         "print(process.pid, flush=True)\n"
         "sys.stdin.read()\n"
     )
