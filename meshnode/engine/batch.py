@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field
 
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.names import TableEntry
 from meshnode.store.tables import Destination
 from meshnode.store.watermarks import Group
@@ -21,6 +21,7 @@ class Signer:
     retired: bool
     newest: Hlc | None  # highest clock in the log, this batch included
     pending: dict[Hlc, tuple[bytes, ...]] = field(default_factory=dict)  # ids appended by this batch, by clock
+    gap: tuple[Hlc, Hlc] = (ZERO, ZERO)  # the log has no clock from the first up to below the second
     held_bytes: int = -1  # -1: not looked up yet
     unknown_groups: int = -1
     unkept: Group | None = None  # what was rejected of groups that are not remembered

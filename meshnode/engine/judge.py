@@ -115,7 +115,12 @@ class Judge:
             return False
         others = signer.pending.get(hlc, ())
         signer.pending[hlc] = (*others, event.event_id)
-        return bool(others) or log.has_clock(self._tx, signer.no, hlc)
+        if others or signer.gap[0] <= hlc < signer.gap[1]:
+            return bool(others)
+        # A whole backlog lies below a live event that went ahead of it: one look serves all up to the next clock.
+        following = log.clock_from(self._tx, signer.no, hlc)
+        signer.gap = (hlc, following or signer.newest)
+        return following == hlc
 
     def finish(self) -> None:
         """Let later batches know the highest clocks."""
@@ -135,6 +140,8 @@ class Judge:
             return False
         if event.event_id in signer.pending.get(event.hlc, ()):
             return True
+        if signer.gap[0] <= event.hlc < signer.gap[1]:
+            return False
         return any(data == event.data for _, data in log.find(self._tx, signer.no, event.hlc, event.event_id))
 
     def _may_hold(self, event: Event, signer: Signer, target: Target) -> bool:

@@ -95,6 +95,16 @@ def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
     return found.fetchone() is not None
 
 
+def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
+    """The lowest clock of a site that is not below this one."""
+    found = tx.execute(
+        "SELECT physical, logical FROM meshnode_log WHERE site_no = ? AND (physical, logical) >= (?, ?)"
+        " ORDER BY physical, logical LIMIT 1",
+        (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
+    ).fetchone()
+    return None if found is None else Hlc(from_sql(found[0]), from_sql(found[1]))
+
+
 def newest(tx: Tx, site_no: int) -> Hlc | None:
     """The highest clock of a site."""
     found = tx.execute(

@@ -47,3 +47,16 @@ def test_each_change_tells_the_old_values_of_its_own_row_in_few_statements(tmp_p
     statements.clear()
     bench.deliver([bench.event(2, 2000 + at, {"id": key}, {"a": 1}) for at, key in enumerate(keys)])
     assert len(statements) < 50
+
+
+def test_a_backlog_below_a_live_event_is_not_looked_up_event_by_event(tmp_path: Path) -> None:
+    bench = Bench(tmp_path)
+    bench.engine.register_table(PLAIN)
+    events = [bench.event(2, at, {"id": at}, {"a": 1}) for at in range(300)]
+    bench.deliver([events[0], events[150], events[299]])
+    statements: list[str] = []
+    bench.fault = statements.append
+    verdicts = bench.deliver([*events, events[298]])
+    assert [at for at, verdict in enumerate(verdicts) if verdict != "applied"] == [0, 150, 299, 300]
+    assert len(statements) < 50
+    assert "hlc-reuse" not in bench.notices()
