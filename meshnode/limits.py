@@ -40,6 +40,7 @@ LIVE_WAITING = 128  # own new events that may wait for it; of more only the newe
 UNCOMMITTED_BYTES = 2 * MIB  # of a peer's frames that are not on disk here; beyond it the link's window stays shut
 LEAVING_LINKS = 4  # ended links of one peer with jobs under way; against reconnecting while our disk stands still
 COMMIT_EVENTS = 256  # events in one receiving transaction, beyond its first frame; against others waiting for it
+JOIN_S = 0.005  # seconds for which further jobs join a transaction; against its first one waiting for their like
 STORED_ACK_WINDOWS = 2  # windows of acks kept to answer repeats byte for byte
 GENESIS_REWIND_MS = 60_000  # milliseconds between rewinds to genesis for one peer; against a peer that keeps forgetting
 CYCLE_MS = 30_000  # milliseconds at the latest between two sync cycles

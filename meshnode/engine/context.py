@@ -68,6 +68,9 @@ class Context:
         self.silent: Callable[[], bool] = lambda: False  # whether nothing may be authored for the time being
         self.shared = SharedBatches()
         self.coverages: dict[tuple[str, str], Coverage] = {}  # by (schema, table), what backfills walk through
+        self.commits = 0
+        self.before_commit: Callable[[], None] | None = None  # does further jobs in the next transaction
+        self._joined: Tx | None = None  # that transaction, while it does
         self._load_membership = load_membership
         self._stale = True
         self._membership_saved = False
@@ -85,6 +88,9 @@ class Context:
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
         """One durable batch. StoreError where the database fails; every cache is loaded again after any failure."""
+        if self._joined is not None:
+            yield self._joined
+            return
         try:
             with self.db.transaction() as tx:
                 if self._stale:
@@ -92,9 +98,11 @@ class Context:
                 tx.adopted = self.db.shared = bool(self.adopted)
                 self._notice_schema_change(tx)
                 yield tx
+                self._let_join(tx)
                 surfaced = self._save(tx)
                 if tx.log_touched:
                     self.shared.clear()
+            self.commits += 1
             self.last_change = self.next_change - 1
             self._membership_saved, self._kept_membership = True, self.membership
             if not self._schema_changed:
@@ -115,6 +123,8 @@ class Context:
 
         The row at fault is then withheld. Whoever commits events uses this rather than `transaction`.
         """
+        if self._joined is not None:
+            return work(self._joined)
         self._restartable = True
         try:
             while True:
@@ -129,6 +139,17 @@ class Context:
             self._restartable = False
             if not self.is_rewriting:  # what is done in several transactions begins again, and comes to that row again
                 self.barred.clear()
+
+    def _let_join(self, tx: Tx) -> None:
+        """Group commit (engine/together.py), unless a job would find things otherwise than in its own transaction."""
+        join, self.before_commit = self.before_commit, None
+        if join is None or self._schema_changed or self.barred:
+            return
+        self._joined = tx
+        try:
+            join()
+        finally:
+            self._joined = None
 
     def drop_coverages(self, tx: Tx) -> None:
         """What was brought together for backfills may be ahead of what is stored: it is made again."""

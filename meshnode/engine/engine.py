@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
 from meshnode.codec import cbor
 from meshnode.engine import capture, growth, registry, takeback, untried
@@ -12,6 +12,7 @@ from meshnode.engine.environment import Environment
 from meshnode.engine.membership import load_membership
 from meshnode.engine.policy import NOBODY
 from meshnode.engine.registry import TableSpec
+from meshnode.engine.together import commit_together
 from meshnode.engine.verify import Checked, verify_untrusted
 from meshnode.engine.write import LocalChange, write_changes
 from meshnode.errors import StoreError
@@ -22,6 +23,7 @@ from meshnode.store import epochs, held, meta, schema
 from meshnode.store.database import Database, Tx
 from meshnode.store.names import TableEntry
 from meshnode.store.tables import Destination
+from meshnode.store.writer import Job
 
 
 class Engine:
@@ -96,6 +98,10 @@ class Engine:
     def write(self, changes: Sequence[LocalChange]) -> list[Event]:
         """Author, apply and keep local changes; on disk when this returns."""
         return self.context.transact(lambda tx: write_changes(self.context, tx, changes))
+
+    def together(self, first: Job, waiting: Iterable[Job]) -> None:
+        """Do jobs of the writer with one commit, as far as they allow it."""
+        commit_together(self.context, first, waiting)
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NOBODY) -> Destination:
         """Create or check a table, make it a destination, apply what was held for it, adopt the rows that it has."""

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import AsyncIterator
+from functools import partial
 from typing import Final, Protocol, TypeAlias
 
 from meshnode.errors import NotFoundError
@@ -54,20 +55,25 @@ class ChangeFeed:
         if named is not None and named not in {view.table for view in await self.storage.read(reading.table_views)}:
             raise NotFoundError(f"table {quoted(named)} is not registered: add it first")
         place = await self.storage.read(lambda tx: following.begin(tx, since))
+        storage, ahead = self.storage, None
+        read = partial(_read_page, named, with_rows)
         while not self._ended():
-            rung, before, known = self.storage.changed.listen(), place, self.storage.last_change()
-
-            def read(tx: Tx, at: following.Place = place) -> tuple[ChangePage, following.Place]:
-                found, then = following.read_on(tx, at, lambda text: named in (None, text), CHANGE_PAGE)
-                rows = reading.rows_of(tx, found) if with_rows else [None] * len(found)
-                return list(zip(found, rows, strict=True)), then
-
-            page, place = await self.storage.read(read)
+            rung, before, known = storage.changed.listen(), place, storage.last_change()
+            # What was read ahead is older than `known`: that it found nothing would not say that there is nothing.
+            page, place = ahead if ahead and ahead[1] != place else await storage.read(partial(read, place))
             if page:
                 yield page
             told = place == before or (known is not None and place == following.Place(known))
-            while told and not self._ended():
-                await self.storage.changed.wait(rung, self._poll_s())
-                rung = self.storage.changed.listen()
-                if known is None or self.storage.last_change() != known:
-                    break  # most rings are of the delivery to a peer, and tell no subscriber anything
+            with storage.ahead.standing(partial(read, place)) as standing:
+                while told and not self._ended():
+                    await storage.changed.wait(rung, self._poll_s())
+                    rung = storage.changed.listen()
+                    if known is None or storage.last_change() != known:
+                        break  # most rings are of the delivery to a peer, and tell no subscriber anything
+            ahead = standing.found
+
+
+def _read_page(table: str | None, with_rows: bool, at: following.Place, tx: Tx) -> tuple[ChangePage, following.Place]:
+    found, then = following.read_on(tx, at, lambda text: table in (None, text), CHANGE_PAGE)
+    rows = reading.rows_of(tx, found) if with_rows else [None] * len(found)
+    return list(zip(found, rows, strict=True)), then

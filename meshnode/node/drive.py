@@ -66,7 +66,7 @@ class Jobs(Protocol):
 
     async def open_link(self, peer: bytes) -> LinkState: ...
 
-    async def advance(self, peer: bytes, job: Advance, offered: Filter) -> Advanced | None: ...
+    def advance(self, peer: bytes, job: Advance, offered: Filter) -> Awaitable[Advanced | None]: ...
 
     async def resend(self, peer: bytes, job: Resend, offered: Filter) -> tuple[StagedFrame, ...] | None: ...
 
@@ -277,6 +277,8 @@ class PeerDriver:
                     self._note(kind, text)
                 case Commit():
                     self._spawn(self._commit(effect, self._ahead.take(effect.frames)))
+                case Advance():  # asked for at once, so that it finds the transaction of the write that it follows
+                    self._spawn(self._advance(self._jobs.advance(self.peer, effect, self.offered)))
                 case _:
                     self._spawn(self._work(effect))
         self._set_timer()
@@ -312,7 +314,7 @@ class PeerDriver:
                     self._hooks.rolled_back(self)
                 self.requests(await self._jobs.ask_own_history(self.peer, everything=everything))
             case _:
-                await self._send_job(effect)
+                await self._send_job(self._sent(effect))
 
     async def _commit(self, job: Commit, begun: dict[int, Future[Sequence[Checked]]]) -> None:
         result = await self._jobs.receive(self.peer, job, await verified(begun))
@@ -321,10 +323,16 @@ class PeerDriver:
         if result is not None:
             self._hooks.committed(self, result)
 
-    async def _send_job(self, job: Effect) -> None:
+    async def _advance(self, asked: Awaitable[Advanced | None]) -> None:
+        async def advanced() -> list[Effect]:
+            return self.session.advanced(await asked, self._now_ms())
+
+        await self._send_job(advanced())
+
+    async def _send_job(self, job: Awaitable[list[Effect]]) -> None:
         """A job of our own stream; state that cannot be read stops that stream and nothing else (NEOTH)."""
         try:
-            effects = await self._sent(job)
+            effects = await job
         except CorruptStateError as error:
             effects = self.session.stream_failed(str(error), self._now_ms())
         self._carry_out(effects)
@@ -332,8 +340,6 @@ class PeerDriver:
 
     async def _sent(self, job: Effect) -> list[Effect]:
         match job:
-            case Advance():
-                return self.session.advanced(await self._jobs.advance(self.peer, job, self.offered), self._now_ms())
             case Resend():
                 return self.session.resent(await self._jobs.resend(self.peer, job, self.offered), self._now_ms())
             case NewEpoch():

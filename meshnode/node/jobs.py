@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from concurrent.futures import Future
 from typing import TypeVar
 
@@ -61,12 +61,11 @@ class StoreJobs:
         """What a new session starts from."""
         return await self._run(peer, lambda context: links.open_link(context, peer, PATH))
 
-    async def advance(self, peer: bytes, job: Advance, offered: Filter) -> Advanced | None:
-        """Settle acks and stage further frames."""
-        return await self._run(
-            peer,
-            lambda context: outbox.advance(
-                context,
+    def advance(self, peer: bytes, job: Advance, offered: Filter) -> Awaitable[Advanced | None]:
+        """Settle acks and stage further frames; it has its turn when this returns."""
+        return self._storage.submit(
+            lambda engine: outbox.advance(
+                engine.context,
                 peer,
                 PATH,
                 epoch=job.epoch,
@@ -82,6 +81,8 @@ class StoreJobs:
                 linked=job.linked,
                 offer_to=job.offer_to,
             ),
+            peer,
+            joinable=True,
         )
 
     async def resend(self, peer: bytes, job: Resend, offered: Filter) -> tuple[StagedFrame, ...] | None:

@@ -175,7 +175,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
             context = engine.context
             return context.transact(lambda tx: receipt_of(context, tables, write_rows(context, tx, writes)))
 
-        return await self._write(write)
+        return await self._write(write, joinable=True)
 
     # --- retention
 
@@ -306,7 +306,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
             context = engine.context
             return context.transact(lambda tx: receipt_of(context, [table], write_changes(context, tx, changes)))
 
-        return await self._write(write)
+        return await self._write(write, joinable=True)
 
 
 @asynccontextmanager

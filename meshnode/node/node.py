@@ -458,13 +458,20 @@ class Node(Embedding, Reloading, LocalNode):
         if self._network is not None:
             self._network.log_grew()
 
-    async def _write(self, job: Callable[[Engine], T]) -> T:
+    async def _write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
         if self._recovering():
             raise BusyError(
                 "this node was restored from an older copy and waits for its own history from a peer, half a minute at "
                 "most: try again"
             )
-        result = await self.storage.write(job)
-        self._log_grew()
-        await asyncio.sleep(0)  # links ask the writer for what is new before the caller goes on, and builds an answer
+        # Where it is the next job, links ask for it beforehand: their frames are then staged in its transaction.
+        is_next = joinable and not any(self.storage.jobs_waiting())
+        written = self.storage.submit(job, joinable=joinable)
+        if is_next:
+            self._log_grew()
+        else:
+            written.add_done_callback(lambda _: self._log_grew())
+            written = asyncio.shield(written)  # what a cancelled caller wrote goes out too
+        result = await written
+        await asyncio.sleep(0)  # links have their turn before the caller goes on, and builds an answer
         return result

@@ -73,7 +73,7 @@ class Projecting(Stored):
 
             return context.transact(work)
 
-        return await self._write(write)
+        return await self._write(write, joinable=True)
 
 
 class _Schema(NamedTuple):

@@ -6,23 +6,25 @@ import asyncio
 import logging
 import secrets
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import closing, suppress
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.engine.environment import Environment
 from meshnode.errors import ClosedError, MeshError, StoreError, UsageError
+from meshnode.limits import JOIN_S
 from meshnode.model.logevent import LogEvent, log_event
 from meshnode.model.site import SiteKey, short_text
 from meshnode.node.bell import Bell
 from meshnode.node.databases import DatabaseFile
 from meshnode.node.meter import Meter
 from meshnode.node.noticelog import NoticeLog
+from meshnode.node.readahead import ReadAhead
 from meshnode.store.database import Tx
 from meshnode.store.notices import Notice
 from meshnode.store.schema import check_readable
-from meshnode.store.writer import OWN, Writer, writer_executor
+from meshnode.store.writer import OWN, Job, Writer, writer_executor
 
 if TYPE_CHECKING:
     from meshnode.engine.engine import Engine
@@ -59,6 +61,7 @@ class Storage:
         self.file = file
         self.meter = meter or Meter(time.monotonic)
         self.changed = Bell()
+        self.ahead = ReadAhead()
         self._closing = False
         self._following = False  # rows are being brought up to a changed schema or membership
         self._notices = NoticeLog(time.monotonic)
@@ -66,7 +69,7 @@ class Storage:
         self._reader = file.reader(immutable=engine is None and file.stands_alone)
         self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
         self._verifiers = _verifiers() if engine is not None else None
-        self._writer: Writer | None = Writer(writer_executor()) if engine is not None else None
+        self._writer: Writer | None = Writer(writer_executor(), self._together) if engine is not None else None
 
     @classmethod
     def open(cls, file: DatabaseFile, key: SiteKey | None) -> Storage:
@@ -139,25 +142,70 @@ class Storage:
 
         `lane` is the site of the peer that it serves: peers take turns with each other and with this node's own work.
         """
-        engine, writer, meter = self.engine, self._writer, self.meter
+        return await self.submit(job, lane)
+
+    def submit(
+        self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
+    ) -> asyncio.Future[T]:
+        """As `write`, but the job has its turn when this returns; `joinable` is said in `engine.together`.
+
+        Cancelling the answer does not stop the job: the database decides, and the bell rings all the same.
+        """
+        engine, writer, asked = self.engine, self._writer, self.meter.now()
         assert writer is not None
-        asked = meter.now()
+        loop = asyncio.get_running_loop()
+        answer: asyncio.Future[T] = loop.create_future()
 
-        def run() -> tuple[T, list[Notice]]:
-            begun = meter.now()
-            meter.waits.observe(begun - asked)
-            result = job(engine)
-            self._measure(engine, lane, meter.now() - begun)
-            surfaced = engine.context.take_surfaced()
-            meter.surfaced(surfaced)
-            return result, surfaced
+        def hand_over(done: Future[tuple[T, list[Notice]]]) -> None:
+            with suppress(RuntimeError):  # the loop is gone
+                loop.call_soon_threadsafe(self._written, done, answer)
 
-        # A cancelled caller does not stop a job that runs: the database decides, and the bell rings all the same.
-        result, surfaced = await asyncio.shield(asyncio.wrap_future(_submitted(lambda: writer.submit(run, lane))))
-        self._follow_schema(engine, writer)
+        try:
+            queued = writer.submit(
+                lambda: self._run(engine, job, OWN if joinable else lane, asked), lane, joinable=joinable
+            )
+        except RuntimeError:
+            answer.set_exception(ClosedError(LEFT))
+        else:
+            queued.add_done_callback(hand_over)
+        return answer
+
+    def _run(
+        self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, asked: float
+    ) -> tuple[T, list[Notice]]:
+        """On the writer thread; `source` is whose events it commits."""
+        context, begun = engine.context, self.meter.now()
+        self.meter.waits.observe(begun - asked)
+        last_change = context.last_change
+        result = job(engine)
+        self._measure(engine, source, self.meter.now() - begun)
+        self.ahead.serve(context.db, context.last_change - last_change)
+        surfaced = context.take_surfaced()
+        self.meter.surfaced(surfaced)
+        return result, surfaced
+
+    def _together(self, first: Job, waiting: Iterable[Job]) -> None:
+        def in_time() -> Iterator[Job]:
+            end = self.meter.now() + JOIN_S
+            for job in waiting:
+                yield job
+                if self.meter.now() > end:
+                    return
+
+        self.engine.together(first, in_time())
+
+    def _written(self, done: Future[tuple[T, list[Notice]]], answer: asyncio.Future[T]) -> None:
+        if (error := done.exception()) is not None:
+            if not answer.cancelled():
+                answer.set_exception(error)
+            return
+        result, surfaced = done.result()
+        if not answer.cancelled():
+            answer.set_result(result)
+        assert self._writer is not None
+        self._follow_schema(self.engine, self._writer)
         self._notices.tell(surfaced)
         self.changed.ring()
-        return result
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
         judged = engine.context.take_judged()

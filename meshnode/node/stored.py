@@ -64,8 +64,8 @@ class Stored:
 
     # --- for the running node to refine
 
-    async def _write(self, job: Callable[[Engine], T]) -> T:
-        return await self.storage.write(job)
+    async def _write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
+        return await self.storage.submit(job, joinable=joinable)
 
     def _membership(self, tx: Tx) -> Membership:
         return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))

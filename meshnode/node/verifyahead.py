@@ -42,4 +42,4 @@ class VerifyAhead:
 
 async def verified(begun: dict[int, Future[Sequence[Checked]]]) -> dict[int, Sequence[Checked]]:
     """What was found, once all of it is."""
-    return {no: await asyncio.wrap_future(future) for no, future in begun.items()}
+    return {no: each.result() if each.done() else await asyncio.wrap_future(each) for no, each in begun.items()}

@@ -164,6 +164,18 @@ class Database:
                 raise _store_error(self.path, error) from error
             raise
 
+    @contextmanager
+    def snapshot(self) -> Iterator[Tx]:
+        """Read between two transactions, out of the pages that this connection has in memory."""
+        self._connection.execute("BEGIN")
+        try:
+            yield Tx(self._connection, no_fault)
+        except BaseException as error:
+            _let_go(error)
+            raise
+        finally:
+            self._connection.rollback()
+
     def _give_way(self) -> None:
         """Leave the database alone for as long as the last transaction held it: an application that waits looks only
         now and then whether it can write, and would find it taken each time by one that begins again at once."""

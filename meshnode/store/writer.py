@@ -7,10 +7,12 @@ other peer and as many of this node's: a queue that one of them fills is its own
 from __future__ import annotations
 
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from dataclasses import dataclass, field
+from functools import partial
 from threading import RLock
-from typing import Final, Generic, ParamSpec, TypeVar
+from typing import Any, Final, Generic, ParamSpec, TypeVar
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -53,9 +55,17 @@ class Turns(Generic[J]):
         else:
             del self._peers[lane]
 
+    def peek(self) -> J:
+        """What `next` would give."""
+        return self._own[0] if self._is_own_turn() else next(iter(self._peers.values()))[0]
+
+    def begin_anew(self) -> None:
+        """Whoever had the last turn, the next one may be this node's."""
+        self._own_was_last = False
+
     def next(self) -> J:
         """The job whose turn it is; there has to be one."""
-        self._own_was_last = bool(self._own) and not (self._own_was_last and self._peers)
+        self._own_was_last = self._is_own_turn()
         if self._own_was_last:
             return self._own.popleft()
         lane = next(iter(self._peers))
@@ -65,26 +75,56 @@ class Turns(Generic[J]):
             self._peers[lane] = waiting  # behind every other one
         return job
 
+    def _is_own_turn(self) -> bool:
+        return bool(self._own) and not (self._own_was_last and self._peers)
+
+
+@dataclass(frozen=True, slots=True)
+class Job:
+    """Work and where its answer goes; one that is `joinable` may have its transaction in common with its like."""
+
+    work: Callable[[], Any]
+    joinable: bool = False
+    future: Future[Any] = field(default_factory=Future)
+
+    def attempt(self) -> Callable[[], None]:
+        """Do the work; calling what is returned tells its result, or its error, to whoever waits."""
+        try:
+            return partial(self.future.set_result, self.work())
+        except BaseException as error:  # the future carries whatever the work raised
+            return partial(self.future.set_exception, error)
+
+    def run(self) -> None:
+        """Do the work, and answer."""
+        self.attempt()()
+
+
+Together = Callable[[Job, Iterable[Job]], None]
+"""Runs a joinable job, and as many as it takes of the joinable ones whose turns follow."""
+
 
 class Writer:
     """Runs jobs one at a time on `executor`, whose thread it has for itself, in the order of their turns."""
 
-    def __init__(self, executor: Executor) -> None:
+    def __init__(self, executor: Executor, together: Together = lambda job, _waiting: job.run()) -> None:
         self._executor = executor
+        self._together = together
         self._lock = RLock()  # an executor may run what it is given at once, on this very thread
-        self._turns: Turns[Callable[[], None]] = Turns()
+        self._turns: Turns[Job] = Turns()
 
-    def submit(self, work: Callable[[], T], lane: bytes | None = OWN) -> Future[T]:
-        """Let `work` run when it is its turn. RuntimeError once the writer was shut down."""
-        future: Future[T] = Future()
+    def submit(self, work: Callable[[], T], lane: bytes | None = OWN, *, joinable: bool = False) -> Future[T]:
+        """Let `work` run when it is its turn; this node's is next where nothing waits. RuntimeError after shutdown."""
+        job = Job(work, joinable)
         with self._lock:
-            self._turns.add(lambda: _run(work, future), lane)
+            if lane is OWN and not self._turns:
+                self._turns.begin_anew()
+            self._turns.add(job, lane)
             try:
                 self._executor.submit(self._next)  # one call for each job, whichever it runs
             except RuntimeError:
                 self._turns.withdraw(lane)
                 raise
-        return future
+        return job.future
 
     def waiting(self) -> tuple[int, int]:
         """How many of this node's jobs wait for their turn, and how many of all peers together."""
@@ -96,18 +136,21 @@ class Writer:
         self._executor.shutdown()
 
     def _next(self) -> None:
+        job = self._take(joining=False)
+        if job is None:
+            return  # it joined an earlier one
+        if job.joinable:
+            self._together(job, iter(partial(self._take, joining=True), None))
+        else:
+            job.run()
+
+    def _take(self, *, joining: bool) -> Job | None:
         with self._lock:
-            job = self._turns.next()
-        job()
-
-
-def _run(work: Callable[[], T], future: Future[T]) -> None:
-    if not future.set_running_or_notify_cancel():
-        return
-    try:
-        future.set_result(work())
-    except BaseException as error:  # the future carries whatever the work raised
-        future.set_exception(error)
+            while self._turns and (not joining or self._turns.peek().joinable):
+                job = self._turns.next()
+                if job.future.set_running_or_notify_cancel():
+                    return job
+        return None
 
 
 class InlineExecutor(Executor):

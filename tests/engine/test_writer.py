@@ -146,3 +146,24 @@ def test_a_shutdown_runs_what_waits_in_every_lane() -> None:
     go.set()
     writer.shutdown()
     assert sorted(done) == ["own0", "own1", "peer0", "peer1"]
+
+
+def test_own_work_that_finds_nothing_waiting_is_next(stepped: Stepped) -> None:
+    writer, done = Writer(stepped), list[str]()
+    queued(writer, done, "before", 1, OWN)
+    stepped.run()
+    queued(writer, done, "write", 1, OWN)
+    queued(writer, done, "stage", 1, PEERS[0])
+    stepped.run()
+    assert done == ["before0", "write0", "stage0"]
+
+
+def test_jobs_join_in_their_turns_and_overtake_none_that_cannot(stepped: Stepped) -> None:
+    groups: list[list[str]] = []
+    writer = Writer(stepped, lambda first, waiting: groups.append([job.work() for job in (first, *waiting)]))
+    writer.submit(lambda: "a", OWN, joinable=True)
+    writer.submit(lambda: "b", PEERS[0], joinable=True)
+    writer.submit(lambda: groups.append(["alone"]), OWN)
+    writer.submit(lambda: "c", OWN, joinable=True)
+    stepped.run()
+    assert groups == [["a", "b"], ["alone"], ["c"]]

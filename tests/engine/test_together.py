@@ -1,0 +1,102 @@
+"""Group commit: jobs that wait share one transaction, are answered after it, and never fail for each other."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import Any
+
+import pytest
+from support.engines import PLAIN, Bench
+
+from meshnode.engine.write import LocalChange
+from meshnode.errors import CorruptStateError, StoreError, UsageError
+from meshnode.store.writer import Job
+
+
+@pytest.fixture
+def bench(tmp_path: Path) -> Bench:
+    bench = Bench(tmp_path)
+    bench.engine.register_table(PLAIN)
+    bench.engine.follow_schema()
+    return bench
+
+
+def put(bench: Bench, key: int, column: str = "a") -> Job:
+    return Job(lambda: bench.engine.write([LocalChange("main", "t", {"id": key}, {column: 1})]), joinable=True)
+
+
+def run(bench: Bench, jobs: list[Job]) -> list[Any]:
+    """As the writer does; of each the key that it wrote, or the kind of its error."""
+    waiting = iter(jobs)
+    for first in waiting:
+        bench.engine.together(first, waiting)
+    return [type(error) if (error := job.future.exception(0)) else job.future.result()[0].key["id"] for job in jobs]
+
+
+def kept(bench: Bench) -> list[int]:
+    """The keys in the table; the log and the changes have each of them once."""
+    keys = [key for (key,) in bench.sql("SELECT id FROM t ORDER BY id")]
+    assert [change.key["id"] for change in bench.changes()] == keys
+    assert bench.sql("SELECT position FROM meshnode_log ORDER BY 1") == [(at + 1,) for at in range(len(keys))]
+    return keys
+
+
+def test_one_commit_serves_all_and_nobody_is_answered_before_it(bench: Bench) -> None:
+    jobs = [put(bench, key) for key in range(3)]
+    answered: list[bool] = []
+    bench.fault = lambda point: answered.extend(job.future.done() for job in jobs if point == "COMMIT")
+    assert run(bench, jobs) == kept(bench) == [0, 1, 2]
+    assert answered == [False] * 3
+
+
+@pytest.mark.parametrize("wrong", range(3))
+def test_a_job_that_fails_fails_alone(bench: Bench, wrong: int) -> None:
+    jobs = [put(bench, key, "absent" if key == wrong else "a") for key in range(3)]
+    assert run(bench, jobs) == [UsageError if key == wrong else key for key in range(3)]
+    assert kept(bench) == [key for key in range(3) if key != wrong]
+
+
+@pytest.mark.parametrize("wrong", range(3))
+def test_a_trigger_that_rolls_everything_back_costs_its_own_row(bench: Bench, wrong: int) -> None:
+    bench.sql(f"CREATE TRIGGER no BEFORE INSERT ON t WHEN NEW.id = {wrong} BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
+    assert run(bench, [put(bench, key) for key in range(3)]) == [
+        UsageError if key == wrong else key for key in range(3)
+    ]
+    assert kept(bench) == [key for key in range(3) if key != wrong]
+
+
+@pytest.mark.parametrize("place", range(3))
+def test_what_a_job_committed_before_it_raised_is_kept_once(bench: Bench, place: int) -> None:
+    """As acks settle though the stream behind them cannot be read."""
+
+    def commit_and_raise() -> None:
+        put(bench, place).work()
+        raise CorruptStateError("unreadable")
+
+    jobs = [Job(commit_and_raise, joinable=True) if key == place else put(bench, key) for key in range(3)]
+    assert run(bench, jobs) == [CorruptStateError if key == place else key for key in range(3)]
+    assert kept(bench) == [0, 1, 2]
+
+
+def failing(statements: list[str], numbers: range) -> Callable[[str], None]:
+    def fault(point: str) -> None:
+        statements.append(point)
+        if len(statements) in numbers:
+            raise sqlite3.OperationalError("database or disk is full")
+
+    return fault
+
+
+@pytest.mark.parametrize("lasts", [1, 10_000])
+def test_wherever_the_disk_fails_exactly_those_are_kept_who_were_told_so(bench: Bench, lasts: int) -> None:
+    told: list[Any] = []
+    for number in range(1, 1000):
+        statements: list[str] = []
+        bench.fault = failing(statements, range(number, number + lasts))
+        told += run(bench, [put(bench, 3 * number + at) for at in range(3)])
+        if len(statements) < number:
+            break
+    assert StoreError in {base for each in told if isinstance(each, type) for base in each.__mro__}
+    assert kept(bench) == [each for each in told if isinstance(each, int)]

@@ -1,0 +1,112 @@
+"""The short way of a live write: staged in its own transaction, and read for a subscriber by the writer."""
+
+from __future__ import annotations
+
+import asyncio
+import threading
+from collections.abc import AsyncIterator
+from contextlib import asynccontextmanager
+from pathlib import Path
+
+import pytest
+from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loopback, note, take
+
+from meshnode import Node, join
+from meshnode.node import storage
+from meshnode.node.readahead import FEW_CHANGES, FEW_READERS
+from meshnode.store.database import Tx
+from meshnode.store.queries import last_change
+
+
+@asynccontextmanager
+async def writer_held(node: Node) -> AsyncIterator[None]:
+    """Jobs that are asked for inside wait."""
+    there, go = threading.Event(), threading.Event()
+    holding = node.storage.submit(lambda _engine: (there.set(), go.wait(PATIENCE_S)))
+    await asyncio.to_thread(there.wait, PATIENCE_S)
+    try:
+        yield
+        await asyncio.sleep(0)
+    finally:
+        go.set()
+        await holding
+
+
+@pytest.fixture
+async def pair(tmp_path: Path) -> AsyncIterator[tuple[Node, Node]]:
+    async with Node(tmp_path / "a", config=loopback()) as a:
+        await join(tmp_path / "b", (await a.invite()).invite, name="b")
+        async with Node(tmp_path / "b", config=loopback()) as b:
+            await add_notes(a, b)
+            assert (await a.wait(timeout_s=PATIENCE_S)).complete
+            yield a, b
+
+
+async def test_a_write_and_its_frame_have_one_commit(pair: tuple[Node, Node]) -> None:
+    a, b = pair
+    statements: list[str] = []
+    a.storage.engine.context.db._fault = statements.append
+    for number in range(10):  # a link that has a job under way at that moment stages afterwards
+        await a.wait(timeout_s=PATIENCE_S, live_only=True)
+        async with writer_held(a):
+            written = asyncio.create_task(a.put(TABLE, {"id": f"n{number}"}, {}))
+        await written
+        await changes_until(b, f"n{number}")
+        transactions = "\n".join(statements).split("COMMIT")
+        if any("INTO meshnode_log " in each and "INTO meshnode_staged" in each for each in transactions):
+            return
+    pytest.fail("each frame had a transaction of its own")
+
+
+async def test_what_cancelled_callers_wrote_goes_out_without_waiting_for_a_cycle(pair: tuple[Node, Node]) -> None:
+    a, _ = pair
+    grew = asyncio.Event()
+    async with writer_held(a):
+        a.storage.submit(lambda _engine: None)
+        written = asyncio.create_task(a.put(TABLE, {"id": "n"}, {}))
+        await asyncio.sleep(0)
+        written.cancel()
+        a._log_grew = grew.set  # type: ignore[method-assign]
+    await asyncio.wait_for(grew.wait(), PATIENCE_S)
+    assert await a.get(TABLE, {"id": "n"}) is not None
+
+
+@pytest.mark.parametrize(("join_s", "commits"), [(3600.0, 1), (-1.0, 5)])
+async def test_writes_that_wait_join_for_a_bounded_time(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, join_s: float, commits: int
+) -> None:
+    monkeypatch.setattr(storage, "JOIN_S", join_s)
+    async with Node(tmp_path, config=loopback()) as node:
+        await add_notes(node)
+        statements: list[str] = []
+        node.storage.engine.context.db._fault = statements.append
+        async with writer_held(node):
+            written = asyncio.gather(*(node.put(TABLE, {"id": f"n{number}"}, {}) for number in range(10)))
+        assert [receipt.seq for receipt in await written] == list(range(1, 11))
+    assert sum("INTO meshnode_log " in each for each in "\n".join(statements).split("COMMIT")) == commits
+
+
+async def test_the_writer_reads_ahead_once_after_few_changes_and_fails_for_no_reader(tmp_path: Path) -> None:
+    def broken(tx: Tx) -> None:
+        tx.execute("SELECT * FROM absent")
+
+    async with Node(tmp_path, config=loopback()) as node:
+        await add_notes(node)
+        with node.storage.ahead.standing(broken), node.storage.ahead.standing(last_change) as standing:
+            await node.import_rows(TABLE, [note(number) for number in range(FEW_CHANGES + 1)])
+            assert standing.found is None
+            receipt = await node.put(TABLE, {"id": "one"}, {})
+            await node.put(TABLE, {"id": "two"}, {})
+        assert standing.found == receipt.seq
+
+
+async def test_every_subscriber_is_told_every_change_once_whoever_reads_it(tmp_path: Path) -> None:
+    sizes = [1, 1, FEW_CHANGES + 1, 1, FEW_CHANGES, 1] * 10
+    rows = [note(number) for number in range(sum(sizes))]
+    async with Node(tmp_path, config=loopback()) as node:
+        await add_notes(node)
+        told = asyncio.gather(*(take(node.changes(since=0), len(rows)) for _ in range(FEW_READERS + 2)))
+        for at, size in enumerate(sizes):
+            await node.import_rows(TABLE, rows[sum(sizes[:at]) :][:size])
+        for changes in await told:
+            assert ids(changes) == [row.key["id"] for row in rows]
