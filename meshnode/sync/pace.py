@@ -1,4 +1,4 @@
-"""How much may be in flight, so that it is a tenth of a second of the peer's work and no more (profile §13). Pure.
+"""How much may be in flight, so that it is a seventh of a second of the peer's work and no more (profile §13). Pure.
 
 A live event waits behind everything that is in flight, at the peer as on the way there. The window is a number of
 frames; this makes it one of time too, by the rate at which the peer's acks come in.
@@ -9,9 +9,9 @@ from __future__ import annotations
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
 
 FIRST_EVENTS = 128  # in a frame while nothing is known of the peer
-LEAST_EVENTS = 64  # in a frame: of fewer, what a frame costs by itself begins to show
+LEAST_EVENTS = 128  # in a frame: by itself one costs its sender as much as these
 FRAMES = 6  # in flight of a full window: while the peer works on some, acks and others are under way
-LEAST_FRAMES = 4  # however slow the peer is, for the same reason
+LEAST_FRAMES = 2  # however slow the peer is, for the same reason
 SAMPLE_MS = 100  # shorter measurements say more of the order in which acks come than of the peer
 _GAIN = 0.5  # how far a sample moves the window to what it says
 _GROWTH = 1.25  # of a window that ran empty
