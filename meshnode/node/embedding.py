@@ -13,6 +13,8 @@ from meshnode.node.typedtables import TypedTables
 from meshnode.node.views import WaitResult
 
 WAIT_LOOK_S = 1.0  # seconds at most between two looks of `wait`
+_PAUSE_LOOKS = 10  # times as long as a look took, until the next one
+_PAUSE_S = 0.1  # at most
 
 
 class Embedding(TypedTables, LocalNode):
@@ -48,7 +50,7 @@ class Embedding(TypedTables, LocalNode):
         loop = asyncio.get_running_loop()
         end, hurry_at = loop.time() + timeout_s, 0.0
         while True:
-            rung = self.storage.changed.listen()
+            rung, begun = self.storage.changed.listen(), loop.time()
             views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
             result = wait_result(views, live_only=live_only)
             left = end - loop.time()
@@ -57,4 +59,6 @@ class Embedding(TypedTables, LocalNode):
             if loop.time() >= hurry_at:
                 hurry_at = loop.time() + WAIT_LOOK_S  # what it starts rings the bell too
                 self._hurry()
-            await Bell.wait(rung, min(left, WAIT_LOOK_S))
+            # Every ack rings: looking at all peers each time would take more of the node than delivering does.
+            await asyncio.sleep(min((loop.time() - begun) * _PAUSE_LOOKS, _PAUSE_S, left))
+            await Bell.wait(rung, min(end - loop.time(), WAIT_LOOK_S))
