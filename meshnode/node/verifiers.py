@@ -24,7 +24,7 @@ from meshnode.model.logevent import LogEvent, log_event
 from meshnode.node.verifier import VerifierProcess, command
 from meshnode.node.verifierprocess import Asked
 
-MOST_PROCESSES: Final = 3  # the one writer commits what two or three of them verify
+MOST_PROCESSES: Final = 2  # the one writer commits no more than two of them verify
 AGAIN_S: Final = 300.0  # seconds until another one is started, after one was of no use
 MANY_EVENTS: Final = BATCH_EVENTS + 1  # in RUSH_S: worth a process, whose start takes as long as verifying them
 RUSH_S: Final = 1.0  # seconds

@@ -19,7 +19,7 @@ Fault = Callable[[str], None]
 
 STATEMENT_CACHE = 512  # prepared statements kept by the writing connection
 _SQLITE_BUSY = 5
-CACHE_KIB = 32 * 1024  # of pages in memory: a batch of scattered rows dirties more than SQLite's 2 MiB and spills
+CACHE_KIB = 20 * 1024  # of pages in memory: a batch of scattered rows dirties more than SQLite's 2 MiB and spills
 CHECKPOINT_PAGES = 4000  # of the WAL: with SQLite's 1000 every full batch would write its pages, and fsync, twice
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # of the WAL file after a checkpoint; a long reader made it grow beyond that
 WAY_S = 0.025  # seconds at most between two transactions of a database that an application writes too
