@@ -46,10 +46,12 @@ def run(options: argparse.Namespace) -> int:
     """Measure, then print."""
     from meshnode.bench.plan import FULL, QUICK
     from meshnode.bench.running import chosen, measure
+    from meshnode.node.collecting import collect_rarely
 
     chosen(options.only)
     target = None if options.svg is None else _writable(options.svg)
     with tempfile.TemporaryDirectory(prefix="meshnode-bench-", dir=_folder(options.dir)) as folder:
+        collect_rarely()  # as `up` does
         work = measure(FULL if options.full else QUICK, options.only, Path(folder), _say)
         figures = asyncio.run(_to_its_end(work))
     if target is not None:

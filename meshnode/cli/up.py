@@ -71,6 +71,7 @@ async def _up(options: argparse.Namespace) -> None:
 
     from meshnode.control.metrics_port import metrics_port
     from meshnode.control.server import ControlServer
+    from meshnode.node.collecting import collect_rarely
     from meshnode.node.node import Node
 
     stop = asyncio.Event()
@@ -81,6 +82,7 @@ async def _up(options: argparse.Namespace) -> None:
         ControlServer(node, home, dashboard_port=config.dashboard_port),
         metrics_port(node, config.metrics_port),
     ):
+        collect_rarely()
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)

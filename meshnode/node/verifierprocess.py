@@ -14,6 +14,7 @@ import msgspec
 
 from meshnode.model.event import Event, open_events_untrusted
 from meshnode.model.hlc import Hlc
+from meshnode.node.collecting import collect_rarely
 
 HEAD_BYTES: Final = 4  # the length of a question or an answer, in network order
 
@@ -62,4 +63,5 @@ def serve(requests: BinaryIO, answers: BinaryIO) -> None:
 
 def main() -> None:
     """The process."""
+    collect_rarely()
     serve(sys.stdin.buffer, sys.stdout.buffer)
