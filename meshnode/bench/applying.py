@@ -1,6 +1,6 @@
 """The apply rate: foreign events through the engine's one door, in batches, on disk before any could be acknowledged.
 
-The next batch is verified while this one is committed, by what a running node does it with. The raw rate of
+A window of batches is verified while one is committed, by what a running node does it with. The raw rate of
 the same signatures on one core is taken in turn with it, so that a busy moment of the machine strikes both.
 """
 
@@ -8,8 +8,10 @@ from __future__ import annotations
 
 import os
 import time
+from collections import deque
 from collections.abc import Sequence
 from contextlib import closing
+from itertools import islice
 from pathlib import Path
 
 from meshnode.bench.ceilings import verifying
@@ -19,7 +21,7 @@ from meshnode.bench.homes import founded, new_author
 from meshnode.bench.workload import batches, signed
 from meshnode.engine.commit import commit_events
 from meshnode.engine.engine import Engine
-from meshnode.limits import BATCH_EVENTS
+from meshnode.limits import BATCH_EVENTS, WINDOW_FRAMES
 from meshnode.model.scope import Scope
 from meshnode.node.databases import database_of
 from meshnode.node.local import open_local
@@ -82,9 +84,11 @@ def _apply(engine: Engine, author: bytes, data: Sequence[bytes], ahead: Verifier
     context, snapshot = engine.context, engine.context.snapshot
     assert snapshot is not None
     door = Door(snapshot.mesh_id, snapshot.membership, snapshot.generation)
-    waiting = [ahead.verify(batch, door) for batch in batches(data, BATCH_EVENTS)]
-    for each in waiting:
-        checked = each.result()
+    coming = (ahead.verify(batch, door) for batch in batches(data, BATCH_EVENTS))
+    waiting = deque(islice(coming, WINDOW_FRAMES - 1))
+    while waiting:
+        waiting.extend(islice(coming, 1))
+        checked = waiting.popleft().result()
         context.transact(
             lambda tx, checked=checked: commit_events(  # type: ignore[misc]
                 context, tx, checked, author_stream=True, scope=Scope(), peer=author

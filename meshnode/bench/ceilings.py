@@ -74,6 +74,12 @@ def verifying(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> Call:
     return verify
 
 
+def verify_rate(seconds: float, now_ms: int) -> float:
+    """Signatures of the workload that one core verifies in a second, at this moment."""
+    author, mesh_id = SiteKey.from_seed(bytes(32)), bytes(16)
+    return rate(verifying(signed(author, mesh_id, 0, BATCH_EVENTS, now_ms), mesh_id, author.public_key), seconds)
+
+
 def rate(call: Call, seconds: float) -> float:
     """Calls a second of one thread."""
     done, begun = 0, time.perf_counter()

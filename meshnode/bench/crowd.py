@@ -14,10 +14,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.bench.homes import founded, joined
-from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, NodeProcess, environment, free_port, patience
+from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, NodeProcess, embedded, free_port, patience, program
 from meshnode.errors import StoreError
-from meshnode.node.config import Config
-from meshnode.node.home import Home
 
 
 @dataclass(slots=True)
@@ -46,39 +44,18 @@ async def crowd(folder: Path, count: int) -> AsyncIterator[Crowd]:
     home = await founded(folder / "node")
     address = f"{LOOPBACK}:{port}"
     homes = await joined(home, [folder / f"peer-{number:02}" for number in range(count)], address)
-    async with NodeProcess(home, port) as node:
-        pipe = asyncio.subprocess.PIPE
-        words = [address, *(str(each.path) for each in homes)]
-        peers = await asyncio.create_subprocess_exec(
-            sys.executable, "-m", __name__, *words, stdin=pipe, stdout=pipe, env=environment(), start_new_session=True
-        )
-        try:
-            yield Crowd(node, peers)
-        finally:
-            assert peers.stdin is not None
-            peers.stdin.close()
-            try:
-                async with asyncio.timeout(PATIENCE_S):
-                    await peers.wait()
-            except (TimeoutError, asyncio.CancelledError):
-                peers.kill()
-                await peers.wait()
-                raise
+    folders = [str(each.path) for each in homes]
+    async with NodeProcess(home, port) as node, program(__name__, address, *folders) as peers:
+        yield Crowd(node, peers)
 
 
 async def _run(address: str, folders: Sequence[str]) -> None:
-    from meshnode.node.node import Node
-
     lines, loop = iter(sys.stdin.readline, ""), asyncio.get_running_loop()
     running = 0
     async with AsyncExitStack() as nodes:
         while (line := await loop.run_in_executor(None, next, lines, "")) != "":
             for folder in folders[running : int(line)]:
-                home = Home.load(Path(folder))
-                config = Config(
-                    name=home.path.name, listen=LOOPBACK, port=free_port(), mdns_enabled=False, peers=[address]
-                )
-                await nodes.enter_async_context(Node(home, config=config))
+                await nodes.enter_async_context(embedded(Path(folder), free_port(), address))
             running = max(running, int(line))
             print(running, flush=True)
 

@@ -11,9 +11,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import ceil
 from statistics import median
-from typing import TypeVar
+from typing import Final, TypeVar
 
 import msgspec
+
+GROWTH_FROM: Final = 10_000  # events; the rate of fewer is that of a beginning
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
@@ -86,6 +88,7 @@ class CatchUp(Figure, frozen=True, kw_only=True):
     events: int
     seconds: float
     per_s: float
+    verify_per_s: float  # raw, on one core, right before and after it: the machine may be busy
     mb_per_s: float  # of event bytes
     sender_cpu_s: float
     receiver_cpu_s: float
@@ -143,7 +146,8 @@ class Figures(Figure, frozen=True, kw_only=True):
     apply: Apply | None = None
     start: Start | None = None
     catch_up: CatchUp | None = None
-    live: Live | None = None
+    live: Live | None = None  # between programs that embed their nodes
+    live_control: Live | None = None  # a third program asks two nodes by their control sockets
     fan_out: FanOut | None = None
     idle: Idle | None = None
     growth: tuple[Window, ...] = ()
@@ -156,9 +160,8 @@ def ratios(figures: Figures) -> dict[str, float]:
     ceilings, apply, catch_up = figures.ceilings, figures.apply, figures.catch_up
     if apply is not None:
         found["apply_to_verify"] = over(apply.per_s, apply.verify_per_s)
-    verify = ceilings.verify_per_s if ceilings is not None else apply.verify_per_s if apply is not None else 0.0
-    if catch_up is not None and verify:
-        found["catchup_to_verify"] = over(catch_up.per_s, verify)
+    if catch_up is not None:
+        found["catchup_to_verify"] = over(catch_up.per_s, catch_up.verify_per_s)
     if ceilings is not None and figures.author is not None:
         found["author_to_sign"] = over(figures.author.per_s, ceilings.sign_per_s)
     if ceilings is not None and apply is not None:
@@ -169,8 +172,9 @@ def ratios(figures: Figures) -> dict[str, float]:
         found["fan_out_to_one"] = over(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
     if (idle := figures.idle) is not None and idle.peers > 1:
         found["memory_mb_per_peer"] = (idle.all_memory_mb - idle.one_memory_mb) / (idle.peers - 1)
-    if len(figures.growth) > 1:
-        found["growth_last_to_first"] = over(figures.growth[-1].per_s, figures.growth[0].per_s)
+    grown = [window for window in figures.growth if window.events >= GROWTH_FROM]
+    if len(grown) > 1:
+        found["growth_last_to_first"] = over(grown[-1].per_s, grown[0].per_s)
     return found
 
 
@@ -186,6 +190,13 @@ def middle(rounds: Sequence[F]) -> F:
     exact = {name: median(found) for name, found in numbers.items() if isinstance(found[0], int | float)}
     kept = {name: type(getattr(first, name))(value) for name, value in exact.items()}
     return msgspec.structs.replace(first, **kept)
+
+
+def live_of(taken_ms: Sequence[float]) -> Live:
+    """Of how long each write took."""
+    return Live(
+        writes=len(taken_ms), median_ms=median(taken_ms), p99_ms=percentile(taken_ms, 0.99), max_ms=max(taken_ms)
+    )
 
 
 def percentile(values: Sequence[float], share: float) -> float:

@@ -1,4 +1,4 @@
-"""The nodes of a scenario: each a `meshnode up` in a process of its own, on loopback, and ended with the scenario."""
+"""The nodes of a scenario: each a `meshnode up` of its own or embedded, on loopback, and ended with the scenario."""
 
 from __future__ import annotations
 
@@ -11,13 +11,16 @@ import time
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
+from pathlib import Path
 from typing import Final, Self
 
 from meshnode.bench.homes import looking_at
-from meshnode.bench.process import memory_mb
+from meshnode.bench.process import cpu_s, family, memory_mb
 from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
+from meshnode.node.config import Config
 from meshnode.node.home import Home
+from meshnode.node.node import Node
 
 PATIENCE_S: Final = 60.0  # until what a scenario waits for has failed
 LOOK_S: Final = 0.005  # between two looks at something that no bell tells of
@@ -45,6 +48,38 @@ def environment() -> dict[str, str]:
     """What a child is started with: compiled modules are kept, as an installed program has them."""
     left_out = ("MESHNODE_HOME", "PYTHONDONTWRITEBYTECODE")
     return {name: value for name, value in os.environ.items() if name not in left_out}
+
+
+def embedded(folder: Path, port: int, *addresses: str) -> Node:
+    """A node in this process, which dials these addresses."""
+    config = Config(name=folder.name, listen=LOOPBACK, port=port, mdns_enabled=False, peers=list(addresses))
+    return Node(Home.load(folder), config=config)
+
+
+@asynccontextmanager
+async def program(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+    """A module of the benchmark as a process, which ends when its input does."""
+    pipe = asyncio.subprocess.PIPE
+    process = await asyncio.create_subprocess_exec(
+        sys.executable, "-m", module, *words, stdin=pipe, stdout=pipe, env=environment(), start_new_session=True
+    )
+    try:
+        yield process
+    finally:
+        assert process.stdin is not None
+        process.stdin.close()
+        await _ended(process)
+
+
+async def _ended(process: asyncio.subprocess.Process) -> None:
+    """Wait for one that was asked to end, and make sure."""
+    try:
+        async with asyncio.timeout(PATIENCE_S):
+            await process.wait()
+    except (TimeoutError, asyncio.CancelledError):
+        process.kill()
+        await process.wait()
+        raise
 
 
 @dataclass(slots=True)
@@ -117,13 +152,7 @@ class NodeProcess:
             return
         with suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
-        try:
-            async with asyncio.timeout(PATIENCE_S):
-                await process.wait()
-        except (TimeoutError, asyncio.CancelledError):
-            process.kill()
-            await process.wait()
-            raise
+        await _ended(process)
 
     async def linked(self, count: int) -> None:
         """Wait until it has so many links. StoreError where it does not get them."""
@@ -140,8 +169,12 @@ class NodeProcess:
         return int(next(each.value for each in samples if each.suffix == "_count"))
 
     def peak_mb(self) -> float:
-        """The most that it ever had in memory."""
-        return memory_mb(self.pid, peak=True)
+        """The most that it ever had in memory, with its children; what they have in common counts for each."""
+        return sum(memory_mb(pid, peak=True) for pid in family(self.pid))
+
+    def cpu_s(self) -> float:
+        """Seconds of processor so far, with its children."""
+        return sum(map(cpu_s, family(self.pid)))
 
     async def has(self, sql: str, *values: object) -> float:
         """When its database first answers this query with a row, by `time.perf_counter`; StoreError if it does not."""

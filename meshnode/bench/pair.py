@@ -8,16 +8,16 @@ from collections.abc import AsyncGenerator, AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
-from statistics import median
 from typing import Final, cast
 
+from meshnode.bench.ceilings import verify_rate
 from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.figures import CatchUp, Live, Start, Window, over, percentile
+from meshnode.bench.figures import CatchUp, Live, Start, Window, live_of, over
 from meshnode.bench.homes import database_bytes, event_bytes, founded, joined, log_end, looking_at
 from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, NodeProcess, free_port, patience
-from meshnode.bench.process import cpu_s
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
+from meshnode.node.storage import wall_ms
 from meshnode.node.views import ChangeView
 
 SAMPLE_S: Final = 0.01  # between two looks at how far a catch-up is
@@ -64,7 +64,7 @@ async def start(both: Pair) -> Start:
     return Start(to_up_s=up - both.b.started, to_first_row_s=seen - both.b.started)
 
 
-async def catch_up(both: Pair, events: int, load_s: float) -> tuple[CatchUp, tuple[Window, ...]]:
+async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> tuple[CatchUp, tuple[Window, ...]]:
     """Cut `b` off, write at `a` for so long or so many events, let `b` catch up; `b` runs, and has all before."""
     a, b = both.a, both.b
     await b.linked(1)
@@ -74,12 +74,14 @@ async def catch_up(both: Pair, events: int, load_s: float) -> tuple[CatchUp, tup
         before, have = log_end(source), log_end(target)
         await _load(both, events, load_s)
         wanted, size = log_end(source) - before, event_bytes(source)
-        used, commits = (cpu_s(a.pid), cpu_s(b.pid)), await b.commits()
+        ceiling = verify_rate(ceiling_s, wall_ms())
+        used, commits = (a.cpu_s(), b.cpu_s()), await b.commits()
         sequence, bytes_before = wal_sequence(b.home.database_path), database_bytes(target)
         await b.client.set_online(True)
         await b.linked(1)
         samples = await _sampled(lambda: log_end(target) - have, wanted)
-        used = cpu_s(a.pid) - used[0], cpu_s(b.pid) - used[1]
+        used = a.cpu_s() - used[0], b.cpu_s() - used[1]
+        peaks = a.peak_mb(), b.peak_mb()
         await a.client.wait(timeout_s=PATIENCE_S)
         synced = fsyncs(await b.commits() - commits, sequence, wal_sequence(b.home.database_path))
         grown = database_bytes(target) - bytes_before
@@ -88,11 +90,12 @@ async def catch_up(both: Pair, events: int, load_s: float) -> tuple[CatchUp, tup
         events=done,
         seconds=seconds,
         per_s=over(done, seconds),
+        verify_per_s=(ceiling + verify_rate(ceiling_s, wall_ms())) / 2,
         mb_per_s=over(done * size / 1e6, seconds),
         sender_cpu_s=used[0],
         receiver_cpu_s=used[1],
-        sender_peak_mb=a.peak_mb(),
-        receiver_peak_mb=b.peak_mb(),
+        sender_peak_mb=peaks[0],
+        receiver_peak_mb=peaks[1],
         receiver_fsyncs_per_1000=synced / done * 1000,
         database_bytes_per_event=grown / done,
         event_bytes=size,
@@ -124,7 +127,7 @@ async def live(both: Pair, writes: int) -> Live:
         waiting.cancel()
         await asyncio.wait({waiting})
         await changes.aclose()
-    return Live(writes=writes, median_ms=median(taken), p99_ms=percentile(taken, 0.99), max_ms=max(taken))
+    return live_of(taken)
 
 
 def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:

@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from meshnode.bench.figures import Apply, Author, CatchUp, Ceilings, Figures, Idle, ratios
+from meshnode.bench.figures import Apply, Author, CatchUp, Ceilings, Figures, Idle, Live, ratios
 from meshnode.limits import CHANGES_KEPT
 
 
@@ -30,7 +30,7 @@ _RATIOS: Final = {
     "goodput_to_aioquic": ("goodput to bare aioquic", "≥ 2"),
     "fan_out_to_one": ("author's CPU, all peers to one", "≤ 2.5 with 8"),
     "memory_mb_per_peer": ("memory of each further idle peer, MB", "≤ 0.5"),
-    "growth_last_to_first": ("catch-up, largest log to smallest", "≥ 0.8 at 1 M"),
+    "growth_last_to_first": ("catch-up, largest log to 10,000", "≥ 0.8 at 1 M"),
 }
 """What each ratio is, and what this node is meant to hold."""
 
@@ -76,10 +76,8 @@ def _lines(figures: Figures) -> Iterator[Line]:
         yield Line("start", "to the node that answers", number(start.to_up_s), "s")
         yield Line("start", "to the first row of another node", number(start.to_first_row_s), "s")
     yield from _of_catch_up(figures.catch_up, "catch-up")
-    if (live := figures.live) is not None:
-        note = f"{live.writes} writes, from the call to who follows at the other node"
-        yield Line("live", "a write at the other node, median", number(live.median_ms), "ms", note)
-        yield Line("live", "99 of 100", number(live.p99_ms), "ms", f"at most {number(live.max_ms)} ms")
+    yield from _of_live(figures.live, "embedded")
+    yield from _of_live(figures.live_control, "by control sockets")
     if (fan := figures.fan_out) is not None:
         note = f"{fan.events} events, all acknowledged"
         yield Line("fan-out", "author's CPU with 1 peer", number(fan.one_cpu_s), "s", note)
@@ -130,12 +128,21 @@ def _of_catch_up(found: CatchUp | None, group: str) -> Iterator[Line]:
     yield Line(group, "between two processes", number(found.per_s), "events/s", note)
     synced = f"{number(found.receiver_fsyncs_per_1000)} fsyncs per 1,000 at the receiver"
     yield Line(group, "the same in bytes of events", number(found.mb_per_s), "MB/s", synced)
+    yield Line(group, "raw verify, before and after", number(found.verify_per_s), "/s", "one core")
     cpu = f"{number(found.sender_cpu_s)} and {number(found.receiver_cpu_s)}"
-    yield Line(group, "CPU of sender and receiver", cpu, "s")
+    yield Line(group, "CPU of sender and receiver", cpu, "s", "with the processes that verify")
     peaks = f"{found.sender_peak_mb:.0f} and {found.receiver_peak_mb:.0f}"
-    yield Line(group, "most memory of sender and receiver", peaks, "MB")
+    yield Line(group, "most memory of sender and receiver", peaks, "MB", "likewise")
     feed = f"the last {CHANGES_KEPT:,} changes for `watch` are in it"
     yield Line(group, "database, per event", number(found.database_bytes_per_event), "bytes", feed)
+
+
+def _of_live(found: Live | None, how: str) -> Iterator[Line]:
+    if found is None:
+        return
+    note = f"{found.writes} writes, from the call to who follows at the other node"
+    yield Line("live", f"{how}, median", number(found.median_ms), "ms", note)
+    yield Line("live", f"{how}, 99 of 100", number(found.p99_ms), "ms", f"at most {number(found.max_ms)} ms")
 
 
 def _of_idle(found: Idle | None) -> Iterator[Line]:

@@ -8,11 +8,14 @@ from typing import Final
 
 from meshnode.bench.crowd import Crowd, crowd
 from meshnode.bench.figures import FanOut, Idle
-from meshnode.bench.nodes import PATIENCE_S
-from meshnode.bench.process import cpu_s, fine_cpu_s, memory_mb
+from meshnode.bench.process import fine_cpu_s, memory_mb
 from meshnode.bench.workload import write_rows
 
 SETTLE_S: Final = 1.0  # until a new link has told all that it has to tell
+_SETTLED: Final = (
+    "SELECT 1 WHERE ? = (SELECT count(*) FROM meshnode_outbound"
+    " WHERE cursor = (SELECT max(position) FROM meshnode_log))"
+)
 
 
 async def idle(folder: Path, peers: int, seconds: float) -> Idle:
@@ -47,7 +50,7 @@ async def _watched(they: Crowd, peers: int, seconds: float) -> tuple[float, floa
 
 async def _written(they: Crowd, peers: int, first: int, events: int) -> float:
     await they.let_run(peers)
-    before = cpu_s(they.node.pid)
+    before = fine_cpu_s(they.node.pid)
     await write_rows(they.node.client, first, events)
-    await they.node.client.wait(timeout_s=PATIENCE_S, live_only=True)
-    return cpu_s(they.node.pid) - before
+    await they.node.has(_SETTLED, peers)  # asking the node itself, again and again, would count as its work
+    return fine_cpu_s(they.node.pid) - before

@@ -19,6 +19,7 @@ from meshnode import __version__
 from meshnode.bench.applying import apply
 from meshnode.bench.authoring import author
 from meshnode.bench.ceilings import ceilings
+from meshnode.bench.embedded import live_embedded
 from meshnode.bench.figures import CatchUp, Figure, Figures, Live, Machine, Start, Window, middle
 from meshnode.bench.goodput import goodput
 from meshnode.bench.pair import catch_up, live, pair, start
@@ -76,7 +77,7 @@ class _PairRound:
     """What one pair of nodes showed."""
 
     start: Start | None = None
-    live: Live | None = None
+    live_control: Live | None = None
     catch_up: CatchUp | None = None
     growth: tuple[Window, ...] = ()
 
@@ -96,6 +97,7 @@ class _Run:
             "goodput": lambda _folder: goodput(plan.stream_s),
             "author": lambda folder: author(folder / "author", plan.author_s),
             "apply": lambda folder: apply(folder / "apply", plan.apply_s, plan.apply_events),
+            "live": lambda folder: live_embedded(folder, plan.live_writes),
             "fan-out": lambda folder: fan_out(folder, plan.fan_out_peers, plan.fan_out_events),
             "idle": lambda folder: idle(folder, plan.idle_peers, plan.idle_s),
         }
@@ -123,7 +125,7 @@ class _Run:
         plan = self.plan
         alone = self.wanted & _OF_A_PAIR == {"growth"} and plan.growth_events > 0
         rounds = [] if alone else [await self._pair_round(number) for number in self._rounds]
-        for name in ("start", "live", "catch_up"):
+        for name in ("start", "live_control", "catch_up"):
             if values := [getattr(each, name) for each in rounds if getattr(each, name) is not None]:
                 found = msgspec.structs.replace(found, **{name: middle(values)})
         if "growth" not in self.wanted:
@@ -132,7 +134,7 @@ class _Run:
             return msgspec.structs.replace(found, growth=rounds[-1].growth)
         async with self._place("growth", 0) as folder, pair(folder) as both:
             await both.b.start()
-            run, growth = await catch_up(both, plan.growth_events, float("inf"))
+            run, growth = await catch_up(both, plan.growth_events, float("inf"), plan.ceiling_s)
         return msgspec.structs.replace(found, growth=growth, growth_run=run)
 
     async def _pair_round(self, number: int) -> _PairRound:
@@ -143,9 +145,9 @@ class _Run:
             else:
                 await both.b.start()
             if "live" in self.wanted:
-                found.live = await live(both, plan.live_writes)
+                found.live_control = await live(both, plan.live_writes)
             if self.wanted & {"catch-up", "growth"}:
-                found.catch_up, found.growth = await catch_up(both, plan.catch_up_events, plan.load_s)
+                found.catch_up, found.growth = await catch_up(both, plan.catch_up_events, plan.load_s, plan.ceiling_s)
         return found
 
     @asynccontextmanager

@@ -38,7 +38,7 @@ MACHINE = Machine(cores=2, platform="Linux x86_64", python="3.11.7", sqlite="3.4
 CATCH_UP = CatchUp(
     events=20_000, seconds=2.0, per_s=10_000.0, mb_per_s=3.5, sender_cpu_s=1.5, receiver_cpu_s=2.5,
     sender_peak_mb=90.0, receiver_peak_mb=95.0, receiver_fsyncs_per_1000=4.0, database_bytes_per_event=600.0,
-    event_bytes=350.0,
+    event_bytes=350.0, verify_per_s=20_000.0,
 )  # fmt: skip
 WHOLE = Figures(
     machine=MACHINE,
@@ -55,7 +55,7 @@ WHOLE = Figures(
     live=Live(writes=100, median_ms=2.5, p99_ms=9.0, max_ms=12.0),
     fan_out=FanOut(events=1_000, peers=8, one_cpu_s=0.2, all_cpu_s=0.4),
     idle=Idle(peers=20, one_cpu_percent=0.1, all_cpu_percent=0.2, one_memory_mb=70.0, all_memory_mb=77.6),
-    growth=(Window(events=1_000, per_s=10_000.0), Window(events=20_000, per_s=9_000.0)),
+    growth=(Window(events=10_000, per_s=10_000.0), Window(events=20_000, per_s=9_000.0)),
 )  # fmt: skip
 
 

@@ -69,6 +69,7 @@ async def test_two_nodes(tmp_path: Path) -> None:
     assert positive(found.start)
     assert positive(found.catch_up)
     assert positive(found.live)
+    assert positive(found.live_control)
     assert found.catch_up is not None
     assert found.catch_up.events == TINY.catch_up_events
     assert found.live is not None

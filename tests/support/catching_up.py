@@ -13,7 +13,7 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from meshnode.bench.process import cpu_s
+from meshnode.bench.process import cpu_s, family
 from meshnode.node.api import ROWS_PER_IMPORT
 from meshnode.node.home import Home
 from support.nodes import PATIENCE_S, TABLE, Process, note
@@ -45,12 +45,6 @@ def memory_bytes(pid: int, line: str = "VmRSS") -> int:
         if each.startswith(f"{line}:"):
             return int(each.split()[1]) * 1024
     raise AssertionError(f"no {line}")
-
-
-def family(pid: int) -> list[int]:
-    """A process and the children that it has now."""
-    tasks = Path(f"/proc/{pid}/task").iterdir()
-    return [pid, *(int(child) for task in tasks for child in (task / "children").read_text().split())]
 
 
 def family_cpu_s(pid: int) -> float:
