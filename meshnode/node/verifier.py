@@ -46,8 +46,9 @@ class VerifierProcess:
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
             env={name: os.environ[name] for name in _KEPT if name in os.environ},
-            # Ctrl-C in a terminal is for the node, which ends this process in its own time.
-            start_new_session=True,
+            # Ctrl-C in a terminal is for the node, which ends this process in its own time. A session of its own
+            # would have a share of the processor of its own too, however nice it is (Linux, autogroup).
+            process_group=0,
             creationflags=sum(getattr(subprocess, name, 0) for name in _FLAGS),
         )
         assert self._process.stdin is not None

@@ -7,6 +7,7 @@ after every one of them, and waits for a writer that keeps it for milliseconds.
 
 from __future__ import annotations
 
+import os
 import sys
 from typing import Any, BinaryIO, Final, TypeAlias
 
@@ -17,6 +18,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.node.collecting import collect_rarely
 
 HEAD_BYTES: Final = 4  # the length of a question or an answer, in network order
+_NICENESS: Final = 5  # where cores are few, the program's event loop and the writer come first
 
 _Said: TypeAlias = tuple[str, str, dict[str, Any] | None, bytes, dict[str, Any] | None, Hlc]
 _Opened: TypeAlias = tuple[bytes, bytes, _Said]
@@ -63,5 +65,7 @@ def serve(requests: BinaryIO, answers: BinaryIO) -> None:
 
 def main() -> None:
     """The process."""
+    if hasattr(os, "nice"):
+        os.nice(_NICENESS)
     collect_rarely()
     serve(sys.stdin.buffer, sys.stdout.buffer)

@@ -1,8 +1,11 @@
 """How long an embedded node keeps its program's event loop, while 100,000 events come in. A measurement, not a test:
 
-python tests/bench/loop_lag.py [--rows 100000] [--quiet] [--no-freeze] [--slow 5] [--switch 5]
+python tests/bench/loop_lag.py [--rows 100000] [--quiet] [--blocking] [--no-freeze] [--slow 5] [--switch 5]
 
-The node runs on the program's own loop, and the program calls every method of the API meanwhile. `late` is by how much
+The node runs on the program's own loop, or with `--blocking` on the thread of a `BlockingNode`, and every method of the
+API is called meanwhile.
+
+`late` is by how much
 a sleep of a millisecond was late: what a window or a request would feel, waiting for the interpreter's lock included,
 and on a busy machine for a core. `busy` is the processor time of single callbacks: what of it is this program's doing.
 """
@@ -26,9 +29,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
-from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, Process, free_port, loopback, note, pair_of_homes
+from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, Process, free_port, note, pair_of_homes
 
-from meshnode import Home, MeshError, Node, Where
+from meshnode import BlockingNode, Home, MeshError, Node, Where
 from meshnode.node.local import open_local
 
 BOUND_MS = 20.0  # what no call may exceed
@@ -163,7 +166,18 @@ async def call_everything(node: Node, lag: Lag) -> None:
             lag.calls[name] += 1
 
 
-async def measure(folder: Path, rows: int, lag: Lag, *, quiet: bool, freeze: bool) -> float:
+async def bootstrap(node: Node, rows: int, lag: Lag, *, quiet: bool) -> None:
+    """Until the node has so many events."""
+    await node.add_table("mine", KEY, COLUMNS)
+    calling = asyncio.create_task(asyncio.sleep(0) if quiet else call_everything(node, lag))
+    async with asyncio.timeout(20 * PATIENCE_S):
+        while (await node.status()).events < rows:  # noqa: ASYNC110
+            await asyncio.sleep(0.2)
+    calling.cancel()
+    await asyncio.wait([calling])
+
+
+async def measure(folder: Path, rows: int, lag: Lag, *, quiet: bool, freeze: bool, blocking: bool) -> float:
     """One bootstrap; returns how long it took."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
@@ -175,21 +189,20 @@ async def measure(folder: Path, rows: int, lag: Lag, *, quiet: bool, freeze: boo
         lag.busy_ms.clear()
         lag.slow.clear()
         lag.gc_ms.clear()
-        watching = [asyncio.create_task(sample(lag))]
-        begun = time.perf_counter()
-        config = loopback(ports[0], port=ports[1], name="b")
-        async with Node(homes[1], config=config, freeze=freeze) as node:
-            await node.add_table("mine", KEY, COLUMNS)
-            if not quiet:
-                watching.append(asyncio.create_task(call_everything(node, lag)))
-            async with asyncio.timeout(20 * PATIENCE_S):
-                while (await node.status()).events < rows:  # noqa: ASYNC110
-                    await asyncio.sleep(0.2)
-            took = time.perf_counter() - begun
-            for task in watching:
-                task.cancel()
-            await asyncio.gather(*watching, return_exceptions=True)
-    return took
+        sampling, begun = asyncio.create_task(sample(lag)), time.perf_counter()
+        settings = {"listen": "127.0.0.1", "port": ports[1], "peers": [f"127.0.0.1:{ports[0]}"], "mdns_enabled": False}
+
+        def on_a_thread() -> None:
+            with BlockingNode.open(homes[1], freeze=freeze, **settings) as threaded:
+                threaded.run(lambda node: bootstrap(node, rows, lag, quiet=quiet))
+
+        if blocking:
+            await asyncio.to_thread(on_a_thread)
+        else:
+            async with Node.open(homes[1], freeze=freeze, **settings) as node:
+                await bootstrap(node, rows, lag, quiet=quiet)
+        sampling.cancel()
+        return time.perf_counter() - begun
 
 
 def shown(name: str, values: list[float]) -> str:
@@ -208,6 +221,7 @@ def main() -> None:
     parser = argparse.ArgumentParser()
     parser.add_argument("--rows", type=int, default=100_000)
     parser.add_argument("--quiet", action="store_true", help="call nothing meanwhile")
+    parser.add_argument("--blocking", action="store_true", help="a BlockingNode beside the loop that is measured")
     parser.add_argument("--no-freeze", action="store_true", help="leave the garbage collector alone")
     parser.add_argument("--slow", type=float, default=5.0, help="name callbacks that take this many milliseconds")
     parser.add_argument("--switch", type=float, default=5.0, help="milliseconds between two switches of threads")
@@ -218,7 +232,16 @@ def main() -> None:
     watch_collections(lag)
     stolen = stolen_s()
     with tempfile.TemporaryDirectory() as folder:
-        took = asyncio.run(measure(Path(folder), options.rows, lag, quiet=options.quiet, freeze=not options.no_freeze))
+        took = asyncio.run(
+            measure(
+                Path(folder),
+                options.rows,
+                lag,
+                quiet=options.quiet,
+                freeze=not options.no_freeze,
+                blocking=options.blocking,
+            )
+        )
     print(f"{options.rows} events in {took:.1f} s; {lag.calls.total()} calls; {stolen_s() - stolen:.2f} s stolen")
     print(shown("late", lag.late_ms))
     print(shown("busy", lag.busy_ms), "(of callbacks that take 1 ms)")
