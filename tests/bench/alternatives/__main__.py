@@ -52,7 +52,7 @@ ALTERNATIVES = {
     "libp2p": Alternative(
         "peer_libp2p.py",
         ("meshnode", "libp2p"),
-        (".", "libp2p"),
+        ("libp2p", "."),
         "the same events and engine on one TCP stream, apply in line; fsync before the ack",
     ),
     "loro": Alternative("peer_loro.py", ("loro",), ("loro",), "unsigned; file without fsync; plain TCP"),
@@ -93,7 +93,8 @@ def missing(each: Alternative, python: str, node: str | None, npm: Path | None) 
         )
     imports = f"import {', '.join(each.modules)}"
     found = subprocess.run([python, "-c", imports], capture_output=True, env=_environment(), check=False)
-    return None if found.returncode == 0 else f"{python} -m pip install {' '.join(each.packages)}"
+    # One after the other: libp2p asks for an older zeroconf than this project does, and uses none here.
+    return None if found.returncode == 0 else "; ".join(f"{python} -m pip install {name}" for name in each.packages)
 
 
 def measured(each: Alternative, options: argparse.Namespace, folder: Path) -> Result:
