@@ -1,4 +1,4 @@
-"""Live writes between two programs that embed a node each: this one follows, `python -m meshnode.bench.embedded` writes.
+"""Live writes between two programs that embed a node each: this one follows, and the module as a process writes.
 
 Each row carries the time of the call that wrote it, by the clock that the processes of one machine have in common.
 """

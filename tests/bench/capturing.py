@@ -2,8 +2,8 @@
 
 `python tests/bench/capturing.py` times the same writes to a plain table and to an adopted one, a transaction each and
 in bulk, from this process and with no node running, and to a table whose triggers do nothing: what no capture by
-triggers can undercut, since SQLite updates and deletes in two passes once there is any. Then how long a write by SQL takes
-to be a visible row of another node on loopback, at the median; and what the pair costs while nothing happens.
+triggers can undercut, since SQLite updates and deletes in two passes once there is any. Then how long a write by SQL
+takes to be a visible row of another node on loopback, at the median; and what the pair costs while nothing happens.
 """
 
 from __future__ import annotations
