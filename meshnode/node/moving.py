@@ -32,7 +32,7 @@ from meshnode.node.private import sync_folder, write_private
 from meshnode.node.views import HOW_TO_CHOOSE, MovedView
 from meshnode.store import meta
 from meshnode.store.connection import encrypt_into
-from meshnode.store.schema import check_readable
+from meshnode.store.schema import check_readable, migrate
 
 _MARK = b"meshnode device 1\n"
 _HEAD_BYTES = CHUNK_BYTES // 2  # of the manifest: it is in the first chunk
@@ -235,8 +235,8 @@ def _settle(home: Home, key: SiteKey, settings: bytes | None) -> str:
     """Settings, port and incarnation beside a database that is this device's; the device's name."""
     if home.encrypt:
         _encrypt(home, key)
-    with closing(database_of(home, key).reader()) as reader, reader.snapshot() as tx:
-        check_readable(tx)
+    with closing(database_of(home, key).writer()) as database, database.transaction() as tx:
+        migrate(tx)  # the machine that it comes from may have an earlier program
         if meta.read_bytes(tx, meta.SITE) != key.site:
             raise StoreError("the database in it is another device's: nothing was taken")
         incarnation = meta.read_bytes(tx, meta.INCARNATION)

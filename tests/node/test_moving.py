@@ -18,6 +18,7 @@ from meshnode.errors import IdentityError, MeshError, NotFoundError, StoreError,
 from meshnode.node import moving
 from meshnode.node.keyfile import is_protected
 from meshnode.node.moving import export_device, import_device
+from meshnode.store import schema
 
 WORD = "correct horse"
 FD = ("--passphrase-fd", "0")
@@ -347,3 +348,14 @@ async def test_a_mark_that_cannot_be_read_stops_the_home_all_the_same(tmp_path: 
         await titles(tmp_path / "old")
     assert (await meshnode("identity", "resume", home=tmp_path / "old")).code == 0
     assert await titles(tmp_path / "old") == ["kept", "new"]
+
+
+async def test_a_device_that_an_earlier_program_exported_is_taken(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    await device(tmp_path / "old")
+    export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
+    monkeypatch.setattr(schema, "MIGRATIONS", (*schema.MIGRATIONS, "ALTER TABLE meshnode_peers ADD COLUMN later"))
+    monkeypatch.setattr(schema, "FORMAT", schema.FORMAT + 1)
+    taken(tmp_path / "new", tmp_path / "file")
+    assert await titles(tmp_path / "new") == ["kept", "new"]
