@@ -91,12 +91,11 @@ class Materializer:
 
     def _old_of_sql(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
         """What these rows hold before they are written; nothing of one that SQL does not have."""
-        old = {}
-        for shown in shown_rows(self._tx, destination, [write.key for write, _ in changing]):
-            write, before = changing[shown[-1]]
-            named = zip(destination.columns, shown, strict=False)
-            old[write.key_bytes] = old_values(named, clocked(before, destination))
-        return old
+        found = shown_rows(self._tx, destination, [write.key for write, _ in changing])
+        return {
+            write.key_bytes: old_values(zip(destination.columns, shown, strict=False), clocked(before, destination))
+            for (write, before), shown in zip(changing, found, strict=True)
+        }
 
     def _old_of_log(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
         """The same where somebody wrote them in SQL already."""

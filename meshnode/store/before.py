@@ -6,7 +6,6 @@ from collections.abc import Container, Iterable, Iterator, Sequence
 from typing import Any, Final
 
 from meshnode.merge.rows import RowState
-from meshnode.store import bulk
 from meshnode.store.changes import OLD_BYTES
 from meshnode.store.database import Tx
 from meshnode.store.queries import presentable
@@ -33,11 +32,13 @@ def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[s
     return values
 
 
-def shown_rows(tx: Tx, destination: Destination, keys: Sequence[tuple[Any, ...]]) -> Iterator[tuple[Any, ...]]:
-    """Of the rows that SQL has the values in the order of the columns, and last the place of the key among `keys`."""
-    names = "".join(f"t.{quote(name)}, " for name in destination.columns)
-    same = " AND ".join(f"t.{quote(column.name)} = k.column{at}" for at, column in enumerate(destination.key, 2))
-    for listed, parameters in bulk.values([(at, *key) for at, key in enumerate(keys)]):
-        # CROSS JOIN keeps the order of the two: each key is looked up, whatever the statistics say.
-        sql = f"SELECT {names}k.column1 FROM ({listed}) AS k CROSS JOIN {destination.quoted} AS t ON {same}"  # noqa: S608
-        yield from tx.execute(sql, parameters)
+def shown_rows(tx: Tx, destination: Destination, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
+    """Of each row its values in the order of the columns, none where SQL does not have it.
+
+    Key by key: for a join SQLite reads the whole table each time, if that was small when somebody ran ANALYZE.
+    """
+    names = ", ".join(map(quote, destination.columns)) or "1"
+    where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
+    select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
+    for key in keys:
+        yield tx.execute(select, key).fetchone() or ()

@@ -8,7 +8,7 @@ more than is saved.
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from itertools import chain
 from typing import Any, Final
 
@@ -17,17 +17,11 @@ from meshnode.store.database import Tx
 _ROWS: Final = (128, 16, 4, 1)  # in one statement
 
 
-def values(rows: Sequence[Sequence[Any]]) -> Iterator[tuple[str, tuple[Any, ...]]]:
-    """`VALUES (?, …), …` with its parameters, as many as it takes for these rows of one width, in their order."""
+def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
+    """Write rows of one width in their order; `into` is the statement up to its VALUES."""
     start = 0
     for count in _ROWS:
         while len(rows) - start >= count:
-            one = f"({'?, ' * (len(rows[0]) - 1)}?)"
-            yield f"VALUES {', '.join([one] * count)}", tuple(chain.from_iterable(rows[start : start + count]))
+            values = ", ".join([f"({'?, ' * (len(rows[0]) - 1)}?)"] * count)
+            tx.execute(f"{into} VALUES {values}", tuple(chain.from_iterable(rows[start : start + count])))
             start += count
-
-
-def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
-    """Write rows; `into` is the statement up to its VALUES."""
-    for sql, parameters in values(rows):
-        tx.execute(f"{into} {sql}", parameters)

@@ -19,6 +19,12 @@ UNRESOLVED: Final = 2
 HOW_TO_GO_ON: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
 NEWEST_LOOKED_AT: Final = 256  # of a site's last events, where those of some tables do not count
 
+# A site's clocks, but for those that a damaged row has: these stop whoever needs that row, and nobody else.
+_CLOCKS: Final = (
+    "SELECT physical, logical, table_no FROM meshnode_log WHERE site_no = ?"
+    " AND typeof(physical) IN ('integer', 'blob') AND typeof(logical) IN ('integer', 'blob')"
+)
+
 LogRow: TypeAlias = tuple[int, int, int | bytes, int | bytes, int, int, int, bytes]
 
 
@@ -98,8 +104,7 @@ def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
 def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
     """The lowest clock of a site that is not below this one."""
     found = tx.execute(
-        "SELECT physical, logical FROM meshnode_log WHERE site_no = ? AND (physical, logical) >= (?, ?)"
-        " ORDER BY physical, logical LIMIT 1",
+        f"{_CLOCKS} AND (physical, logical) >= (?, ?) ORDER BY physical, logical LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
     ).fetchone()
     return None if found is None else Hlc(from_sql(found[0]), from_sql(found[1]))
@@ -107,20 +112,13 @@ def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
 
 def newest(tx: Tx, site_no: int) -> Hlc | None:
     """The highest clock of a site."""
-    found = tx.execute(
-        "SELECT physical, logical FROM meshnode_log WHERE site_no = ? ORDER BY physical DESC, logical DESC LIMIT 1",
-        (site_no,),
-    ).fetchone()
+    found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT 1", (site_no,)).fetchone()
     return None if found is None else Hlc(from_sql(found[0]), from_sql(found[1]))
 
 
 def newest_outside(tx: Tx, site_no: int, tables: Collection[int | None]) -> Hlc | None:
     """The highest clock of a site in none of these tables, among its last events: a hint, found in bounded time."""
-    found = tx.execute(
-        "SELECT physical, logical, table_no FROM meshnode_log WHERE site_no = ?"
-        " ORDER BY physical DESC, logical DESC LIMIT ?",
-        (site_no, NEWEST_LOOKED_AT),
-    )
+    found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT ?", (site_no, NEWEST_LOOKED_AT))
     clocks = (Hlc(from_sql(row[0]), from_sql(row[1])) for row in found if row[2] not in tables)
     return next(clocks, None)
 
