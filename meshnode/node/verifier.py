@@ -21,7 +21,6 @@ from meshnode.node.verifierprocess import HEAD_BYTES, Asked, encode, events_of
 ANSWER_S: Final = 30.0  # for one batch, which takes a twentieth of a second: against a process that hangs
 IDLE_S: Final = 10.0  # without a batch, until the process ends
 LOOK_S: Final = 1.0  # between two looks at whether either is over
-END_S: Final = 5.0  # for a process whose input ended, until it is killed
 
 _GROWTH: Final = 4  # times the bytes of a question that an answer may have: keys come twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.node.verifierprocess import main; main()"
@@ -96,15 +95,10 @@ class VerifierProcess:
             return
         self.ended = True
         self._over.set()
-        if self._asked:
-            self._process.kill()
+        self._process.kill()  # it keeps nothing, and its input does not end while a fork of the program has it
         with suppress(OSError):
             self._requests.close()
-        try:
-            self._process.wait(END_S)
-        except subprocess.TimeoutExpired:
-            self._process.kill()
-            self._process.wait()
+        self._process.wait()
         self._answers.close()
 
 

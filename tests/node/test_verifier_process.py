@@ -233,3 +233,10 @@ def _runs(pid: int) -> bool:
         return Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0] != "Z"
     except OSError:
         return False
+
+
+def test_closing_does_not_wait_for_a_process_to_read_the_end_of_its_input() -> None:
+    """That never comes where the program has forked meanwhile."""
+    process = ordinary()
+    process.close()
+    assert process._process.returncode == -signal.SIGKILL
