@@ -85,12 +85,12 @@ def advance(
             outbound = staging.passed(outbound)
         if _is_worth_writing(before, outbound, at_once=more or staging.passed_held):
             delivery.write_outbound(tx, stream, outbound)
-        waits = staging.waiting
+        waits, seen_to = staging.waiting, staging.seen_to  # before other jobs join this transaction
         told = claimable(context, tx, offered, waits) if watermarks and staging.tells and fault is None else None
     if fault is not None:
         raise fault
     all_frames = (*frames, *staging.frames)
-    return Advanced(outbound.settled_no, all_frames, more, told, ahead.after, staging.seen_to, bool(waits))
+    return Advanced(outbound.settled_no, all_frames, more, told, ahead.after, seen_to, bool(waits))
 
 
 def _settled(

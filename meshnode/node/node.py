@@ -458,6 +458,10 @@ class Node(Embedding, Reloading, LocalNode):
         if self._network is not None:
             self._network.log_grew()
 
+    def _written(self, done: asyncio.Future[T]) -> None:
+        if done.exception() is None:  # looked at, so that asyncio logs nothing where the caller is gone
+            self._log_grew()
+
     async def _write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
         if self._recovering():
             raise BusyError(
@@ -465,12 +469,12 @@ class Node(Embedding, Reloading, LocalNode):
                 "most: try again"
             )
         # Where it is the next job, links ask for it beforehand: their frames are then staged in its transaction.
-        is_next = joinable and not any(self.storage.jobs_waiting())
+        is_next = joinable and self.storage.is_free
         written = self.storage.submit(job, joinable=joinable)
         if is_next:
             self._log_grew()
         else:
-            written.add_done_callback(lambda _: self._log_grew())
+            written.add_done_callback(self._written)
             written = asyncio.shield(written)  # what a cancelled caller wrote goes out too
         result = await written
         await asyncio.sleep(0)  # links have their turn before the caller goes on, and builds an answer

@@ -220,6 +220,11 @@ class Storage:
         """How many writing jobs of this node wait for their turn, and how many of all peers together."""
         return (0, 0) if self._writer is None else self._writer.waiting()
 
+    @property
+    def is_free(self) -> bool:
+        """Whether a job of this node that the event loop submits now would be the next to begin."""
+        return not self._following and not any(self.jobs_waiting())  # what follows a schema submits itself
+
     def _follow_schema(self, engine: Engine, writer: Writer, version: int | None = None) -> None:
         """Where the schema or the membership changed, bring the rows up to it, one step between the other jobs.
 

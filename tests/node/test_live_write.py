@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import gc
 import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
@@ -110,3 +111,17 @@ async def test_every_subscriber_is_told_every_change_once_whoever_reads_it(tmp_p
             await node.import_rows(TABLE, rows[sum(sizes[:at]) :][:size])
         for changes in await told:
             assert ids(changes) == [row.key["id"] for row in rows]
+
+
+async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
+    tmp_path: Path, caplog: pytest.LogCaptureFixture
+) -> None:
+    async with Node(tmp_path, config=loopback()) as node, writer_held(node):
+        written = asyncio.gather(*(node.put("absent", {"id": "n"}, {}) for _ in range(3)))
+        await asyncio.sleep(0)
+        written.cancel()
+        with pytest.raises(asyncio.CancelledError):
+            await written
+    del written
+    gc.collect()
+    assert "absent" not in caplog.text
