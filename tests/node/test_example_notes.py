@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import gc
 import importlib
 import time
 import tkinter as tk
@@ -16,6 +15,7 @@ from support.nodes import free_port
 from support.screen import screen
 
 PATIENCE_S = 60.0
+NEVER_FREED: list[tk.Tk] = []  # Tcl ends the process where a garbage collection on another thread frees one
 
 
 @pytest.fixture
@@ -33,6 +33,7 @@ def windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callabl
         found.report_callback_exception = fail
         found.geometry(f"+{40 + 900 * len(opened)}+40")
         opened.append(found)
+        NEVER_FREED.append(found)
         return found
 
     with screen() as display:
@@ -42,7 +43,6 @@ def windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callabl
             if hasattr(each, "node"):
                 each.node.close()
             each.destroy()
-        gc.collect()  # Tcl ends the process where another thread frees its interpreter
 
 
 def until(window: tk.Tk, holds: Callable[[], object]) -> None:
