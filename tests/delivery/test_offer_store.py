@@ -38,7 +38,7 @@ from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
 from meshnode.store import delivery, offers
 from meshnode.store.backlog import backlog
-from meshnode.store.schema import _FORMAT_1
+from meshnode.store.formats import MIGRATIONS
 
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
 AGREED = frozenset({FEATURE_OFFER})
@@ -708,7 +708,7 @@ def test_a_database_of_the_format_before_goes_on_where_its_streams_stood(tmp_pat
     path = tmp_path / "1" / "meshnode.db"
     path.parent.mkdir()
     with sqlite3.connect(path) as database:
-        database.executescript(_FORMAT_1)
+        database.executescript(MIGRATIONS[0])
         database.execute("INSERT INTO meshnode_meta VALUES ('format', 1)")
         database.execute("INSERT INTO meshnode_sites (no, site) VALUES (1, ?)", (PEER,))
         database.execute("INSERT INTO meshnode_outbound VALUES (1, 'quic', ?, 3, 0, 2, ?, 0)", (b"epoch--1", b"d" * 32))

@@ -130,7 +130,7 @@ def test_what_a_peer_wants_is_kept_with_what_it_said(node: Node) -> None:
 def test_a_database_of_the_format_before_is_brought_up(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as old:
-        old.executescript(schema._FORMAT_1)
+        old.executescript(schema.MIGRATIONS[0])
         old.execute("INSERT INTO meshnode_meta VALUES ('format', 1)")
         old.execute("INSERT INTO meshnode_peers VALUES (?, 'lap', 'test', 5, 0)", (PEER,))
     row = PeerRow(PEER, "lap", "test", 5, 0)

@@ -77,7 +77,7 @@ def test_ratios_are_of_figures_of_one_run() -> None:
 
 def test_what_was_not_measured_has_no_ratio() -> None:
     assert ratios(Figures(machine=MACHINE)) == {}
-    assert ratios(Figures(machine=MACHINE, catch_up=CATCH_UP)) == {}
+    assert ratios(Figures(machine=MACHINE, author=WHOLE.author)) == {}
     both = Figures(machine=MACHINE, catch_up=CATCH_UP, apply=WHOLE.apply)
     assert set(ratios(both)) == {"apply_to_verify", "catchup_to_verify"}
     nothing = Figures(machine=MACHINE, goodput=Goodput(bare_mb_per_s=0.0, own_mb_per_s=1.0))
@@ -157,7 +157,7 @@ def test_the_picture_has_a_point_for_each_size_and_the_ceiling() -> None:
     root = ElementTree.fromstring(svg(WHOLE))
     texts = [each.text for each in root.iter("{http://www.w3.org/2000/svg}text")]
     assert len(list(root.iter("{http://www.w3.org/2000/svg}circle"))) == 2
-    assert {"1,000", "100,000", "raw verify of one core: 20,000"} <= set(texts)
+    assert {"10,000", "100,000", "raw verify of one core: 20,000"} <= set(texts)
     empty = ElementTree.fromstring(svg(Figures(machine=MACHINE)))
     assert any("nothing was measured" in (each.text or "") for each in empty.iter())
     one = Figures(machine=MACHINE, growth=(Window(events=1_000, per_s=10.0),))

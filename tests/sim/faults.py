@@ -268,7 +268,7 @@ def requests_never_answered() -> Iterator[None]:
 @contextmanager
 def groups_stand_still() -> Iterator[None]:
     """A group that had a rejected event never advances again."""
-    with patch.object(Group, "settle", lambda _self, _hlc: None):
+    with patch.object(Group, "settle", lambda _self, *_clocks: None):
         yield
 
 
