@@ -216,10 +216,15 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> Fault:
         if _AUTOINCREMENT.search(_QUOTED.sub("", mending.written(sql)))
         else "a bare INTEGER PRIMARY KEY"
     )
+    anew = (
+        "random numbers for new rows; its rows are referred to and keep theirs, so let one device alone bring them"
+        if mending.is_referred_to(tx, entry.text)
+        else "a TEXT PRIMARY KEY and random ids in place of its numbers"
+    )
     return Fault(
         f"key column {column!r} of table {entry.text!r} is {what}, numbered by SQLite: two devices would both make "
-        "row 5 and merge two different things into one; register the table with own numbers if the application chooses "
-        "them itself, or recreate it with a TEXT PRIMARY KEY and random ids",
+        "row 5 and merge two different things into one; say `--own-numbers` (`own_numbers=True`) if the application "
+        f"chooses them itself, or recreate it with {anew}",
         mending.own_key(tx, entry.text, column, _known(tx, entry)),
     )
 

@@ -24,6 +24,7 @@ _UNIQUE_INDEX: Final = re.compile(r"\s*CREATE\s+UNIQUE\s+INDEX\b", re.IGNORECASE
 _CONSTRAINTS: Final = frozenset(("CONSTRAINT", "PRIMARY", "UNIQUE", "CHECK", "FOREIGN"))
 _CLOSING: Final = {'"': '"', "`": "`", "[": "]", "'": "'"}
 _RANDOM_ID: Final = "TEXT NOT NULL DEFAULT (lower(hex(randomblob(16))))"
+_RANDOM_NUMBER: Final = "INT NOT NULL DEFAULT (abs(random() / 1024))"  # 53 bits: exact in JavaScript too
 
 
 class Token(NamedTuple):
@@ -129,6 +130,8 @@ def own_key(tx: Tx, table: str, column: str, known: Shape | None) -> str:
     """The same table, with a key that SQLite does not number: of the type that it had, or with random ids."""
     had = None if known is None else next((declared for name, declared in known.key if name == column), None)
     declared = "INT" if had == "INTEGER" else had
+    if declared is None and is_referred_to(tx, table):
+        declared = _RANDOM_NUMBER  # the rows keep their numbers, and the columns that hold these their type
 
     def edit(definition: Definition) -> list[Edit]:
         kinds = [item[1] for item in definition.columns() if item[0].name.lower() == column.lower()]
@@ -189,6 +192,16 @@ def renamed_column(tx: Tx, table: str, column: str, size: int) -> str:
     return f"ALTER TABLE {quote(table)} RENAME COLUMN {quote(column)} TO {quote(cut)}"
 
 
+def is_referred_to(tx: Tx, table: str) -> bool:
+    """Whether a foreign key names the table."""
+    found = tx.execute(
+        "SELECT 1 FROM main.sqlite_master AS m, pragma_foreign_key_list(m.name, 'main') AS k"
+        " WHERE m.type = 'table' AND k.[table] = ? COLLATE NOCASE LIMIT 1",
+        (table,),
+    )
+    return found.fetchone() is not None
+
+
 # --- how
 
 
@@ -207,6 +220,8 @@ def _again(tx: Tx, table: str, edit: Callable[[Definition], list[Edit]], *, leav
     )
     return "; ".join(
         (
+            # Or DROP TABLE would delete what refers to its rows (sqlite.org/lang_altertable.html).
+            *(["PRAGMA foreign_keys = OFF"] if is_referred_to(tx, table) else []),
             "BEGIN",
             f"CREATE TABLE {copy} AS SELECT {kept} FROM main.{quote(table)}",  # noqa: S608  # nothing here runs it
             f"DROP TABLE main.{quote(table)}",
