@@ -62,6 +62,13 @@ def settle(tx: Tx, destination: Destination) -> None:
         catalog.write_seen(tx, catalog.read_now(tx))
 
 
+def come_back(context: Context, tx: Tx, entry: TableEntry, destination: Destination) -> None:
+    """A table is registered that was not; where it was one before, nobody saw what was done to it in between."""
+    if shapes.read(tx, destination.no)[0] is not None:
+        _compare(context, tx, entry, destination, changed=True)
+        context.behind_schema = True
+
+
 def step(context: Context, tx: Tx) -> bool:
     """One bounded step of what is unfinished; whether there may be more."""
     for entry, destination in _unfinished(context, tx):

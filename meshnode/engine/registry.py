@@ -66,13 +66,16 @@ def register(
     destination = inspect(tx, entry, own_numbers=spec.own_numbers)
     if spec.key:
         _check_same(spec, destination)
-    if not entry.registered or entry.own_numbers != spec.own_numbers:
+    was_registered = entry.registered
+    if not was_registered or entry.own_numbers != spec.own_numbers:
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     if spec.table_class is not None:
         set_class(context, tx, entry, spec.table_class, linked=linked)
     context.forget_destinations()
     ready = context.destination(tx, entry)
     assert ready is not None
+    if not was_registered:
+        growth.come_back(context, tx, entry, ready)
     growth.settle(tx, ready)
     adopt(ready)
     bring_up(context, tx, entry, ready)

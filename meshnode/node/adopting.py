@@ -84,7 +84,7 @@ def _adopt(
         rows = _rows_of(engine, names)
         tell(0, rows)
         engine.context.db.commit_early()  # nobody was told of these events: what a power cut undoes is signed anew
-        while engine.sign_captured():
+        while engine.follow_schema():
             tell(engine.context.next_position - before, rows)
         engine.context.db.commit_durably()
         signed = engine.context.next_position - before

@@ -21,6 +21,8 @@ from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError
 from meshnode.node import adopting
 from meshnode.store.database import Database
+from meshnode.store.reader import Reader
+from meshnode.store.unfit import all_faults
 
 SCHEMA = """
 CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT NULL DEFAULT 0);
@@ -265,7 +267,7 @@ STOPS = {
         "Home.change_setting",
         "_remove_leftover",
         "Engine.adopt_tables",
-        "Engine.sign_captured",
+        "Engine.follow_schema",
     ),
     "release": ("transplant.bring", "Home.change_setting", "_take_out", "transplant.take_out"),
 }
@@ -368,3 +370,36 @@ def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None
     with monkeypatch.context() as patch:
         patch.setattr(f"meshnode.node.adopting.{name}", die)
         assert call(*arguments).code == 130
+
+
+def test_what_was_done_to_a_table_while_it_was_released_is_found_when_it_is_adopted_again(tmp_path: Path) -> None:
+    home, app = tmp_path / "home", tmp_path / "app.db"
+    done(home, "init", "--name", "desk")
+    numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"
+    shell(app, f"{SCHEMA} INSERT INTO notes {numbers} SELECT i, 'old', 0 FROM n; INSERT INTO tags VALUES ('1', 'a')")
+    done(home, "adopt", str(app))
+    done(home, "release")
+    shell(app, "DELETE FROM tags; DELETE FROM notes WHERE id = '7'; ALTER TABLE notes ADD COLUMN more")
+    shell(app, "UPDATE notes SET title = 'new', more = 1")
+    done(home, "adopt", str(app))
+    assert rows(app, "SELECT * FROM tags") == [("1", "a")]
+    assert rows(app, "SELECT title, more, count(*) FROM notes GROUP BY 1, 2") == [("new", 1, 299), ("old", None, 1)]
+    done(home, "check")
+
+
+@pytest.mark.parametrize("key", ["id INTEGER PRIMARY KEY", "id INTEGER PRIMARY KEY AUTOINCREMENT"])
+def test_the_sql_that_mends_a_numbered_key_keeps_what_refers_to_it(tmp_path: Path, key: str) -> None:
+    app = tmp_path / "app.db"
+    shell(app, f"CREATE TABLE p ({key}, n); CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES P ON DELETE CASCADE)")
+    shell(app, "INSERT INTO p VALUES (1, 'a'); INSERT INTO c VALUES ('c', 1)")
+
+    def faults() -> list[Any]:
+        with closing(Reader(app, sqlite=sqlite3)) as reader, reader.snapshot() as tx:
+            return list(all_faults(tx, sqlite3, [("main", "p"), ("main", "c")], own_numbers=False))
+
+    (fault,) = faults()
+    assert "--own-numbers" in fault.text
+    shell(app, f"PRAGMA foreign_keys = ON; {fault.sql}; INSERT INTO p (n) VALUES ('b')")
+    assert rows(app, "SELECT n FROM c JOIN p ON p.id = c.p") == [("a",)]
+    assert rows(app, "SELECT id > 2 FROM p WHERE n = 'b'") == [(1,)]
+    assert faults() == []
