@@ -445,6 +445,7 @@ def heard_on(driver: PeerDriver, before: Heard) -> Heard:
         note="",
         told=dict(driver.session.peer_watermarks),
         newest=None if driver.session.peer_told else before.newest,
+        awaits_backlog=driver.session.awaits_backlog,
         offered=driver.offered if greeted else None,
         links=driver.session.peer_links or frozenset(),
         stopped=driver.session.stopped,

@@ -23,11 +23,12 @@ class Embedding(TypedTables, LocalNode):
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         """Until a member, by name or site id, has all that this node holds and this node all of its; or every member.
 
+        What a member has, only it can say: one that was not linked since this node came online is waited for.
         BehindError after `timeout_s` seconds, which says who is behind and why; NotFoundError where there is no such
         member.
         """
         only = None if peer is None else await self.storage.read(lambda tx: self._others(tx, peer)[0].site)
-        result = await self._until_complete(timeout_s, only=only)
+        result = await self._until_complete(timeout_s, only=only, greeted=True)
         if not result.complete:
             who = "; ".join(f"{each.name or each.short}: {each.reason}" for each in result.behind)
             raise BehindError(f"not everything is everywhere after {timeout_s:g} s: {result.reason or who}")
@@ -45,14 +46,18 @@ class Embedding(TypedTables, LocalNode):
     # --- how
 
     async def _until_complete(
-        self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None
+        self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, greeted: bool = False
     ) -> WaitResult:
         loop = asyncio.get_running_loop()
         end, hurry_at = loop.time() + timeout_s, 0.0
         while True:
             rung, begun = self.storage.changed.listen(), loop.time()
+            heard = {site_text(site) for site, each in self._heard().items() if each.offered is not None}
             views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
-            result = wait_result(views, live_only=live_only)
+            unsure = {view.site for view in views} - heard if greeted else set()
+            # Live events may have come while the store was read.
+            unsure |= {site_text(site) for site, each in self._heard().items() if each.awaits_backlog}
+            result = wait_result(views, live_only=live_only, unsure=unsure)
             left = end - loop.time()
             if result.complete or left <= 0 or self._ended():
                 return result

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
@@ -32,6 +32,7 @@ class Heard:
     note: str = ""
     told: Mapping[GroupName, Told] = field(default_factory=dict)  # its watermarks on the last link; else those on disk
     newest: Hlc | None = None  # its newest own event, as its hello said; None once it told its watermarks
+    awaits_backlog: bool = False  # its newest events came ahead of others
     offered: Filter | None = None  # what it asked for; None: as its last hello on disk has it
     links: frozenset[bytes] = frozenset()  # whom it says it is linked to
     stopped: str = ""  # why our stream to it stands still
@@ -157,14 +158,21 @@ def _ahead(mesh: Mesh, site: bytes, heard: Heard) -> int:
     words = heard.told or mesh.told[site]
     later = {group: word.hlc for group, word in words.items() if word.hlc > mesh.applied.get(group, ZERO)}
     not_here = groups_ahead(mesh.tx, later, mesh.takes) + len(sites_ahead(mesh.tx, newest))
-    return not_here + groups_rejected(mesh.tx, site)
+    return max(not_here, int(heard.awaits_backlog)) + groups_rejected(mesh.tx, site)
 
 
-def wait_result(views: Sequence[PeerView], *, live_only: bool) -> WaitResult:
-    """Whether every unretired member (or every linked one) has what is here, and its own events are here."""
+def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container[str] = ()) -> WaitResult:
+    """Whether every unretired member (or every linked one) has what is here, and its own events are here.
+
+    Of the sites in `unsure` that is not known.
+    """
     members = [view for view in views if not view.retired]
     asked = [view for view in members if view.linked] if live_only else members
-    behind = [_behind(view) for view in asked if view.behind or view.unconfirmed or view.ahead or view.stuck]
+    behind = [
+        _behind(view)
+        for view in asked
+        if view.behind or view.unconfirmed or view.ahead or view.stuck or view.site in unsure
+    ]
     reason = ""
     if live_only and not asked:
         reason = "no member is linked"

@@ -137,6 +137,11 @@ class Session:
         return self._heard.told
 
     @property
+    def awaits_backlog(self) -> bool:
+        """Whether events are still to come that the peer's newest ones went ahead of (feature `live`)."""
+        return self._receiver.awaits_backlog(self._heard)
+
+    @property
     def compares(self) -> bool:
         """Whether the peer takes part in comparisons."""
         return FEATURE_VERIFY in self._features

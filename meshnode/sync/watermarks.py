@@ -125,6 +125,10 @@ class HeardWatermarks:
         """What the store did not take may count now: a request that stood against it was answered."""
         self._waiting = {group: told.hlc for group, told in self.entries.items()}
 
+    def is_reached(self, epoch: bytes | None, next_no: int) -> bool:
+        """Whether the peer said that nothing was left to stage, and no frame up to there is `next_no` or later."""
+        return self._after is not None and (self._after.epoch != epoch or self._after.no < next_no)
+
     def due(self, epoch: bytes, next_no: int) -> tuple[WatermarkEntry, ...]:
         """The claims that count once every frame of `epoch` before `next_no` is committed: a bounded part of them."""
         if not self._waiting or self._after is None or self._after.epoch != epoch or self._after.no >= next_no:

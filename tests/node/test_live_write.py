@@ -125,3 +125,14 @@ async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
     del written
     gc.collect()
     assert "absent" not in caplog.text
+
+
+async def test_a_node_that_comes_back_is_not_synced_before_it_has_the_backlog(pair: tuple[Node, Node]) -> None:
+    """Neither by what it heard before it left, nor by the newest events, which come first."""
+    a, b = pair
+    await b.wait_synced(timeout_s=PATIENCE_S)
+    await b.set_online(False)
+    await a.import_rows(TABLE, [note(number) for number in range(3000)])
+    await b.set_online(True)
+    await b.wait_synced(timeout_s=PATIENCE_S)
+    assert (await b.status()).events == 3000
