@@ -6,6 +6,7 @@ the same signatures on one core is taken in turn with it, so that a busy moment 
 
 from __future__ import annotations
 
+import asyncio
 import os
 import time
 from collections import deque
@@ -55,6 +56,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
             _apply(engine, author.site, data, ahead)
             applying_s, cpu_s = applying_s + time.perf_counter() - begun, cpu_s + time.process_time() - cpu
             done += len(data)
+            await asyncio.sleep(0)  # where it can be interrupted
         synced = fsyncs(meter.commits.read()[0][-1] - commits, sequence, wal_sequence(home.database_path))
     cpu_s += _children_cpu_s() - children_s
     return Apply(

@@ -23,7 +23,8 @@ def svg(figures: Figures) -> str:
         'font-family="sans-serif" font-size="12" fill="#222">',
         "<title>meshnode bench: catch-up between two processes by the size of the log</title>",
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
-        _text(LEFT, 24, "Catch-up, events a second, by the events that are there", size=15),
+        _text(LEFT, 24, "Catch-up, events a second", size=15),
+        _text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 10, "events in the log of the receiver", anchor="middle"),
         *_drawn(figures.growth, ceiling),
         "</svg>",
     ]

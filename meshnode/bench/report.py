@@ -88,7 +88,7 @@ def _lines(figures: Figures) -> Iterator[Line]:
     yield from _of_catch_up(figures.growth_run, "growth")
     for name, value in ratios(figures).items():
         what, meant = _RATIOS[name]
-        yield Line("ratio", what, number(value), "", meant)
+        yield Line("ratio", what, number(value), "", meant and f"aim: {meant}")
 
 
 def _of_ceilings(found: Ceilings | None) -> Iterator[Line]:

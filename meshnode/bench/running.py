@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import os
 import platform
 import sqlite3
@@ -139,7 +140,8 @@ class _Run:
 
     async def _pair_round(self, number: int) -> _PairRound:
         plan, found = self.plan, _PairRound()
-        async with self._place("start, live, catch-up", number) as folder, pair(folder) as both:
+        names = ", ".join(name for name in SCENARIOS if name in self.wanted & _OF_A_PAIR)
+        async with self._place(names, number) as folder, pair(folder) as both:
             if "start" in self.wanted:
                 found.start = middle([await start(both) for _ in range(plan.starts)])
             else:
@@ -153,6 +155,7 @@ class _Run:
     @asynccontextmanager
     async def _place(self, name: str, number: int) -> AsyncIterator[Path]:
         """A folder for one round, gone afterwards."""
+        await asyncio.sleep(0)  # an interrupted run begins no further round
         which = f", round {number + 1} of {self.plan.rounds}" if self.plan.rounds > 1 else ""
         self.say(f"{time.perf_counter() - self.begun:6.1f} s  {name}{which}")
         with tempfile.TemporaryDirectory(dir=self.folder, ignore_cleanup_errors=True) as folder:

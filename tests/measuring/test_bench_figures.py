@@ -141,7 +141,7 @@ def test_the_table_names_every_figure_once() -> None:
     } == {each.group for each in shown}
     assert len({(each.group, each.figure) for each in shown}) == len(shown)
     (ratio,) = [each for each in shown if each.figure == "apply to raw verify of one core"]
-    assert (ratio.value, ratio.note) == ("0.789", "≥ 0.75")
+    assert (ratio.value, ratio.note) == ("0.789", "aim: ≥ 0.75")
     assert lines(Figures(machine=MACHINE)) == []
     assert head(WHOLE).endswith("load 0.2 before it began; 44 s")
 
