@@ -44,7 +44,9 @@ async def author() -> None:
         for start in range(0, N, BATCH):
             await node.import_rows(TABLE, changes[start : start + BATCH])
         emit(author_s=now() - begun)
-    async with Node(home, config=Config(name="a", listen="127.0.0.1", port=int(PORT), mdns_enabled=False)) as running:
+    async with Node(
+        home, config=Config(name="a", listen="127.0.0.1", port=int(PORT), mdns_enabled=False), freeze=True
+    ) as running:
         emit(ready={})
         await told("live")
         begun = now()
@@ -60,7 +62,7 @@ async def receiver() -> None:
     """Connects when it is told to, and follows."""
     home = own()
     config = Config(name="b", listen="127.0.0.1", port=free_port(), mdns_enabled=False, peers=[ADDRESS])
-    async with Node(home, config=config) as node:
+    async with Node(home, config=config, freeze=True) as node:
         await node.set_online(False)
         emit(up=1, rss_kb=maxrss_kb())
         await told("go")
