@@ -155,6 +155,7 @@ class PeerDriver:
         self._ahead = VerifyAhead(jobs.verify)
         self._over = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
+        self._unbegun = 0  # of those: what they will ask of the writer comes before anything later
         self._timer: asyncio.TimerHandle | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._started = False
@@ -277,8 +278,8 @@ class PeerDriver:
                     self._note(kind, text)
                 case Commit():
                     self._spawn(self._commit(effect, self._ahead.take(effect.frames)))
-                case Advance():  # asked for at once, so that it finds the transaction of the write that it follows
-                    self._spawn(self._advance(self._jobs.advance(self.peer, effect, self.offered)))
+                case Advance() if not self._unbegun:  # at once, to find the transaction of the write that it follows
+                    self._spawn(self._send_job(self._advanced(self._jobs.advance(self.peer, effect, self.offered))))
                 case _:
                     self._spawn(self._work(effect))
         self._set_timer()
@@ -323,11 +324,8 @@ class PeerDriver:
         if result is not None:
             self._hooks.committed(self, result)
 
-    async def _advance(self, asked: Awaitable[Advanced | None]) -> None:
-        async def advanced() -> list[Effect]:
-            return self.session.advanced(await asked, self._now_ms())
-
-        await self._send_job(advanced())
+    async def _advanced(self, asked: Awaitable[Advanced | None]) -> list[Effect]:
+        return self.session.advanced(await asked, self._now_ms())
 
     async def _send_job(self, job: Awaitable[list[Effect]]) -> None:
         """A job of our own stream; state that cannot be read stops that stream and nothing else (NEOTH)."""
@@ -340,6 +338,8 @@ class PeerDriver:
 
     async def _sent(self, job: Effect) -> list[Effect]:
         match job:
+            case Advance():
+                return await self._advanced(self._jobs.advance(self.peer, job, self.offered))
             case Resend():
                 return self.session.resent(await self._jobs.resend(self.peer, job, self.offered), self._now_ms())
             case NewEpoch():
@@ -416,11 +416,13 @@ class PeerDriver:
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(self._guarded(work))
+        self._unbegun += 1
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         """What a job raises ends the link with its code and nothing else."""
+        self._unbegun -= 1
         try:
             await work
         except ProtocolError as error:

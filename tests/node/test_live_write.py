@@ -8,15 +8,18 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
+from unittest.mock import AsyncMock, MagicMock
 
 import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loopback, note, take
 
 from meshnode import Node, join
 from meshnode.node import storage
+from meshnode.node.drive import PeerDriver
 from meshnode.node.readahead import FEW_CHANGES, FEW_READERS
 from meshnode.store.database import Tx
 from meshnode.store.queries import last_change
+from meshnode.sync.effects import Advance, RolledBack
 
 
 @asynccontextmanager
@@ -136,3 +139,13 @@ async def test_a_node_that_comes_back_is_not_synced_before_it_has_the_backlog(pa
     await b.set_online(True)
     await b.wait_synced(timeout_s=PATIENCE_S)
     assert (await b.status()).events == 3000
+
+
+async def test_a_staging_overtakes_no_job_that_its_link_wanted_before() -> None:
+    """A restored copy asks for its own history first: only then does it claim nothing of it (SSP/1 §14.2)."""
+    session, jobs = MagicMock(**{"next_timer.return_value": None}), AsyncMock()
+    session.log_grew.return_value = [RolledBack(None, everything=False), Advance(bytes(8), (), 0, 1, False, True)]
+    driver = PeerDriver(MagicMock(), session, jobs, MagicMock(), lambda: 0)
+    driver.log_grew()
+    await driver.stopped()
+    assert [name for name, _, _ in jobs.method_calls] == ["ask_own_history", "advance"]
