@@ -83,3 +83,12 @@ def test_statistics_of_a_table_that_was_small_once_make_no_batch_read_all_of_it(
     bench.engine.context.db._connection.set_progress_handler(lambda: steps.append(None), 1)
     bench.deliver([bench.event(2, 5000 + at, {"id": str(at)}, {"a": 1}) for at in range(count)])
     assert len(steps) < 1000 + 300 * count
+
+
+def test_no_statement_keeps_copies_of_many_large_rows() -> None:
+    statements: list[str] = []
+    with closing(sqlite3.connect(":memory:")) as connection:
+        connection.execute("CREATE TABLE t (a, b)")
+        bulk.insert(Tx(connection, statements.append), "INSERT INTO t", [(1, bytes(100_000))] * 16)
+        assert connection.execute("SELECT count(*) FROM t").fetchone() == (16,)
+    assert set(statements) == {"INSERT INTO t VALUES (?, ?)"}
