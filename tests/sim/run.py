@@ -11,6 +11,7 @@ from concurrent.futures import Future, ProcessPoolExecutor, as_completed
 from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from functools import lru_cache
+from itertools import islice
 from pathlib import Path
 from unittest.mock import patch
 
@@ -97,7 +98,7 @@ def run_seeds(seeds: Iterable[int], go_on: Callable[[], bool] = lambda: True) ->
         running: set[Future[list[Outcome]]] = set()
         while True:
             while len(running) < 2 * workers and go_on():
-                chunk = [seed for seed, _ in zip(left, range(AT_ONCE), strict=False)]
+                chunk = list(islice(left, AT_ONCE))
                 if not chunk:
                     break
                 running.add(pool.submit(_run_chunk, chunk))

@@ -31,12 +31,10 @@ SHOWN = 5  # failures shown in full
 
 
 def test_the_fixed_seeds_hold() -> None:
-    happened: Counter[str] = Counter()
-    failures = []
-    for outcome in run_seeds(FIXED):
-        happened += outcome.happened
-        if outcome.failure:
-            failures.append(outcome)
+    outcomes = list(run_seeds(FIXED))
+    assert sorted(each.seed for each in outcomes) == sorted(FIXED)
+    happened = sum((each.happened for each in outcomes), Counter[str]())
+    failures = [each for each in outcomes if each.failure]
     assert not failures, told(failures)
     # What never came to pass was not tested.
     expected = {"crash", "last commit cut", "last commit scribbled", "another disk", "refused write", "lets"}
