@@ -115,6 +115,7 @@ class Process:
         watch = self.node.world.watch
 
         def run() -> Any:
+            self.node.disk.begin()  # the job before was waited for, whether or not this one has a transaction
             watch.before(self.node, name, side, job)
             return work()
 
