@@ -33,7 +33,7 @@ from meshnode.model.scope import parse_scope_untrusted
 from meshnode.model.site import mesh_tag, short_text
 from meshnode.model.verdict import Verdict
 from meshnode.model.wording import counted_text
-from meshnode.store import bundles, frontier, inbound, peers
+from meshnode.store import bundles, frontier, inbound, indirect, peers
 from meshnode.store import told as told_rows
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
@@ -162,6 +162,7 @@ def commit_frame(
 def _commit(context: Context, tx: Tx, stream: Stream, frame: Received, checked: Sequence[Checked]) -> Outcome:
     outcome, content = Outcome(), frame.content
     if isinstance(content, Batch):
+        first = context.next_position
         judged = commit_events(
             context,
             tx,
@@ -171,6 +172,7 @@ def _commit(context: Context, tx: Tx, stream: Stream, frame: Received, checked: 
             peer=stream.peer,
             whole=read_whole(tx, stream),
         )
+        indirect.note(tx, first, stream_of=None)
         frontier.merge(tx, context.site, content.clock)
         outcome.verdicts.update(each.text() for each in judged)
         outcome.settled = not any(each.verdict is Verdict.REJECTED for each in judged)

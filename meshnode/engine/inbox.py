@@ -23,7 +23,7 @@ from meshnode.model.frames import Ack, Answered, Batch, Live, Offer, Records, Wa
 from meshnode.model.hlc import ZERO
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import Judgement, Verdict
-from meshnode.store import frontier, inbound
+from meshnode.store import frontier, inbound, indirect
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
 
@@ -172,6 +172,7 @@ def _commit_batches(work: _Work, frames: Sequence[Received], *, author_stream: b
     )
     if context.next_position > first:
         context.known(work.stream.key).holds.add(first, context.next_position - 1)
+        indirect.note(work.tx, first, stream_of=work.stream.no)
     judgements = iter(judged)
     clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):

@@ -4,6 +4,9 @@ An event whose author the peer is linked to waits: the peer gets it from there, 
 this node has from a site that the peer is linked to, since that site offers it too. (Of all who have an event from each
 other, the one next to its author does not wait.) What waits is gathered. Where another one comes, everything up to that
 one is offered; the rest when its time is over, which the session says as a position.
+
+The peer is offered its own events too, at once, until the cursor has passed those that did not come on its stream: it
+may have lost them (`store/indirect.py`).
 """
 
 from __future__ import annotations
@@ -17,7 +20,7 @@ from meshnode.engine.offer import TableFilter
 from meshnode.limits import OFFER_EVENTS
 from meshnode.model.frames import OFFERED_ID_BYTES
 from meshnode.model.offered import Named
-from meshnode.store import offers
+from meshnode.store import indirect, offers
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
 
@@ -50,7 +53,8 @@ class Offering:
         self._allowed = allowed
         self._linked = linked
         self._due_to = min(due_to, context.next_position - 1)
-        self._but = (context.sites.number(tx, context.site), stream.no)
+        own_no = context.sites.number(tx, context.site)
+        self._but = (own_no, own_no if cursor < indirect.up_to(tx, stream.no) else stream.no)
 
     @property
     def waiting(self) -> frozenset[bytes]:
@@ -98,7 +102,7 @@ class Offering:
             if held or site_no is None:
                 if known.looked_to == self.cursor:
                     self._pass(position, held=held)
-            elif linked is None or site_no in linked or self._comes_from_others(position, linked):
+            elif self._waits(position, site_no, linked):
                 known.waiting.add(site_no)
             else:
                 known.urgent_to = position
@@ -135,6 +139,11 @@ class Offering:
             self.looked = False
         found.sort()
         return [each.position for each in found], [each.named for each in found]
+
+    def _waits(self, position: int, site_no: int, linked: frozenset[int] | None) -> bool:
+        if linked is None or site_no in linked:
+            return True
+        return site_no != self._stream.no and self._comes_from_others(position, linked)
 
     def _comes_from_others(self, position: int, linked: frozenset[int]) -> bool:
         """Whether a site that the peer is linked to had the event before us: it offers it, if the peer has it not."""

@@ -107,7 +107,7 @@ def foreign_after(
 ) -> Iterator[tuple[int, Foreign | None]]:
     """Each position of the log after `position`, and the event there if it may be offered to the peer.
 
-    `but` are this node's and the peer's site numbers. At most SCAN_ROWS rows; events are read one at a time.
+    `but` are the sites whose events are not, by number. At most SCAN_ROWS rows; events are read one at a time.
     """
     rows = tx.execute(
         "SELECT position, site_no, table_no, physical, logical, id_prefix,"

@@ -7,6 +7,7 @@ from collections.abc import Iterable
 from pathlib import Path
 
 import pytest
+from support.bundles import carry
 from support.pair import Node, Wire
 from support.timed_mesh import TimedMesh, full
 
@@ -15,7 +16,7 @@ from meshnode.codec.framing import FrameReader
 from meshnode.engine.outbox import reopen, stream_of
 from meshnode.limits import GENESIS_REWIND_MS, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
 from meshnode.model.delivery import PATH
-from meshnode.model.frames import FEATURE_OFFER, FEATURES
+from meshnode.model.frames import FEATURE_OFFER, FEATURES, OFFERED_ID_BYTES
 from meshnode.store.backlog import backlog
 from meshnode.sync.effects import RolledBack, SendEvents
 
@@ -32,6 +33,13 @@ def started(folder: Path, count: int, pairs: Iterable[tuple[int, int]], **option
     mesh.run(10 * OFFER_WAIT_MS)
     mesh.forget_sent()
     return mesh
+
+
+def meet(left: Node, right: Node) -> None:
+    """Link them until all is quiet, and cut them off again."""
+    wire = Wire(left, right)
+    wire.settle()
+    wire.cut()
 
 
 def everywhere(mesh: TimedMesh, *nodes: int) -> bool:
@@ -218,6 +226,48 @@ def test_it_is_asked_for_although_the_stream_began_anew_before_the_first_link(tm
     mesh.wires = {(1, 2): Wire(second, third)}
     mesh.rest()
     assert third.events() == second.events() != set()
+
+
+@pytest.mark.parametrize("way", ["relay", "relay after the hello", "bundle"])
+def test_a_restored_node_that_wrote_on_gets_its_own_from_who_never_had_its_stream(tmp_path: Path, way: str) -> None:
+    """No clock that it is told is above its newest, and no hello names a frame that it does not know."""
+    mesh = TimedMesh(tmp_path, 3, [])
+    author, relay, holder = mesh.nodes
+    copy = author.backup()
+    author.write("lost", "x")
+    if way == "bundle":
+        carry(author, holder, tmp_path / "x.bundle")
+    else:
+        meet(author, relay)
+    if way == "relay":
+        meet(relay, holder)
+    author.lose(copy)
+    holder.crash()
+    mesh.run(1_000)
+    author.write("later", "y")
+    mesh.wires = {(0, 2): Wire(author, holder)}
+    mesh.rest()
+    if way == "relay after the hello":
+        mesh.wires[(1, 2)] = Wire(relay, holder)
+        mesh.run(8 * OFFER_WAIT_MS)
+    assert author.rows() == holder.rows() == {"lost": "x", "later": "y"}
+
+
+def test_an_author_is_not_offered_what_came_on_its_stream_nor_sent_what_it_has(tmp_path: Path) -> None:
+    mesh = TimedMesh(tmp_path, 3, [], features=(FEATURE_OFFER,))
+    author, relay, holder = mesh.nodes
+    event = author.write("n", "x")
+    meet(author, relay)
+    meet(relay, holder)
+    relay.crash()
+    mesh.wires = {(0, 1): Wire(author, relay), (0, 2): Wire(author, holder)}
+    mesh.run(8 * OFFER_WAIT_MS)
+    name = event.event_id[:OFFERED_ID_BYTES]
+    named = [
+        end.node for end in mesh.ends for each in end.effects if isinstance(each, SendEvents) and name in each.data
+    ]
+    assert named == [holder]
+    assert (author.site, event.data) not in copies(mesh)
 
 
 # --- Watermarks.

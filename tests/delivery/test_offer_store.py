@@ -66,9 +66,9 @@ class Stream:
         assert opened is not None
         self.opened: OutboundStream = opened
         self.last = 0
-        greeting = self.advance()  # the records, and what is ours already
-        self.events = [event for events in sent(greeting) for event in events]
-        self.settle(greeting)
+        self.greeting = self.advance()  # the records, and what is ours already
+        self.events = [event for events in sent(self.greeting) for event in events]
+        self.settle(self.greeting)
 
     def advance(
         self,
@@ -189,11 +189,15 @@ def test_own_events_are_sent_and_those_of_others_are_offered(nodes: list[Node]) 
     assert open_events(node) == (0, 0)
 
 
-def test_events_of_the_peer_itself_are_never_offered_to_it(nodes: list[Node]) -> None:
-    node, peer, _, other = nodes
+@pytest.mark.parametrize(("sender", "authors"), [(PEER, []), (OTHER, [PEER])], ids=["from itself", "from a relay"])
+def test_events_of_the_peer_itself_are_offered_to_it_only_where_they_came_from_another(
+    nodes: list[Node], sender: bytes, authors: list[bytes]
+) -> None:
+    node, peer, _, _ = nodes
+    receive(node, sender, batch(sender, peer.write("a", "x")))
     stream = Stream(node)
-    receive(node, OTHER, batch(OTHER, peer.write("a", "x"), other.write("b", "x")))
-    assert [each.site for each in offered(stream.advance())[0]] == [OTHER]
+    assert stream.events == []
+    assert [each.site for offer in offered(stream.greeting) for each in offer] == authors
 
 
 def test_an_event_waits_while_the_peer_is_linked_to_its_author(nodes: list[Node]) -> None:

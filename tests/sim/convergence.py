@@ -29,10 +29,11 @@ class Convergence(Checker):
     """All live nodes end with the same events, records and rows; the rows are what profile §5 makes of the events.
 
     Two kinds of event may be missing. Of a table that was compacted, or that a node left out and then asked for
-    (feature `covering`), those that no row needs. And what a site that lost its disk had written before, unless a peer
-    told it of that or of later events, or was asked while it had it: a peer tells a site of nothing but its newest
-    event, in a hello or by a watermark, which says nothing to one that has written on, and sends it its own only on its
-    request (profile §8). It lacks them, and with it who hears of them through it alone.
+    (feature `covering`), those that no row needs. And, where some links lack the feature `offer`, what a site that lost
+    its disk had written before, unless a peer told it of that or of later events, or was asked while it had it: there a
+    peer tells a site of nothing but its newest event, in a hello or by a watermark, which says nothing to one that has
+    written on, and sends it its own only on its request (profile §8). It lacks them, and with it who hears of them
+    through it alone.
     """
 
     def __init__(self, world: World) -> None:
@@ -88,10 +89,12 @@ class Convergence(Checker):
     def _unknown(self, nodes: list[Node]) -> dict[int, set[bytes]]:
         """By node, what it cannot know of: lost by its author, whom nobody told."""
         books, unknown = self.world.watch.books, {node.number: set[bytes]() for node in nodes}
-        for author in nodes:
+        for author in nodes if self.world.plan.mixed else ():
             held = books.held[author.number].events
             written = books.authored.get(author.site, ())
-            newest, told = self._newest(author, author.site), self._told_of_itself(author)
+            known = set(books.held[author.number].positions.values())  # what was taken back too
+            newest = max((event.hlc for event in written if event.data in known), default=ZERO)
+            told = self._told_of_itself(author)
             promised = {
                 data for (_, number), some in self._promised.items() if number == author.number for data in some
             }
