@@ -232,14 +232,23 @@ def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | 
     for each in staged:
         reoffers.restore(tx, stream, each.items)
     if at == GENESIS:
-        reoffers.rewind(tx, stream)
-        backfills.rewind(tx, stream)
+        _rewind(context, tx, stream, before)
     sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_live_positions(staged), 0)
     if staged or at == GENESIS:
         taken.begin_again(tx, stream, sent_to, forget=at == GENESIS)
     delivery.remove_staged(tx, stream)
     delivery.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
     return _start(outbound, before, at, context.env.wall_ms(), staged)
+
+
+def _rewind(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
+    """The peer may have lost a settled part of an answer, and genesis does not bring its own events."""
+    reoffers.rewind(tx, stream)
+    backfills.rewind(tx, stream)
+    settled = before.settled_no or before.replaces
+    if settled and reoffers.answers(tx, stream, 1) and context.newest(tx, stream.no) is not None:
+        its_own = Wanted(WILDCARD, WILDCARD, stream.peer, own=True)
+        backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
 
 
 def _live_positions(staged: Sequence[StagedRow]) -> list[int]:

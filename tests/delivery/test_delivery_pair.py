@@ -12,7 +12,15 @@ from support.records import founding, sealed, site_key, vouch
 from meshnode.engine import outbox, retention
 from meshnode.engine.links import open_link
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
-from meshnode.limits import BATCH_EVENTS, CYCLE_MS, FRONTIER_SITES, GENESIS_REWIND_MS, SKEW_MS
+from meshnode.limits import (
+    BATCH_BYTES,
+    BATCH_EVENTS,
+    CYCLE_MS,
+    FRONTIER_SITES,
+    GENESIS_REWIND_MS,
+    SKEW_MS,
+    WINDOW_FRAMES,
+)
 from meshnode.model.delivery import PATH, Told
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
@@ -223,6 +231,26 @@ def test_a_sender_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Pa
     left.write("n3", "new")
     wire.settle()
     assert right.rows() == {"n1": "before", "n2": "after", "n3": "new"}
+
+
+def test_a_copy_that_was_made_while_it_asked_gets_the_whole_answer_again(tmp_path: Path) -> None:
+    """It asks under the same id, and the first part of the answer went with the disk."""
+    left, right = mesh(tmp_path, 2, features=())
+    empty = left.backup()
+    for number in range(WINDOW_FRAMES + 2):
+        left.write(f"n{number}", "x" * BATCH_BYTES)  # a frame each
+    Wire(left, right).settle()
+    left.lose(empty)
+    wire = Wire(left, right)
+    while not left.query("SELECT 1 FROM meshnode_requests"):
+        wire.steps()[0]()
+    asking = left.backup()
+    while len(left.rows()) <= WINDOW_FRAMES:  # until the first frame has settled
+        wire.steps()[0]()
+    left.lose(asking)
+    later(left, GENESIS_REWIND_MS)
+    Wire(left, right).settle()
+    assert left.rows().keys() == right.rows().keys()
 
 
 def test_a_sender_that_wrote_on_in_an_old_copy_gets_back_what_it_lost_too(tmp_path: Path) -> None:
