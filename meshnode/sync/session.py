@@ -139,7 +139,7 @@ class Session:
     @property
     def awaits_backlog(self) -> bool:
         """Whether events are still to come that the peer's newest ones went ahead of (feature `live`)."""
-        return self._receiver.awaits_backlog(self._heard)
+        return FEATURE_LIVE in self._features and self._receiver.awaits_backlog(self._heard)
 
     @property
     def compares(self) -> bool:
@@ -170,7 +170,7 @@ class Session:
         self._control.set_limit(FRAME_BYTES)
         self._state = state
         self._sender = Sender(state.outbound, state.past_epochs)
-        self._receiver = Receiver(state.inbound, state.link)
+        self._receiver = Receiver(state.inbound, state.link, went_ahead=state.went_ahead)
         effects: list[Effect] = []
         if state.outbound_fault is not None:
             effects.extend(self._stop_sending(state.outbound_fault))

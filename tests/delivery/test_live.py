@@ -463,3 +463,20 @@ def test_nothing_is_lost_and_no_watermark_is_ahead_whatever_goes_ahead(
             watermarks_are_true(author, holder)
         for node in world.nodes:
             node.context.db.close()
+
+
+def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path: Path) -> None:
+    """The newest event that the hello names is here, since it went ahead."""
+    left, right = mesh(tmp_path, 2)
+    newest = write_many(left, 2 * BEHIND)[-1]
+    wire = Wire(left, right)
+    while newest not in right.events():
+        wire.steps()[0]()
+    assert right.events() < left.events()
+    right.crash()
+    wire = Wire(left, right)
+    while right.events() != left.events():
+        assert wire.right.session.hello is None or wire.right.session.awaits_backlog
+        wire.steps()[0]()
+    wire.settle()
+    assert not wire.right.session.awaits_backlog
