@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from meshnode.merge.needed import Needed
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
+from meshnode.model.membership import Membership
 from meshnode.store import log
 from meshnode.store.affinity import acceptance
 from sim.tables import SHAPES
@@ -75,8 +76,10 @@ class Books:
         self.lost: defaultdict[int, set[bytes]] = defaultdict(set)  # was on a disk of this node that was lost
         # By event of a site that lost a disk: what it had written before, and did not have when it wrote that one.
         self.unseen: dict[bytes, frozenset[bytes]] = {}
+        self.overtaken: set[bytes] = set()  # was still missing at its author when a later one came back there
         self.thinned: set[str] = set()  # tables of which some node asked for no more than their rows need
         self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # what a node compacted or took back, on record
+        self.memberships: list[Membership] = []  # every one that some node went by
         self.clocks_fallen: defaultdict[int, list[tuple[Event, Event]]] = defaultdict(list)
 
     def update(self, node: Node) -> None:
@@ -91,6 +94,8 @@ class Books:
         """Read a whole log again: after a start, and where something may have been removed."""
         held = self.held.setdefault(node.number, Held())
         held.generation = node.running.context.generation
+        if node.running.context.membership not in self.memberships:
+            self.memberships.append(node.running.context.membership)
         held.events.clear()
         self._take(node, held, node.log_after(0))
         self._note_removed(node, held)
@@ -111,6 +116,10 @@ class Books:
     def may_not_have(self, node: Node, event: Event) -> bool:
         """Whether the node has to drop an event, by the records that it knows."""
         return node.running.context.membership.judge(event.site, event.hlc) is not None
+
+    def was_barred(self, event: Event) -> bool:
+        """Whether some node, at some time, knew the author of an event as one who may not write it."""
+        return any(each.judge(event.site, event.hlc) in ("role", "retired-signer") for each in self.memberships)
 
     def superseded(self, node: Node, event: Event) -> bool:
         """Whether a node holds what makes an event one that its row does not need (feature `covering`)."""
@@ -144,7 +153,14 @@ class Books:
         for position, data in rows:
             if data not in self.events:
                 self._meet(node, log.parse(data))
+            elif position not in held.positions and self.events[data].site == node.site:
+                self._came_back(held, self.events[data])
             held.put(position, data)
+
+    def _came_back(self, held: Held, event: Event) -> None:
+        """The stream of a site that lost a disk has its events in the order in which it got them again."""
+        earlier = (each for each in self.authored[event.site] if each.table == event.table and each.hlc <= event.hlc)
+        self.overtaken |= ({each.data for each in earlier} & self.at_risk) - held.events.keys() - {event.data}
 
     def _meet(self, node: Node, event: Event) -> None:
         self.events[event.data] = event

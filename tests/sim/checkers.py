@@ -303,7 +303,9 @@ class WatermarksTrue(Checker):
             return
         if any(books.may_not_have(other, event) for other in self.world.nodes if other.is_up):
             return  # a relay dropped it; the record that says so is on its way here, or waits for this node's clock
-        if books.wrote_blindly(event, hlc):
+        if books.was_barred(event):
+            return  # a claim does not say under which records it was made (profile §13); `Convergence` sees it come
+        if books.wrote_blindly(event, hlc) or event.data in books.overtaken:
             return  # its author's stream is whole as far as its author knows
         if event.table in books.thinned and books.superseded(node, event):
             return  # a relay has, and had to send, no more than the row needs
@@ -328,7 +330,7 @@ class HonestGroupsMove(Checker):
     def open_ends(self) -> list[str]:
         books, nodes = self.world.watch.books, self.world.live()
         # Who lost a disk knows of its own writes only what peers gave back, and claims nothing until it writes again.
-        authors = {node.site: node.number for node in nodes if node.disks == 1 and not self._was_lied_to(node)}
+        authors = {node.site: node.number for node in nodes if node.disks == 1 and not self._asks_in_vain(node)}
         found = []
         for node in nodes:
             claimed = watermarks_of(node)
@@ -343,13 +345,15 @@ class HonestGroupsMove(Checker):
                     found.append(f"node {node.number} claims {at} of {group[1]} by node {author}, not {tuple(hlc)}")
         return found
 
-    def _was_lied_to(self, node: Node) -> bool:
-        """Whether it asks the hostile member for its own events, which never come: until then it tells no claims."""
-        hostile = self.world.hostile
-        if hostile is None:
-            return False
-        sql = "SELECT body FROM meshnode_requests AS r JOIN meshnode_sites AS s ON s.no = r.site_no WHERE s.site = ?"
-        asked = [inbound.read_request(body) for (body,) in node.query(sql, hostile.site)]
+    def _asks_in_vain(self, node: Node) -> bool:
+        """Whether it asks for its own events where none come: until then it tells no claims of its own (profile §13).
+
+        Neither the hostile member answers, nor one that it knows by a bundle alone.
+        """
+        near = {number for edge in self.world.network.edges if node.number in edge for number in edge}
+        silent = {host.site for host in self.world.hosts if host is self.world.hostile or host.number not in near}
+        rows = node.query("SELECT site, body FROM meshnode_requests JOIN meshnode_sites ON no = site_no")
+        asked = [inbound.read_request(body) for site, body in rows if site in silent]
         return any(request is not None and request.site == node.site for request in asked)
 
 
