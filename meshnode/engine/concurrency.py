@@ -75,6 +75,12 @@ class Concurrency:
             self._positions[rank] = found
         return self._positions[rank]
 
+    def held_elsewhere(self, hlc: Hlc) -> None:
+        """A peer has our events up to this clock. What never left this copy left one that this was restored over."""
+        position = log.position_up_to(self._tx, self._context.sites.number(self._tx, self._context.site), hlc)
+        if position is not None and not self._is_out(position, None):
+            bundles.may_be_out(self._tx, position)
+
     def _is_told(self, entry: TableEntry, site: bytes) -> bool:
         """Whether everything that we write to the table goes to the site: else a frame may have passed it over."""
         if site not in self._scopes:

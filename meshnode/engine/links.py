@@ -4,14 +4,17 @@ from __future__ import annotations
 
 from meshnode.engine.asking import ask_everything, ask_site
 from meshnode.engine.claims import own_newest
+from meshnode.engine.concurrency import Concurrency
 from meshnode.engine.context import Context
 from meshnode.engine.identity import ask_if_resumed
 from meshnode.engine.outbox import reopen, stream_of
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
-from meshnode.limits import FRONTIER_SITES
+from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
 from meshnode.model.delivery import LinkState, OutboundStream
+from meshnode.model.frames import Hello
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.store import bundles, delivery, frontier, inbound, log, meta
+from meshnode.model.scope import Scope
+from meshnode.store import bundles, delivery, frontier, inbound, log, meta, notices, peers
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
 from meshnode.store.watermarks import all_watermarks, of_site
@@ -48,6 +51,18 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         raise fault
     assert state is not None
     return state
+
+
+def keep_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
+    """Keep what a hello said that the session accepted; before anything is staged on its link."""
+    row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
+    peers.heard(tx, row, Scope(tuple(hello.scope)))
+    if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
+        notices.end(tx, "clock-offset", hello.site)  # one of the two was set right
+    try:
+        Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
+    except CorruptStateError as error:  # what cannot be read of the ledger's evidence ends no link
+        context.surface(tx, "unreadable-state", hello.site, str(error))
 
 
 def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[bytes, ...]:

@@ -20,7 +20,6 @@ from meshnode.engine.offer import Filter
 from meshnode.engine.told import keep_told_untrusted
 from meshnode.engine.verify import Checked
 from meshnode.errors import CloseCode
-from meshnode.limits import CLOCK_OFFSET_NOTICE_MS
 from meshnode.model.delivery import (
     PATH,
     Advanced,
@@ -34,7 +33,6 @@ from meshnode.model.delivery import (
 )
 from meshnode.model.frames import Batch, Hello, Live, Request
 from meshnode.model.pairing import Proof
-from meshnode.model.scope import Scope
 from meshnode.node.bell import Bell
 from meshnode.node.storage import Storage, wall_ms
 from meshnode.node.verifiers import Door, finished
@@ -202,15 +200,7 @@ class StoreJobs:
 
     async def heard(self, peer: bytes, hello: Hello, clock_offset_ms: int) -> None:
         """Keep what a hello said."""
-
-        def store(context: Context, tx: Tx) -> None:
-            now_ms = context.env.wall_ms()
-            row = peers.PeerRow(peer, hello.name, hello.software, now_ms, clock_offset_ms)
-            peers.heard(tx, row, Scope(tuple(hello.scope)))
-            if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
-                notices.end(tx, "clock-offset", peer)  # one of the two was set right
-
-        await self._transact(peer, store)
+        await self._transact(peer, lambda context, tx: links.keep_hello(context, tx, hello, clock_offset_ms))
 
     async def told(self, peer: bytes, told: Mapping[GroupName, Told], *, anew: bool) -> None:
         """Keep what watermarks said."""

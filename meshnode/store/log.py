@@ -101,6 +101,16 @@ def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
     return found.fetchone() is not None
 
 
+def position_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int | None:
+    """Where the newest event of a site is that is not above this clock."""
+    found = tx.execute(
+        "SELECT position FROM meshnode_log WHERE site_no = ? AND (physical, logical) <= (?, ?)"
+        " ORDER BY physical DESC, logical DESC LIMIT 1",
+        (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
+    ).fetchone()
+    return None if found is None else int(found[0])
+
+
 def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
     """The lowest clock of a site that is not below this one."""
     found = tx.execute(

@@ -328,6 +328,25 @@ def test_what_a_restored_copy_had_sent_before_is_not_certain_to_be_unseen(pair: 
     assert not any(each.certain for each in ledger(left))
 
 
+@pytest.mark.parametrize("lost", [0, 1])
+def test_nor_is_what_it_had_put_into_a_bundle(pair: tuple[Node, Node], tmp_path: Path, lost: int) -> None:
+    """Only the hello tells: it names an event of ours that never left this copy."""
+    left, right = pair
+    left.write("n1", "a1")
+    copy = left.backup()
+    for _ in range(lost):
+        left.write("n0", "not in the copy")
+    carry(left, right, tmp_path / "x.bundle")
+    left.lose(copy)
+    left.time.now_ms += 1
+    left.write("n2", "a2")
+    right.time.now_ms += 1
+    right.write("n1", "b1")  # it had ours
+    right.write("n2", "b2")  # it had not
+    link(left, right)
+    assert unresolved(left) == [("title", "a1", "b1", False), ("title", "a2", "b2", True)]
+
+
 def test_writes_of_a_private_table_are_nobodys_conflict(pair: tuple[Node, Node]) -> None:
     left, _right = pair
     with left.context.transaction() as tx:

@@ -18,7 +18,7 @@ from meshnode.engine.verify import verify_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
 from meshnode.limits import INTRODUCE_S
 from meshnode.model.delivery import PATH, Committed
-from meshnode.model.frames import Batch, Live
+from meshnode.model.frames import Batch, Hello, Live
 from meshnode.sync.effects import (
     Advance,
     Close,
@@ -178,9 +178,15 @@ class End:
 
     def _greeted(self, hello: PeerHello) -> None:
         self.lane = Lane(self.process.context, self.peer.site, Filter(hello.scope, hello.features))
+        self._submit("hello", lambda: self._keep(hello), lambda _: None)
         self.process.met.add(self.peer.site)
         self.process.unknown_to.discard(self.peer.site)
         self.process.tell_links()
+
+    def _keep(self, greeted: PeerHello) -> Hello:
+        with self.process.context.transaction() as tx:
+            links.keep_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
+        return greeted.hello
 
     def _introduce(self, records: tuple[bytes, ...]) -> None:
         context, peer = self.process.context, self.peer

@@ -15,7 +15,7 @@ from pathlib import Path
 from meshnode.engine.commit import commit_events
 from meshnode.engine.context import Context
 from meshnode.engine.environment import Environment
-from meshnode.engine.links import ask_own_history, open_link, outstanding_requests
+from meshnode.engine.links import ask_own_history, keep_hello, open_link, outstanding_requests
 from meshnode.engine.membership import add_records, load_membership
 from meshnode.engine.offer import Filter
 from meshnode.engine.policy import PolicyChange, classify, take_policy
@@ -291,6 +291,8 @@ class End:
                     self._introduced(records)
                 case PeerHello():
                     self.lane = Lane(self.node.context, self.peer.site, Filter(effect.scope, effect.features))
+                    with self.node.context.transaction() as tx:
+                        keep_hello(self.node.context, tx, effect.hello, effect.clock_offset_ms)
                     self.node.tell_links()
                 case RolledBack(_, everything):
                     asked = ask_own_history(self.node.context, self.peer.site, PATH, everything=everything)
