@@ -130,7 +130,9 @@ class CursorsBehindPeers(Checker):
         if stream is None or outbound is None or not receiver.is_up:
             return
         pair = (sender.number, receiver.number)
-        if self._epochs.setdefault(outbound.epoch, receiver.disks) != receiver.disks:
+        # An epoch that begins at the settled cursor stands on the disk that those before it stood on.
+        before = (self._epochs[each.epoch] for each in reversed(outbound.replaces) if each.epoch in self._epochs)
+        if self._epochs.setdefault(outbound.epoch, next(before, receiver.disks)) != receiver.disks:
             if not met:
                 return  # the receiver's disk is another one: what is passed will be sent again when they meet
             self._epochs[outbound.epoch] = receiver.disks
