@@ -357,7 +357,7 @@ class Session:
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features)]
         effects.extend(remarks(hello, skewed, known, self._greeting.site, now_ms))
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
-            effects.append(RolledBack(None, everything=self._offers))
+            effects.append(RolledBack(None, everything=True))  # the links that were lost may have had offers
         effects.extend(self._ask(self._requested))
         effects.extend(self.requests(self._state.requests, now_ms))
         if self._offers:

@@ -195,7 +195,8 @@ def test_a_restored_node_gets_from_any_neighbour_what_it_lost(tmp_path: Path) ->
     assert third.events() == second.events() != set()
 
 
-def test_what_a_peer_told_and_lost_is_asked_for_as_a_whole(tmp_path: Path) -> None:
+@pytest.mark.parametrize("features", [FEATURES, ()], ids=["with offers still", "without them by now"])
+def test_what_a_peer_told_and_lost_is_asked_for_as_a_whole(tmp_path: Path, features: tuple[str, ...]) -> None:
     """Nothing was sent to it since the copy was made, so its part of that stream is what it says."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
@@ -204,6 +205,7 @@ def test_what_a_peer_told_and_lost_is_asked_for_as_a_whole(tmp_path: Path) -> No
     mesh.run(4 * OFFER_WAIT_MS)
     assert everywhere(mesh), "the third sent it on"
     third.lose(copy)
+    second.features = features
     wire = Wire(second, third)
     mesh.wires = {(1, 2): wire}
     mesh.rest()

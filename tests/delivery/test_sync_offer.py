@@ -295,15 +295,13 @@ def test_what_is_told_rarely_is_told_without_further_news() -> None:
 # --- A restored node.
 
 
-@pytest.mark.parametrize(("features", "everything"), [(FEATURES, True), (("deflate",), False)])
-def test_a_node_whose_stream_the_peer_holds_more_of_asks_for_everything_where_it_was_offered_less(
-    features: tuple[str, ...], everything: bool
-) -> None:
+@pytest.mark.parametrize("features", [FEATURES, ("deflate",)])
+def test_a_node_whose_stream_the_peer_holds_more_of_asks_for_everything(features: tuple[str, ...]) -> None:
     session = Session(GREETING, PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     more = msgspec.structs.replace(HELLO, features=features, inbound=Inbound(EPOCH, 3, b"d" * 32))
     effects = session.control_untrusted(wire(more), NOW)
-    assert RolledBack(None, everything=everything) in effects
+    assert RolledBack(None, everything=True) in effects
 
 
 @pytest.mark.parametrize(("last_no", "lost"), [(1, True), (2, False)])
