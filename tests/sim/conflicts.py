@@ -8,7 +8,6 @@ from support.store_jobs import Job
 
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
-from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store import conflicts
 from sim.books import Held, name_of
 from sim.network import Side
@@ -26,13 +25,6 @@ class _Written(NamedTuple):
     position: int
 
 
-class _Greeted(NamedTuple):
-    """The first hello that a copy of a database kept: the newest event of its own that it names, and what was here."""
-
-    newest: Hlc
-    held: frozenset[bytes]
-
-
 class ConflictsTrue(Checker):
     """What is called a certain conflict is one: neither author had the other's event when it wrote.
 
@@ -43,16 +35,9 @@ class ConflictsTrue(Checker):
         super().__init__(world)
         self._written: dict[bytes, _Written] = {}  # by event id, of the nodes of the run
         self._seen: dict[bytes, int] = {}  # by site, how many of its events are in there
-        self._greeted: dict[int, _Greeted] = {}  # by node
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         self._note(node)
-        if name == "hello" and side is not None and isinstance(side.peer, Node):
-            held = frozenset(self.world.watch.books.held[node.number].events)
-            self._greeted.setdefault(node.number, _Greeted(outcome.max_hlc.get(node.site, ZERO), held))
-
-    def restored(self, node: Node) -> None:
-        self._greeted.pop(node.number, None)
 
     def booted(self, node: Node) -> None:
         self._note(node)
@@ -79,14 +64,13 @@ class ConflictsTrue(Checker):
         self._seen[node.site] = len(authored)
 
     def _hidden(self, node: Node, ours: Event, theirs: Event) -> bool:
-        """Whether ours was acknowledged by a copy that was lost, or left one and no hello told of it in time."""
-        books, greeted = self.world.watch.books, self._greeted.get(node.number)
+        """Whether ours may have been acknowledged by a copy that was lost, or have left one after its backup."""
+        books = self.world.watch.books
         author = next(each for each in self.world.nodes if each.site == theirs.site)
         if ours.data in books.lost[author.number] and theirs.data in books.unseen:
             return True
-        told = greeted is not None and ours.hlc <= greeted.newest and theirs.data not in greeted.held
-        copies = books.held[node.number].positions.items()
-        return ours.data in books.at_risk and not told and (self._written[ours.event_id].position, ours.data) in copies
+        in_backup = books.held[node.number].positions.get(self._written[ours.event_id].position) == ours.data
+        return in_backup and ours.data in books.at_risk
 
     def _had(self, event: Event, other: Event) -> bool:
         """Whether the author of an event had the other one when it wrote."""

@@ -18,7 +18,7 @@ from meshnode.engine.verify import verify_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
 from meshnode.limits import INTRODUCE_S
 from meshnode.model.delivery import PATH, Committed
-from meshnode.model.frames import Batch, Hello, Live
+from meshnode.model.frames import Batch, Live
 from meshnode.sync.effects import (
     Advance,
     Close,
@@ -183,10 +183,9 @@ class End:
         self.process.unknown_to.discard(self.peer.site)
         self.process.tell_links()
 
-    def _keep(self, greeted: PeerHello) -> Hello:
+    def _keep(self, greeted: PeerHello) -> None:
         with self.process.context.transaction() as tx:
             links.keep_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
-        return greeted.hello
 
     def _introduce(self, records: tuple[bytes, ...]) -> None:
         context, peer = self.process.context, self.peer
