@@ -180,6 +180,5 @@ class LinkState:
     hlc: Hlc = ZERO
     max_hlc: tuple[tuple[bytes, Hlc], ...] = ()
     own_newest: Hlc = ZERO  # of this very node's events, those that it keeps to itself too
-    went_ahead: bool = False  # the newest event of the peer that is here may have come ahead of others
     link: int = 0  # links of this node, counted
     outbound_fault: str | None = None  # why our stream to this peer is stopped (NEOTH commit contract)

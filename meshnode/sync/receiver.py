@@ -20,7 +20,7 @@ from meshnode.sync.watermarks import HeardWatermarks
 class Receiver:
     """Mirror of one inbound stream, running ahead of the disk by what is queued to be committed."""
 
-    def __init__(self, inbound: InboundStream | None, link: int = 0, *, went_ahead: bool = False) -> None:
+    def __init__(self, inbound: InboundStream | None, link: int = 0) -> None:
         self._link = link
         self._epoch = inbound.epoch if inbound else None
         self._next = inbound.next if inbound else 0
@@ -32,7 +32,7 @@ class Receiver:
         self._queue: deque[Received] = deque()
         self._gap: tuple[bytes, int] | None = None  # what the last nak said; there is one per gap
         self._busy = False
-        self._went_ahead = went_ahead  # a live frame came, on this link or an earlier one
+        self._went_ahead = False  # a live frame came
 
     @property
     def holds(self) -> Inbound | None:
