@@ -17,7 +17,7 @@ from meshnode.model.scope import Scope
 from meshnode.store import bundles, delivery, frontier, inbound, log, meta, notices, peers
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
-from meshnode.store.watermarks import all_watermarks, of_site
+from meshnode.store.watermarks import all_watermarks
 
 MAX_HLC_SITES = 1024  # sites named in our hello, newest first; the frame stays well below its bound
 _LINKS = "links"  # how many links there were
@@ -110,16 +110,9 @@ def _read(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
         hlc=context.clock,
         max_hlc=_newest_per_site(context, tx, stream.peer),
         own_newest=own_newest(context, tx),
-        went_ahead=_went_ahead(context, tx, stream.no),
         link=link,
         outbound_fault=outbound_fault,
     )
-
-
-def _went_ahead(context: Context, tx: Tx, site_no: int) -> bool:
-    """Whether the newest event of a site is here before any of its groups was seen whole that far."""
-    reached = max((group.reached for group in of_site(tx, site_no)), default=ZERO)
-    return (context.newest(tx, site_no) or ZERO) > reached
 
 
 def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes, Hlc], ...]:

@@ -55,8 +55,8 @@ class Embedding(TypedTables, LocalNode):
             heard = {site_text(site) for site, each in self._heard().items() if each.offered is not None}
             views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
             unsure = {view.site for view in views} - heard if greeted else set()
-            # Live events may have come while the store was read.
-            unsure |= {site_text(site) for site, each in self._heard().items() if each.awaits_backlog}
+            # That a peer's newest event is here says nothing of the rest: only the peer can.
+            unsure |= {site_text(site) for site, each in self._heard().items() if each.linked and each.awaits_backlog}
             result = wait_result(views, live_only=live_only, unsure=unsure)
             left = end - loop.time()
             if result.complete or left <= 0 or self._ended():

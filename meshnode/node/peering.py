@@ -32,7 +32,7 @@ class Heard:
     note: str = ""
     told: Mapping[GroupName, Told] = field(default_factory=dict)  # its watermarks on the last link; else those on disk
     newest: Hlc | None = None  # its newest own event, as its hello said; None once it told its watermarks
-    awaits_backlog: bool = False  # its newest events came ahead of others
+    awaits_backlog: bool = False  # its newest events may have come ahead of others
     offered: Filter | None = None  # what it asked for; None: as its last hello on disk has it
     links: frozenset[bytes] = frozenset()  # whom it says it is linked to
     stopped: str = ""  # why our stream to it stands still
@@ -158,7 +158,10 @@ def _ahead(mesh: Mesh, site: bytes, heard: Heard) -> int:
     words = heard.told or mesh.told[site]
     later = {group: word.hlc for group, word in words.items() if word.hlc > mesh.applied.get(group, ZERO)}
     not_here = groups_ahead(mesh.tx, later, mesh.takes) + len(sites_ahead(mesh.tx, newest))
-    return max(not_here, int(heard.awaits_backlog)) + groups_rejected(mesh.tx, site)
+    if heard.awaits_backlog and not not_here:  # then only watermarks tell, which a relay may have raised since
+        whole_to = max((hlc for group, hlc in mesh.applied.items() if group[0] == site), default=ZERO)
+        not_here = int(any(mesh.takes(*group[1:]) for group in later) or (heard.newest or ZERO) > whole_to)
+    return not_here + groups_rejected(mesh.tx, site)
 
 
 def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container[str] = ()) -> WaitResult:
@@ -187,6 +190,8 @@ def _behind(view: PeerView) -> BehindView:
         reasons.append(f"{view.unconfirmed} of others not offered yet")
     if view.ahead:
         reasons.append(f"{view.ahead} of its groups or answers not here yet")
+    if not reasons and not view.stuck:
+        reasons.append("it has not said yet that it sent everything: `meshnode status` there tells if it cannot")
     if view.note:
         reasons.append(view.note)
     return BehindView(

@@ -32,7 +32,6 @@ class Receiver:
         self._queue: deque[Received] = deque()
         self._gap: tuple[bytes, int] | None = None  # what the last nak said; there is one per gap
         self._busy = False
-        self._went_ahead = False  # a live frame came
 
     @property
     def holds(self) -> Inbound | None:
@@ -57,8 +56,8 @@ class Receiver:
         return tuple(self._queue)
 
     def awaits_backlog(self, heard: HeardWatermarks) -> bool:
-        """Whether live events came before the end of the peer's log: its newest event then says nothing of the rest."""
-        return self._went_ahead and not heard.is_reached(self._epoch, min(self._unanswered, default=self._next))
+        """Whether the peer has still to say that nothing is left to stage, or frames before that are not committed."""
+        return not heard.is_reached(self._epoch, min(self._unanswered, default=self._next))
 
     def release(self) -> None:
         """The link is over: nothing further is committed."""
@@ -92,7 +91,6 @@ class Receiver:
             raise ProtocolError(f"more than {WINDOW_FRAMES} frames without an ack", CloseCode.LIMIT)
         self._gap = None
         self._next += 1
-        self._went_ahead = self._went_ahead or isinstance(content, Live)
         self._unanswered[content.no], self._sizes[content.no] = digest, size
         self._queue.append(Received(content.no, digest, content))
         return []

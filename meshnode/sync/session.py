@@ -138,7 +138,7 @@ class Session:
 
     @property
     def awaits_backlog(self) -> bool:
-        """Whether events are still to come that the peer's newest ones went ahead of (feature `live`)."""
+        """Whether events may still come that the peer's newest went ahead of (`live`), on this link or before."""
         return FEATURE_LIVE in self._features and self._receiver.awaits_backlog(self._heard)
 
     @property
@@ -170,7 +170,7 @@ class Session:
         self._control.set_limit(FRAME_BYTES)
         self._state = state
         self._sender = Sender(state.outbound, state.past_epochs)
-        self._receiver = Receiver(state.inbound, state.link, went_ahead=state.went_ahead)
+        self._receiver = Receiver(state.inbound, state.link)
         effects: list[Effect] = []
         if state.outbound_fault is not None:
             effects.extend(self._stop_sending(state.outbound_fault))

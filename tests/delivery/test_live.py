@@ -36,8 +36,9 @@ from meshnode.model.frames import FEATURES, Batch, Live, Records, digest, encode
 from meshnode.model.frames_untrusted import decode_events_untrusted
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.scope import Scope
+from meshnode.node.peering import Heard, peer_views, read_mesh
 from meshnode.node.syncing import sync_states
-from meshnode.store import delivery, reoffers, watermarks
+from meshnode.store import delivery, log, reoffers, watermarks
 from meshnode.store.database import Tx
 from meshnode.store.traces import streams_in_flight
 from meshnode.sync.effects import Advance, NewEpoch
@@ -480,3 +481,24 @@ def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path
         wire.steps()[0]()
     wire.settle()
     assert not wire.right.session.awaits_backlog
+
+
+@pytest.mark.parametrize("relayed", [False, True])
+def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tmp_path: Path, relayed: bool) -> None:
+    author, relay, node = mesh(tmp_path, 3)
+    newest = write_many(author, 2 * BEHIND)[-1]
+    Wire(author, relay).settle()
+    wire = Wire(author, node)
+    while newest not in node.events():
+        wire.steps()[0]()
+    heard = {author.site: Heard(newest=log.parse(newest).hlc, awaits_backlog=wire.right.session.awaits_backlog)}
+    wire.cut()
+    if relayed:
+        wire = Wire(relay, node)
+        wire.settle()
+        node.time.now_ms += CYCLE_MS  # for its watermarks
+        wire.left.timer()
+        wire.settle()
+    with node.context.transaction() as tx:
+        views = peer_views(read_mesh(tx, node.context.membership, node.site, heard, node.time.now_ms))
+    assert [each.site for each in views if each.ahead] == ([] if relayed else [author.site.hex()])
