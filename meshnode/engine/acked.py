@@ -45,7 +45,7 @@ def note_acks(
         if row.items.kind == delivery.EVENTS and row.cursor_after > end:
             ranges.append(Taken(end + 1, row.cursor_after, whole, ORDERED))
             end = row.cursor_after
-        elif row.items.kind == delivery.LIVE and whole is not None:
+        elif row.items.kind == delivery.LIVE:
             ranges.append(Taken(row.items.positions[0], row.items.positions[-1], whole, LIVE))
         elif row.items.kind == delivery.EVENTS_AGAIN and hlc is not None and not ack.dropped:
             ranges += _again(tx, stream, row, ack, hlc)

@@ -50,13 +50,18 @@ def was_sent(ranges: Sequence[Taken], position: int) -> bool:
 
 
 def pruned(ranges: Sequence[Taken], limit: int) -> list[Taken]:
-    """At most `limit` ranges. Older frames in order become one range, by the latest of their acks; others go."""
+    """At most `limit` ranges. Older frames in order become one range, by the latest of their acks.
+
+    Of older others it is only kept that they were sent: no later frame is the first to bring their events.
+    """
     if len(ranges) <= limit:
         return list(ranges)
     sent = [each for each in ranges if each.kind == SENT]
     tiles = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
-    beside = sorted(each for each in ranges if each.kind in (LIVE, AGAIN))[-limit // 4 :]
+    beside = sorted(each for each in ranges if each.kind in (LIVE, AGAIN))
     kept = max(limit // 4, 1)
+    if gone := beside[:-kept]:
+        beside = [Taken(gone[0].first, max(each.last for each in gone), None, LIVE), *beside[-kept:]]
     old, new = tiles[:-kept], tiles[-kept:]
     merged: list[Taken] = []
     for tile in old:

@@ -41,9 +41,10 @@ def begin_again(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
 
     `forget` where the peer may have lost what it acknowledged.
     """
-    before = [each for each in _of_stream(tx, stream) if not forget or each.kind == SENT]
-    end = max([sent_to, *(each.last for each in before if each.kind == SENT)])
-    _replace(tx, stream, [each for each in before if each.kind != SENT] + [Taken(0, end, None, SENT)])
+    before = _of_stream(tx, stream)
+    kept = [] if forget else [each for each in before if each.kind != SENT]
+    end = max([sent_to, *(each.last for each in before if each not in kept)])
+    _replace(tx, stream, [*kept, Taken(0, end, None, SENT)])
 
 
 def _prune(tx: Tx, stream: Stream) -> None:

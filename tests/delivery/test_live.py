@@ -36,9 +36,10 @@ from meshnode.model.frames import FEATURES, Batch, Live, Records, digest, encode
 from meshnode.model.frames_untrusted import decode_events_untrusted
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.scope import Scope
+from meshnode.model.taken import was_sent
 from meshnode.node.peering import Heard, peer_views, read_mesh
 from meshnode.node.syncing import sync_states
-from meshnode.store import delivery, log, reoffers, watermarks
+from meshnode.store import delivery, log, reoffers, taken, watermarks
 from meshnode.store.database import Tx
 from meshnode.store.traces import streams_in_flight
 from meshnode.sync.effects import Advance, NewEpoch
@@ -502,3 +503,16 @@ def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tm
     with node.context.transaction() as tx:
         views = peer_views(read_mesh(tx, node.context.membership, node.site, heard, node.time.now_ms))
     assert [each.site for each in views if each.ahead] == ([] if relayed else [author.site.hex()])
+
+
+@pytest.mark.parametrize("rewound", [False, True])
+def test_what_went_ahead_was_sent_though_its_ack_tells_no_time(node: Node, rewound: bool) -> None:
+    """Else the ledger takes the batch that brings it again for the first, and invents a certain conflict."""
+    position = len(write_many(node, BEHIND))
+    stream = past_records(node)
+    stream.advance(settle=len(stream.in_flight))
+    stream.advance(room=0, settle=len(stream.in_flight))
+    if rewound:
+        outbox.open_epoch(node.context, PEER, PATH, expected=stream.epoch, at="genesis")
+    with node.context.transaction() as tx:
+        assert was_sent(taken.of_peer(tx, node.context.sites.number(tx, PEER)), position)

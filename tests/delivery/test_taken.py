@@ -60,6 +60,12 @@ def test_what_is_pruned_is_later_or_unknown_and_never_earlier() -> None:
         assert first_taken(kept, position) in (None, first_taken(found, position))
 
 
+def test_a_live_frame_that_was_pruned_still_came_before_the_batch() -> None:
+    kept = pruned([Taken(position, position, at(position), LIVE) for position in range(10, 50)], 32)
+    found = [*kept, Taken(1, 49, at(99), ORDERED)]
+    assert [first_taken(found, position) for position in (9, 10, 49)] == [at(99), None, at(49)]
+
+
 def test_acks_of_a_long_stream_are_kept_within_bounds(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(40):
