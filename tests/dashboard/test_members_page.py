@@ -9,7 +9,7 @@ from typing import Any
 
 import msgspec
 import pytest
-from playwright.sync_api import Browser, Page, expect
+from playwright.sync_api import Browser, Page, Route, expect
 from support.crowd import Crowd, candidate, crowd
 from support.dashboard import Served, overflows, peer, violations, visiting
 from support.nodes import loopback
@@ -182,6 +182,7 @@ def test_roles_words_and_answers_are_given(browser: Browser) -> None:
         expect(page.locator("#said")).to_contain_text("is in by the word of this device.")
         page.get_by_role("button", name="Same digits: no").click()
         expect(page.get_by_text("Nobody joined: declined here")).to_be_visible()
+        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
         page.get_by_role("button", name="Open again").press("Enter")
         expect(page.get_by_role("button", name="Close", exact=True)).to_be_focused()
         page.get_by_role("button", name="Close", exact=True).press("Enter")
@@ -190,6 +191,29 @@ def test_roles_words_and_answers_are_given(browser: Browser) -> None:
         expect(page.get_by_role("heading", name="Let phone in?")).to_have_count(0)
         assert node.signed == [("role", nas.site, "reader"), ("vouch", nas.site, ""), ("vouch", "ab" * 32, "attic")]
         assert node.becomes[0].state == "denied"
+
+
+def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_answer(browser: Browser) -> None:
+    node = crowd(3)
+    with Served(node) as served, visiting(browser, served) as (page, _):
+        page.goto(f"{served.origin}/members")
+        asks(node)
+        page.get_by_role("button", name="Same digits: no").click()
+        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
+        close = page.get_by_role("button", name="Close", exact=True)
+
+        def answer_late(route: Route) -> None:
+            expect(page.locator(":focus")).to_have_count(0)  # the button is off meanwhile
+            answer = route.fetch()
+            expect(close).to_be_visible()
+            route.fulfill(response=answer)
+
+        page.route("**/nearby-open", answer_late)
+        with page.expect_response("**/nearby-open"):
+            page.get_by_role("button", name="Open again").press("Enter")
+        expect(close).to_be_focused()
+        close.press("Enter")
+        expect(page.locator("#said")).to_have_text("This device is not open to nearby ones any more.")
 
 
 def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
