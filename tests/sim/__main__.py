@@ -9,6 +9,7 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
+from sim import accidents
 from sim.growth import HEAD, SIZES, grow
 from sim.run import run_seed, run_seeds
 
@@ -20,6 +21,7 @@ def main() -> int:
     parser = argparse.ArgumentParser(prog="python tests/sim", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds")
+    parser.add_argument("--accident", choices=accidents.NAMES, default="", help="add this accident to every run")
     parser.add_argument("--trace", action="store_true", help="print what happens")
     parser.add_argument("--growth", type=int, nargs="*", metavar="NODES", help="measure meshes of 8, 16, 32, 64 nodes")
     options = parser.parse_args()
@@ -31,7 +33,8 @@ def main() -> int:
     seeds = range(options.seed, options.seed + options.seeds)
     started, failed = time.perf_counter(), 0
     alone = options.trace or len(seeds) == 1
-    for outcome in (run_seed(seed, print if options.trace else None) for seed in seeds) if alone else run_seeds(seeds):
+    in_order = (run_seed(seed, print if options.trace else None, accident=options.accident) for seed in seeds)
+    for outcome in in_order if alone else run_seeds(seeds, options.accident):
         if outcome.failure:
             failed += 1
             print(outcome.text if failed <= SHOWN else f"seed {outcome.seed}: {outcome.failure[:100]}", flush=True)

@@ -7,6 +7,7 @@ from itertools import pairwise
 from typing import Final
 
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, OFFER_WAIT_MS
+from sim import accidents
 from sim.chance import Chance
 from sim.network import Direction, Weather
 from sim.schedule import MS, SECOND
@@ -54,6 +55,7 @@ class Plan:
     mixed: bool = False  # whether some devices are older ones, now and then, which list fewer features
     offer_wait_ms: int = OFFER_WAIT_MS  # that an event waits for its author before it is offered
     trouble: tuple[tuple[str, int], ...]  # what goes wrong, and how often (`trouble.Trouble`)
+    accident: str = ""  # a module of `sim.accidents`
 
     @property
     def compacts(self) -> bool:
@@ -67,7 +69,7 @@ class Plan:
         return "change a scope" in names and not TAKES_BACK.isdisjoint(names)
 
 
-def plan_of(seed: int) -> Plan:
+def plan_of(seed: int, accident: str = "") -> Plan:
     """The plan of a seed."""
     chance = Chance(seed, "plan")
     members = chance.pick((2, 2, 2, 3, 3, 3, 3, 4, 4, 5))
@@ -77,7 +79,7 @@ def plan_of(seed: int) -> Plan:
         edges += tuple((HOSTILE, number) for number in chance.shuffled(range(1, members + 1))[:2])
     rough = chance.hit(0.5)
     bounds = Chance(seed, "bounds")
-    return Plan(
+    plan = Plan(
         members=members,
         hostile=hostile,
         edges=edges,
@@ -91,7 +93,9 @@ def plan_of(seed: int) -> Plan:
         mixed=bounds.hit(0.2),
         offer_wait_ms=bounds.pick((OFFER_WAIT_MS, OFFER_WAIT_MS, 50, 500, 3_000)),
         trouble=(*_trouble(chance), *_bundles(Chance(seed, "bundles"))),
+        accident=accident,
     )
+    return accidents.load(accident).adapt(plan) if accident else plan
 
 
 def _trouble(chance: Chance) -> tuple[tuple[str, int], ...]:

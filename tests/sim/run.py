@@ -38,11 +38,13 @@ class Outcome:
     steps: int = 0
     events: int = 0
     happened: Counter[str] = field(default_factory=Counter)
+    accident: str = ""
 
     @property
     def text(self) -> str:
         """What is wrong, and how to see it again."""
-        return f"seed {self.seed}: {self.failure}\n{self.where}    python tests/sim --seed {self.seed} --trace"
+        flag = f" --accident {self.accident}" if self.accident else ""
+        return f"seed {self.seed}: {self.failure}\n{self.where}    python tests/sim --seed {self.seed}{flag} --trace"
 
 
 @contextmanager
@@ -66,9 +68,9 @@ def bounds_of(plan: Plan) -> Iterator[None]:
         yield
 
 
-def run_seed(seed: int, tell: Callable[[str], None] | None = None) -> Outcome:
+def run_seed(seed: int, tell: Callable[[str], None] | None = None, *, accident: str = "") -> Outcome:
     """One run, from its seed alone."""
-    plan = plan_of(seed)
+    plan = plan_of(seed, accident)
     with (
         memory_folder() as folder,
         remembered_signatures(),
@@ -85,23 +87,22 @@ def run_seed(seed: int, tell: Callable[[str], None] | None = None) -> Outcome:
         except Exception as error:  # of a checker: it names its seed as well
             checker, failure = "Errors", f"Errors: {type(error).__name__}: {error}"
             where = "".join(traceback.format_exception(error)[-TRACEBACK:])
-        return Outcome(
-            seed, checker, failure, where, world.schedule.steps, len(world.watch.books.events), world.happened
-        )
+        events = len(world.watch.books.events)
+        return Outcome(seed, checker, failure, where, world.schedule.steps, events, world.happened, accident)
 
 
-def run_seeds(seeds: Iterable[int], go_on: Callable[[], bool] = lambda: True) -> Iterator[Outcome]:
-    """Many runs on every core, in no particular order; `go_on` is asked before more is begun."""
+def run_seeds(seeds: Iterable[int], accident: str = "") -> Iterator[Outcome]:
+    """Many runs on every core, in no particular order."""
     workers = os.cpu_count() or 1
     left = iter(seeds)
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as pool:
         running: set[Future[list[Outcome]]] = set()
         while True:
-            while len(running) < 2 * workers and go_on():
+            while len(running) < 2 * workers:
                 chunk = list(islice(left, AT_ONCE))
                 if not chunk:
                     break
-                running.add(pool.submit(_run_chunk, chunk))
+                running.add(pool.submit(_run_chunk, chunk, accident))
             if not running:
                 return
             done = next(as_completed(running))
@@ -109,5 +110,5 @@ def run_seeds(seeds: Iterable[int], go_on: Callable[[], bool] = lambda: True) ->
             yield from done.result()
 
 
-def _run_chunk(seeds: list[int]) -> list[Outcome]:
-    return [run_seed(seed) for seed in seeds]
+def _run_chunk(seeds: list[int], accident: str) -> list[Outcome]:
+    return [run_seed(seed, accident=accident) for seed in seeds]

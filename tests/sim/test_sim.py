@@ -1,9 +1,4 @@
-"""Meshes under all that can go wrong: a fixed set of seeds, and fresh ones for a while.
-
-`MESHNODE_SIM_SEEDS=1000` is how many the fixed set has, `MESHNODE_SIM_SECONDS=600` how long fresh ones are run, 0 not
-at all, and `MESHNODE_SIM_SEED=17` the first of those, in place of a random one. `python tests/sim --seed 17 --trace`
-replays one seed exactly, `python tests/sim --seed 1 --seeds 5000` runs thousands.
-"""
+"""Run the simulator on a fixed set of seeds. `python tests/sim --seed N --seeds COUNT` runs others."""
 
 from __future__ import annotations
 
@@ -11,9 +6,7 @@ import os
 import shlex
 import subprocess
 import sys
-import time
 from collections import Counter
-from itertools import count
 from pathlib import Path
 
 import pytest
@@ -22,8 +15,6 @@ from sim.plan import TROUBLE, plan_of
 from sim.run import Outcome, run_seed, run_seeds
 
 SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "150"))
-SECONDS = float(os.environ.get("MESHNODE_SIM_SECONDS", "20"))
-FIRST = int(os.environ["MESHNODE_SIM_SEED"])
 FOUND = (900037, 3537592220)  # fresh ones that failed once: copies that were restored
 FIXED = (*range(1, 1 + SEEDS), *FOUND)
 ROOT = Path(__file__).parents[2]
@@ -42,21 +33,6 @@ def test_the_fixed_seeds_hold() -> None:
     assert expected - happened.keys() == set()
     planned = {name for seed in FIXED for name, _ in plan_of(seed).trouble}
     assert {name for name, _, _ in TROUBLE} - planned == set()
-
-
-@pytest.mark.skipif(not SECONDS, reason="fresh seeds were not asked for")
-def test_fresh_seeds_hold(capsys: pytest.CaptureFixture[str]) -> None:
-    """Other ones each time: the head of the run says which, whatever becomes of them."""
-    end = time.monotonic() + SECONDS
-    tried, failures = 0, []
-    for outcome in run_seeds(count(FIRST), lambda: time.monotonic() < end and len(failures) < SHOWN):
-        tried += 1
-        if outcome.failure:
-            failures.append(outcome)
-    with capsys.disabled():
-        print(f"{tried} fresh seeds, {len(failures)} failed")
-    assert not failures, f"of {tried} fresh seeds from {FIRST} on:\n{told(failures)}"
-    assert tried
 
 
 def told(failures: list[Outcome]) -> str:

@@ -7,6 +7,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from meshnode.model.frames import FEATURE_COVERING, FEATURES
+from sim import accidents
 from sim.bundles import Bundles
 from sim.chance import Chance
 from sim.checkers import CHECKERS
@@ -41,7 +42,8 @@ class World:
         self.chance = Chance(seed)
         self.schedule = Schedule()
         self.network = Network(self.schedule, self.chance.branch("network"))
-        self.watch = Watch(self, kinds)
+        self._accident = accidents.load(self.plan.accident) if self.plan.accident else None
+        self.watch = Watch(self, (*kinds, *self._accident.checkers) if self._accident else kinds)
         numbers = tuple(range(1, self.plan.members + 1))
         members = (*numbers, HOSTILE) if self.plan.hostile else numbers
         self.nodes = [Node(self, number, members=members) for number in numbers]
@@ -93,6 +95,8 @@ class World:
         for name, times in self.plan.trouble:
             for _ in range(times):
                 self.schedule.after(chance.between(0, self.plan.trouble_us), kinds[name])
+        if self._accident:
+            self._accident.schedule(self)
 
     def close(self) -> None:
         """Let go of files; the folder may be removed."""
