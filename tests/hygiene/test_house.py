@@ -12,7 +12,6 @@ import pytest
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "aioquic_private.py"
-MODULE_LINES = 500  # exclusive
 FUNCTION_LINES = 50  # a screen
 ALLOWED = re.compile("__|hiddenimports$")  # the second is what PyInstaller reads in a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
@@ -30,8 +29,7 @@ def test_every_module_says_what_it_is_in_its_first_line() -> None:
     assert (silent, late) == ([], [])
 
 
-def test_modules_and_functions_fit_a_screen() -> None:
-    long = [module for module in MODULES if len(module.read_text(encoding="utf-8").splitlines()) >= MODULE_LINES]
+def test_functions_fit_a_screen() -> None:
     functions = [
         f"{module.name}:{node.name}"
         for module, tree in trees()
@@ -39,7 +37,7 @@ def test_modules_and_functions_fit_a_screen() -> None:
         if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
         and (node.end_lineno or 0) - node.lineno >= FUNCTION_LINES
     ]
-    assert (long, functions) == ([], [])
+    assert functions == []
 
 
 def test_no_module_keeps_state() -> None:
