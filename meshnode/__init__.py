@@ -40,6 +40,7 @@ if TYPE_CHECKING:
     from meshnode.node.bundleviews import ExportView, IntakeView
     from meshnode.node.callbacks import CallQueue, Subscription
     from meshnode.node.change import Change
+    from meshnode.node.clockviews import ClockRepair, ClockStatus
     from meshnode.node.config import Config
     from meshnode.node.configviews import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
     from meshnode.node.conflict_views import ConflictReceipt, ConflictView, SideView
@@ -124,6 +125,8 @@ __all__ = [
     "Change",
     "ChangeView",
     "CheckReport",
+    "ClockRepair",
+    "ClockStatus",
     "ClockView",
     "ClosedError",
     "ColumnView",
@@ -244,6 +247,7 @@ _MODULES = {
     "node.eventviews": "EventPage EventQuery EventView",
     "node.home": "Home",
     "node.joining": "join",
+    "node.clockviews": "ClockRepair ClockStatus",
     "node.memberviews": "LeaveView MemberView RecordView",
     "node.metricviews": "MetricView Sample",
     "node.node": "Node",

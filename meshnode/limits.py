@@ -25,6 +25,7 @@ KEY_COLUMNS = 16  # columns of a row key
 PAYLOAD_COLUMNS = 256  # columns of a payload
 
 # --- Clock.
+EARLIEST_PLAUSIBLE_MS = 1_767_225_600_000  # 2026-01-01; an earlier wall clock predates this software
 SKEW_MS = 300_000  # milliseconds a peer's clock may run ahead; against future-dated writes that always win (SSP/1 §5.1)
 CLOCK_OFFSET_NOTICE_MS = 60_000  # milliseconds of offset between two nodes from which both are told (profile §8)
 

@@ -5,14 +5,16 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
+import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager
+from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from meshnode.cli.output import printable
 from meshnode.cli.passphrase import passphrase_of
 from meshnode.control.address import control_address
-from meshnode.errors import UsageError
+from meshnode.errors import MeshError, UsageError
 from meshnode.node.api import Operations
 from meshnode.node.config import Config
 from meshnode.node.home import Home
@@ -105,12 +107,20 @@ async def writing(options: argparse.Namespace, verb: str, *, taking_back: bool =
     found = await lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         yield found
+        await _warn_about_clock(found)
         return
     from meshnode.node.local import open_local
 
     with found:
         async with open_local(loaded_home(options), writing=True, taking_back=taking_back) as operations:
             yield operations
+            await _warn_about_clock(operations)
+
+
+async def _warn_about_clock(operations: Operations) -> None:
+    with suppress(MeshError):  # the command has succeeded, and a running older release has no such operation
+        if warning := (await operations.clock()).warning:
+            print(f"meshnode: warning: {printable(warning)}", file=sys.stderr)
 
 
 async def _running(home: Home) -> ControlClient | None:

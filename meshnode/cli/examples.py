@@ -48,6 +48,7 @@ EXAMPLES: Final[Mapping[str, str | tuple[str, ...]]] = {
     "rm": "meshnode rm notes id=n1",
     "rows": "meshnode rows notes --output jsonl",
     "evict": "meshnode evict notes --before 2026-01-01",
+    "clock": "meshnode clock --repair",
     "rehydrate": "meshnode rehydrate notes",
     "compact": "meshnode compact notes",
     "forget": ("meshnode forget notes id=n1", "meshnode forget notes id=n1 --undo"),

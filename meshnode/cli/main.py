@@ -45,6 +45,7 @@ _VERBS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
     ("rm", "rm", "delete one row"),
     ("rows", "rows", "show the rows of a table"),
     ("evict", "evict", "freeze a table below a time, and drop its older events"),
+    ("clock", "clock", "show the clock, or repair future-dated changes"),
     ("rehydrate", "rehydrate", "ask for the history of a table again"),
     ("compact", "compact", "drop events that no row can need any more"),
     ("forget", "forget", "erase one row on this device, and keep nothing of it"),

@@ -19,6 +19,7 @@ from meshnode.errors import BusyError, TransportError, UsageError
 from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
 from meshnode.node.api import ALL_EVENTS, CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
 from meshnode.node.bundleviews import ExportView, IntakeView
+from meshnode.node.clockviews import ClockRepair, ClockStatus
 from meshnode.node.config import PolicyName, PolicyValue
 from meshnode.node.configviews import ConfigReceipt, ConfigView, ReloadView
 from meshnode.node.conflict_views import ConflictReceipt, ConflictView
@@ -334,6 +335,12 @@ class ControlClient:
             members.RETIRE,
             asked.Retire(subject=subject, at_ms=at_ms, alone=alone, recovery=recovery, passphrase=passphrase),
         )
+
+    async def clock(self) -> ClockStatus:
+        return await self._call(members.CLOCK, asked.NoArguments())
+
+    async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
+        return await self._call(members.REPAIR_CLOCK, asked.RepairClock(recovery=recovery, passphrase=passphrase))
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         return await self._call(members.LEAVE, asked.Leave(timeout_s=timeout_s))

@@ -335,6 +335,13 @@ class Retire(Arguments, frozen=True, kw_only=True):
     passphrase: str | None = None
 
 
+class RepairClock(Arguments, frozen=True, kw_only=True):
+    """Arguments of `repair-clock`."""
+
+    recovery: FileName | None = None
+    passphrase: str | None = None
+
+
 class Leave(Arguments, frozen=True, kw_only=True):
     """Of `leave`."""
 

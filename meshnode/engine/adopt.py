@@ -11,7 +11,6 @@ from meshnode.engine.context import Context
 from meshnode.engine.registry import required
 from meshnode.engine.write import LocalChange, write_changes
 from meshnode.limits import BATCH_EVENTS, PAYLOAD_COLUMNS
-from meshnode.model.hlc import tick
 from meshnode.store import held, rows
 from meshnode.store.database import Tx, UnreadableText
 from meshnode.store.tables import Destination, quote
@@ -35,7 +34,7 @@ def _adopt_batch(
     context: Context, tx: Tx, schema: str, name: str, after: tuple[Any, ...] | None
 ) -> tuple[int, tuple[Any, ...] | None]:
     """Adopt the next rows behind the key `after`; returns the last key looked at, None at the end."""
-    if context.key is None or context.membership.judge(context.site, tick(context.clock, context.env.wall_ms())):
+    if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
         return 0, None
     entry, destination = required(context, tx, schema, name)
     found = read_page(tx, destination, after, BATCH_EVENTS)

@@ -6,10 +6,11 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR
 from meshnode.engine.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
-from meshnode.model.hlc import Hlc, tick
+from meshnode.model.hlc import Hlc, future_limit, tick
 from meshnode.model.issuing import COMPANY_ENDS, RETIRED_HERE, Issued, named, objection, who_could
 from meshnode.model.member import Member
 from meshnode.model.membership import walk
@@ -23,6 +24,7 @@ from meshnode.model.record import (
     split_record_untrusted,
 )
 from meshnode.model.site import SiteKey, site_id_of
+from meshnode.store import notices
 from meshnode.store.database import Tx
 
 if TYPE_CHECKING:  # of no use to who only reads
@@ -109,7 +111,7 @@ def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
     """Tick the HLC above every `issued` of the counting records about the issuer and about the subject (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
-    issued = tick(last, context.env.wall_ms())
+    issued = membership.skip_voids(signer, tick(last, context.env.wall_ms()))
     context.clock = issued  # saved with this transaction
     return issued
 
@@ -129,6 +131,8 @@ def _issue(
         raise MembershipError(f"nothing was signed, since nobody would hear of it: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
     _refuse(context, key.site, body)
+    if body.issued > future_limit(context.env.wall_ms()) and notices.stands(tx, CLOCK_AHEAD):
+        raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
     data = seal_record(key, context.mesh_id, body)
     if alone:
         _refuse_company(context, tx, data)

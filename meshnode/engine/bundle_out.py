@@ -63,6 +63,7 @@ class Plan:
     answers: tuple[bytes, ...]
     watermarks: tuple[WatermarkEntry, ...]
     policy_generation: int
+    unsendable: frozenset[bytes]  # record ids
 
     def opening(self) -> bytes:
         """Everything before the first numbered frame."""
@@ -118,6 +119,7 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
             answers=answers,
             watermarks=claimable(context, tx, offered, ()),
             policy_generation=context.policy_generation,
+            unsendable=membership.unsendable(context.env.wall_ms(), knows_voids=True),
         )
 
 
@@ -174,7 +176,7 @@ class Pages:
         return b"".join(map(framed, self._watermarks()))
 
     def _record_frame(self, tx: Tx) -> bytes:
-        offer = offers.records_after(tx, self.record_cursor)
+        offer = offers.records_after(tx, self.record_cursor, self.plan.unsendable)
         self.record_cursor, self._records_out = offer.scanned_to, offer.exhausted
         self.records += len(offer.data)
         return self._numbered(Records(self.plan.epoch, self.no + 1, offer.data)) if offer.data else b""

@@ -21,7 +21,6 @@ from meshnode.engine.adopt import read_page
 from meshnode.engine.context import Context
 from meshnode.engine.unsigned import Unsigned, key_of
 from meshnode.engine.write import UNSIGNED, LocalChange, author_seen
-from meshnode.model.hlc import tick
 from meshnode.store import capture, catalog, held, rows
 from meshnode.store.capture import BEGINNING, Captured
 from meshnode.store.database import Tx
@@ -82,7 +81,7 @@ def _usable(context: Context, tx: Tx) -> list[tuple[TableEntry, Destination]]:
 def _may_write(context: Context) -> bool:
     if context.key is None:
         return False
-    return context.membership.judge(context.site, tick(context.clock, context.env.wall_ms())) is None
+    return context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())) is None
 
 
 # --- what was captured

@@ -36,6 +36,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyOf) -> None:
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
     names = {row[0]: (row[1], row[2]) for row in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
     newest, last = Hlc(0, 0), 0
+    rewound_at = meta.read_counter(tx, meta.REWOUND_AT)
     counts = _Counts()
     for position, site_no, physical, logical, prefix, table_no, state, data in tx.execute(
         "SELECT position, site_no, physical, logical, id_prefix, table_no, state, CAST(event AS BLOB)"
@@ -47,7 +48,7 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyOf) -> None:
         last = position
         site, hlc = sites.site_of(tx, site_no), Hlc(from_sql(physical), from_sql(logical))
         event, fault = examine(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
-        newest = newest if event is None else max(newest, hlc)
+        newest = newest if event is None or position < rewound_at else max(newest, hlc)
         if fault:
             findings.differ("", f"log position {position}", fault)
             note(findings.mendable.damaged if fault != _MISLABELLED else findings.mendable.mislabelled, position)

@@ -34,7 +34,7 @@ def take_claims_untrusted(
             continue
         group = _group(context, tx, claim, scope)
         hlc = Hlc(claim.physical, claim.logical)
-        if group is not None and hlc > group.reached:
+        if group is not None and hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             group.reach(hlc)
             group.advance(held=watermarks.stands(tx, group))

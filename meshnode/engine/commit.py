@@ -158,7 +158,7 @@ class Batch:
         if signer.retired:
             self._surface("late-below-cutoff", event.site, target.entry.text, _describe(event))
         if signer.own and beyond_skew(event.hlc.physical, self._judge.now_ms):
-            text = f"this device's clock is behind its own event at {clock_text(event.hlc)}"
+            text = f"a write is dated {clock_text(event.hlc)}, ahead of the system clock; see `meshnode clock`"
             self._surface("clock-behind", event.site, "", text)
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:

@@ -62,7 +62,9 @@ class Concurrency:
             return Relation.SEQUENTIAL
         if ours[SITE_OF_RANK] != self._context.site:
             return Relation.UNKNOWN
-        first = first_taken(ranges, position)
+        # A reissued event is dated before acks that really preceded it (profile §16).
+        reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
+        first = None if reissued else first_taken(ranges, position)
         concurrent = not self._is_out(position, None if first is None else number) and (first is None or hlc <= first)
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 

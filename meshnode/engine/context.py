@@ -15,11 +15,11 @@ from typing import TYPE_CHECKING, TypeVar
 from meshnode.engine.environment import Environment
 from meshnode.engine.known import Known
 from meshnode.engine.shared import SharedBatches
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, tick
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Judgement
-from meshnode.store import capture, conflicts, log, meta, notices, policies, takebacks
+from meshnode.store import capture, clock_bounds, conflicts, log, meta, notices, policies, takebacks
 from meshnode.store.database import Database, Tx
 from meshnode.store.destinations import open_destination
 from meshnode.store.materialize import TransactionLostError
@@ -180,7 +180,7 @@ class Context:
         self.policy_generation = policies.generation(tx)
         saved = meta.read_clock(tx)
         # A snapshot of the clock may be older than the log beside it: start above both (SSP/1 §13.5).
-        self.clock = max(saved, log.newest_of_all(tx))
+        self.clock = log.newest_of_all(tx, above=saved, from_position=meta.read_counter(tx, meta.REWOUND_AT))
         self._saved = (saved, self.next_position, self.next_change)
         if not self._membership_saved:  # else the failed transaction did not touch it
             self.set_membership(self._load_membership(tx, self.founder))
@@ -190,9 +190,12 @@ class Context:
         """The clock, the counters and the notices go into the transaction that used them."""
         clock, position, change = now = (self.clock, self.next_position, self.next_change)
         before = self._saved
-        surfaced = self.notices.flush(tx, self.env.wall_ms())
+        now_ms = self.env.wall_ms()
+        surfaced = self.notices.flush(tx, now_ms)
         if before is None or before[0] != clock:
             meta.write_clock(tx, clock)
+        if before is not None and before[0] < clock:
+            clock_bounds.note_advance(tx, before[0], clock, now_ms, lambda limit: self.newest_known(tx, limit))
         if before is None or before[1] != position:
             meta.write(tx, meta.NEXT_POSITION, position)
         if before is None or before[2] != change:
@@ -276,6 +279,24 @@ class Context:
                 return None
             self._newest[site_no] = found
         return self._newest[site_no]
+
+    def forget_newest(self) -> None:
+        """Drop the cache of `newest` after events were removed."""
+        self._newest.clear()
+
+    def newest_known(self, tx: Tx, limit: Hlc) -> Hlc:
+        """Return the highest clock up to `limit` of any event, vouch or role."""
+        issued = (hlc for each in self.membership.by_site.values() for hlc in (each.vouched_at, *each.role_starts))
+        return max([log.newest_of_all(tx, up_to=limit), *(hlc for hlc in issued if hlc <= limit)])
+
+    def next_hlc(self, now_ms: int) -> Hlc:
+        """Return the reading that the next local event would get."""
+        return self.membership.skip_voids(self.site, tick(self.clock, now_ms))
+
+    def tick(self, now_ms: int) -> Hlc:
+        """Advance the clock and return its reading."""
+        self.clock = self.next_hlc(now_ms)
+        return self.clock
 
     def saw(self, site_no: int, hlc: Hlc) -> None:
         """Note an event that this transaction appends to the log."""

@@ -7,10 +7,10 @@ from dataclasses import dataclass, field
 from typing import TYPE_CHECKING
 
 from meshnode import limits
+from meshnode.codec.digest import blake3_256
 from meshnode.engine.authority import NAMED_AT_MOST, issue_vouch, own_key
 from meshnode.engine.membership import all_records, introduction_of
 from meshnode.errors import CloseCode, MembershipError, NotFoundError, UsageError
-from meshnode.model.hlc import tick
 from meshnode.model.invite import SECRET_BYTES, Invite, invite_id
 from meshnode.model.issuing import RETIRED_HERE, authorities, named
 from meshnode.model.pairing import Proof, inviter_mac
@@ -141,7 +141,7 @@ def cannot_admit(context: Context, public_key: bytes) -> CloseCode | None:
 
 def may_admit(context: Context) -> bool:
     """Whether this device may let others in now."""
-    issued = tick(context.clock, context.env.wall_ms())
+    issued = context.next_hlc(context.env.wall_ms())
     return context.membership.may_sign(own_key(context).site, issued)
 
 
@@ -156,7 +156,10 @@ def no_authority(context: Context) -> str:
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
     """The records that a new member begins with, as far as they fit one frame."""
-    return _that_fit([*introduction_of(context, tx, site_id_of(public_key)), *all_records(tx)])
+    # Pairing negotiates no features; void records follow on the first sync link.
+    unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
+    others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
+    return _that_fit([*introduction_of(context, tx, site_id_of(public_key)), *others])
 
 
 def _that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:

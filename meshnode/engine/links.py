@@ -10,11 +10,11 @@ from meshnode.engine.identity import ask_if_resumed
 from meshnode.engine.outbox import reopen, stream_of
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
-from meshnode.model.delivery import LinkState, OutboundStream
-from meshnode.model.frames import Hello
+from meshnode.model.delivery import PATH, LinkState, OutboundStream
+from meshnode.model.frames import FEATURE_VOID, Hello
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
-from meshnode.store import bundles, delivery, frontier, inbound, log, meta, notices, peers
+from meshnode.store import bundles, delivery, frontier, inbound, log, meta, notices, peers, records, reoffers
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
 from meshnode.store.watermarks import all_watermarks
@@ -59,6 +59,10 @@ def keep_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     peers.heard(tx, row, Scope(tuple(hello.scope)))
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # one of the two was set right
+    if context.membership.void_ids and FEATURE_VOID in hello.features:
+        # Earlier links may have skipped these, for example before the peer was upgraded.
+        skipped = records.positions(tx, context.membership.unsendable(row.last_seen_ms, knows_voids=False))
+        reoffers.add(tx, stream_of(context, tx, hello.site, PATH), reoffers.RECORD, skipped, waiting=False)
     try:
         Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # what cannot be read of the ledger's evidence ends no link

@@ -17,7 +17,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError, MalformedError
 from meshnode.model.hlc import beyond_skew
 from meshnode.model.introduction import introduction, proof_of_end, walk_untrusted
 from meshnode.model.membership import Membership, walk
-from meshnode.model.record import Record, Retirement, parse_record_untrusted, split_record_untrusted
+from meshnode.model.record import Record, Retirement, Void, parse_record_untrusted, split_record_untrusted
 from meshnode.store import records as rows
 from meshnode.store.database import Tx
 
@@ -158,8 +158,8 @@ class _Batch:
         for record_id, candidate in self._new.items():
             record = candidate.record
             rows.insert(self._tx, record_id, record.signer, record.data, verified=candidate.verified)
-        changed = self._before.by_site != self._membership.by_site
-        if changed or self._membership.counted != self._before.counted:
+        changed = (self._before.by_site, self._before.voids) != (self._membership.by_site, self._membership.voids)
+        if self._membership != self._before:
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
             self._context.set_membership(self._membership)
         if changed:
@@ -169,12 +169,13 @@ class _Batch:
         return RecordsOutcome(len(self._new), self._dropped, tuple(sorted(self._rejected)), changed)
 
     def _may_count(self, candidate: _Candidate) -> bool:
-        """Nothing else can change the walk: only authorities sign what counts, and whoever retires itself."""
+        """Return whether a record can change the membership: non-authorities can only void, or retire themselves."""
         record = candidate.record
         member = self._before.by_site.get(record.signer)
         if member is None or member.path is not None:
             return candidate.verified
-        return isinstance(record.body, Retirement) and record.body.site == record.signer
+        body = record.body
+        return isinstance(body, Void) or (isinstance(body, Retirement) and body.site == record.signer)
 
     def _walk(self) -> None:
         """A walk may admit the signers of records that waited for a key, and those may admit others."""

@@ -71,13 +71,17 @@ def compaction(context: Context, schema: str, name: str) -> Sweep:
 def rehydrate(context: Context, schema: str, name: str) -> int:
     """Drop the table's horizon to zero and ask for its history; returns how many peers are asked."""
     with context.transaction() as tx:
-        entry = _registered(context, tx, schema, name)
-        context.tables.set_horizon(tx, entry, ZERO)
-        number = context.tables.number(tx, entry)
-        reclaims.finish(tx, number)
-        shapes.refold_later(tx, number, context.next_position)
-        context.behind_schema = True
-        return ask_again(context, tx, entry)
+        return drop_horizon(context, tx, _registered(context, tx, schema, name))
+
+
+def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> int:
+    """Rehydrate a table within the caller's transaction."""
+    context.tables.set_horizon(tx, entry, ZERO)
+    number = context.tables.number(tx, entry)
+    reclaims.finish(tx, number)
+    shapes.refold_later(tx, number, context.next_position)
+    context.behind_schema = True
+    return ask_again(context, tx, entry)
 
 
 def ask_again(context: Context, tx: Tx, entry: TableEntry) -> int:

@@ -19,6 +19,7 @@ from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.model.delivery import StagedFrame
 from meshnode.model.frames import (
     FEATURE_DEFLATE,
+    FEATURE_VOID,
     Answered,
     Batch,
     DeflatedBatch,
@@ -70,6 +71,9 @@ class Staging:
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
+        self._unsendable = context.membership.unsendable(
+            context.env.wall_ms(), knows_voids=FEATURE_VOID in offered.features
+        )
         self._linked = linked
         self._offer_to = offer_to
         self._offering: Offering | None = None
@@ -182,7 +186,7 @@ class Staging:
     # --- Steps: stage at most one frame, and tell whether the step may have more.
 
     def _new_records(self) -> bool:
-        offer = offers.records_after(self._tx, self.record_cursor)
+        offer = offers.records_after(self._tx, self.record_cursor, self._unsendable)
         self.record_cursor = offer.scanned_to
         if offer.positions:
             self._stage_records(delivery.RECORDS, offer)
@@ -192,7 +196,7 @@ class Staging:
         due = reoffers.due(self._tx, self._stream, reoffers.RECORD, BATCH_EVENTS)
         if not due:
             return False
-        offer, done = offers.records_at(self._tx, due)
+        offer, done = offers.records_at(self._tx, due, self._unsendable)
         reoffers.remove(self._tx, self._stream, reoffers.RECORD, done)
         if offer.positions:
             self._stage_records(delivery.RECORDS_AGAIN, offer)

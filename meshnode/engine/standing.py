@@ -3,18 +3,20 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
+from functools import partial
 from typing import TYPE_CHECKING, Final
 
 from meshnode import limits
 from meshnode.codec.cose_key import public_to_cose
 from meshnode.engine import takeback
 from meshnode.engine.asking import site_request, table_request
+from meshnode.engine.reissue import reissue_voided
 from meshnode.model.frames import Request, encode_frame
 from meshnode.model.issuing import RETIRED_HERE
-from meshnode.model.member import Member, acceptable_beyond
+from meshnode.model.member import acceptable_beyond
 from meshnode.model.membership import Membership
 from meshnode.model.scope import WILDCARD
-from meshnode.store import history
+from meshnode.store import history, watermarks
 from meshnode.store import records as rows
 from meshnode.store.database import Tx
 
@@ -27,17 +29,29 @@ OWN_RETIREMENT: Final = "own-retirement"  # a notice
 def take_effect(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
     """Rewrite the keyring, ask for what was dropped until now, take back what should not have been applied."""
     _write_keyring(tx, after)
-    _request_history(context, tx, _gained(before.by_site, after.by_site))
-    lost = _gained(after.by_site, before.by_site)
+    _request_history(context, tx, _gained(before, after))
+    for site in after.by_site:
+        if _has_more_voids(after, before, site):
+            watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
+    reissue_voided(context, tx, before)
+    lost = _gained(after, before)
     if lost:
         takeback.begin(context, tx, lost)
     if after.retired(context.site) is not None and before.retired(context.site) is None:
         context.surface(tx, OWN_RETIREMENT, context.site, RETIRED_HERE)
 
 
-def _gained(old: dict[bytes, Member], new: dict[bytes, Member]) -> list[bytes]:
+def _gained(old: Membership, new: Membership) -> list[bytes]:
     """The sites that `new` accepts events of which `old` does not accept."""
-    return [site for site in sorted(new) if acceptable_beyond(new[site], old.get(site))]
+    return [
+        each.site
+        for each in new.members()
+        if acceptable_beyond(each, old.by_site.get(each.site)) or _has_more_voids(old, new, each.site)
+    ]
+
+
+def _has_more_voids(one: Membership, other: Membership, site: bytes) -> bool:
+    return not set(one.voids.get(site, ())) <= set(other.voids.get(site, ()))
 
 
 def _write_keyring(tx: Tx, after: Membership) -> None:

@@ -16,7 +16,7 @@ from meshnode.engine.context import Context
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.needed import Needed
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import Hlc, future_limit
 from meshnode.store import log, removed, reoffers, repeats, rows
 from meshnode.store.affinity import acceptance
 from meshnode.store.database import Tx
@@ -103,6 +103,8 @@ class Sweep:
             event = log.parse(data)
             if self._context.membership.judge(event.site, event.hlc) is not None:
                 continue  # it is being taken back (profile §9), and what it supersedes will be needed
+            if event.hlc > future_limit(self._context.env.wall_ms()):
+                continue  # it may be reissued with an earlier date (profile §16)
             key = event.key_bytes
             if key not in withheld:
                 withheld = {key: _is_withheld(tx, self._table_no, key)}

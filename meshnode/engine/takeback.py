@@ -21,7 +21,7 @@ from meshnode.engine.rebuild import Rebuild, abandon
 from meshnode.engine.settling import withdraw_taken_back
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import U64_MAX, Rank, hlc_of_rank
 from meshnode.model.wording import counted_text
 from meshnode.store import held, history, log, notices, removed, repeats, shapes, takebacks, watermarks
 from meshnode.store.database import Tx
@@ -93,6 +93,12 @@ class _TakeBack:
             number = self._context.sites.find(tx, site)
             if number is None:
                 continue  # nothing is stored about it
+            for void in self._context.membership.voids.get(site, ()):
+                span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
+                if found := history.events_within(tx, number, span, EVENTS_A_STEP, max_logical=void.logical):
+                    _remove(tx, number, found)  # not counted: their author reissued them
+                    self._context.forget_newest()
+                    return True
             member = self._context.membership.by_site.get(site)
             for outside in history.complement(member.spans() if member else []):
                 found = history.events_within(tx, number, outside, EVENTS_A_STEP)
@@ -137,7 +143,8 @@ class _TakeBack:
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._release(tx, site, number)
-                repeats.note(tx, number, self._context.clock)  # they may come again, and were seen
+                if taken or site not in self._context.membership.voids:
+                    repeats.note(tx, number, self._context.clock)  # they may come again, and were seen
             if taken:
                 sample = f"taken back, since no longer acceptable: {counted_text(taken, 'event')}"
                 self._context.surface(tx, "taken-back", site, sample)

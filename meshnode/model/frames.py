@@ -30,7 +30,8 @@ FEATURE_COVERING: Final = "covering"  # a table may be asked for without its his
 FEATURE_LIVE: Final = "live"
 FEATURE_OFFER: Final = "offer"
 FEATURE_VERIFY: Final = "verify"
-FEATURES: Final = (FEATURE_DEFLATE, FEATURE_COVERING, FEATURE_LIVE, FEATURE_OFFER, FEATURE_VERIFY)
+FEATURE_VOID: Final = "void"
+FEATURES: Final = (FEATURE_DEFLATE, FEATURE_COVERING, FEATURE_LIVE, FEATURE_OFFER, FEATURE_VERIFY, FEATURE_VOID)
 """What this implementation lists in its hello."""
 
 WHAT_TABLE: Final = "table"

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple, TypeAlias
 
 from meshnode.errors import ClockExhaustedError
-from meshnode.limits import SKEW_MS
+from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 
 U64_MAX: Final = 2**64 - 1
 CLOCK_BYTES: Final = 32  # physical, logical, site
@@ -26,6 +26,7 @@ class Hlc(NamedTuple):
 
 
 ZERO: Final = Hlc(0, 0)
+LAST: Final = Hlc(U64_MAX, U64_MAX)
 
 
 def _carried(physical: int, logical: int) -> Hlc:
@@ -72,6 +73,21 @@ def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
 def beyond_skew(physical: int, now_ms: int) -> bool:
     """Whether a peer's reading is too far ahead; exactly the bound is accepted (SSP/1 §5.1, profile §6)."""
     return physical > now_ms + SKEW_MS
+
+
+def future_limit(now_ms: int) -> Hlc:
+    """Return the highest reading that a peer whose clock agrees with ours could have accepted (profile §16)."""
+    return Hlc(max(now_ms, 0) + SKEW_MS + CLOCK_OFFSET_NOTICE_MS, U64_MAX)
+
+
+def redate(original: Hlc, floor: Hlc) -> Hlc:
+    """Map a future reading to one just above `floor` (profile §16).
+
+    The distance moves into the logical counter. That keeps the order of readings, even across devices with the same
+    floor, and keeps the result clear of counter values that ordinary writes have used.
+    """
+    distance = (max(original.physical - floor.physical, 1) << 16) + original.logical
+    return _carried(floor.physical, floor.logical + min(distance, U64_MAX >> 2))
 
 
 def clock_bytes(hlc: Hlc, site: bytes) -> bytes:

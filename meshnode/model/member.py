@@ -34,6 +34,7 @@ class Member:
     cutoff: Hlc | None = None  # of a retired site; what it dated above it does not stand
     honours: frozenset[bytes] = frozenset()
     latest: Hlc = ZERO  # highest `issued` of the counting records about this site
+    admitted_at: Hlc = ZERO  # `issued` of its earliest vouch
 
     def role_at(self, hlc: Hlc) -> str:
         """The role that holds at `hlc`: that of the last role record issued below it, `member` by default."""

@@ -11,10 +11,11 @@ from collections.abc import Iterable
 from dataclasses import dataclass, field
 from heapq import heappop, heappush
 
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import ZERO, Hlc, beyond_skew, tick
 from meshnode.model.member import Member, Path
-from meshnode.model.record import AUTHORITY, MEMBER, READER, Record, Retirement, Role, Vouch
+from meshnode.model.record import AUTHORITY, MEMBER, READER, Record, Retirement, Role, Void, Vouch
 from meshnode.model.site import site_id_of
+from meshnode.model.verdict import VOIDED
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +26,9 @@ class Membership:
     founder_key: bytes
     counted: frozenset[bytes]
     by_site: dict[bytes, Member]
+    voids: dict[bytes, tuple[Void, ...]] = field(default_factory=dict)  # the ones that count, by signer
+    void_ids: frozenset[bytes] = frozenset()  # record ids of all voids, counting or not
+    voided: dict[bytes, Hlc] = field(default_factory=dict)  # `issued` of the cancelled records, by record id
 
     def key_of(self, site: bytes) -> bytes | None:
         """The public key of a vouched-for site (a retired one included) or of the founder."""
@@ -38,11 +42,30 @@ class Membership:
         member = self.by_site.get(site)
         if member is None:
             return None if site == self.founder else "unknown-signer"
+        if self.voids and self.is_void(site, hlc):
+            return VOIDED
         if member.cutoff is not None and hlc > member.cutoff:
             return "retired-signer"
         if member.roles and member.role_at(hlc) == READER:
             return "role"
         return None
+
+    def is_void(self, site: bytes, hlc: Hlc) -> bool:
+        """Return whether `site` has cancelled this reading of its clock (profile §16)."""
+        return any(void.covers(hlc) for void in self.voids.get(site, ()))
+
+    def skip_voids(self, site: bytes, hlc: Hlc) -> Hlc:
+        """Return the first reading from `hlc` on that `site` has not cancelled."""
+        for void in self.voids.get(site, ()):
+            if void.covers(hlc):
+                hlc = tick(Hlc(hlc.physical, void.logical), 0)
+        return hlc
+
+    def unsendable(self, now_ms: int, *, knows_voids: bool) -> frozenset[bytes]:
+        """Return the ids of the records that a peer would reject or misread (profile §16)."""
+        if not knows_voids:
+            return self.void_ids.union(self.voided)
+        return frozenset(each for each, issued in self.voided.items() if beyond_skew(issued.physical, now_ms))
 
     def role_at(self, site: bytes, hlc: Hlc) -> str | None:
         """The role of `site` at `hlc`, or None if it was never admitted."""
@@ -108,6 +131,9 @@ class _Walk:
         self.counted: set[bytes] = set()
         self.settled: dict[bytes, Path] = {}
         self.subjects: defaultdict[bytes, _Subject] = defaultdict(_Subject)
+        self.voids: dict[bytes, tuple[Void, ...]] = {}
+        self.voided: dict[bytes, Hlc] = {}
+        self._signed_voids: defaultdict[bytes, dict[bytes, Void]] = defaultdict(dict)
         self._queue: list[tuple[Path, bytes]] = [((), self.founder)]
         self._signed: defaultdict[bytes, list[tuple[Hlc, bytes, Record]]] = defaultdict(list)
         for record in {record.record_id: record for record in records}.values():
@@ -115,6 +141,8 @@ class _Walk:
             # No record about the founder ever has effect.
             if isinstance(body, Vouch | Role | Retirement) and body.site != self.founder:
                 self._signed[record.signer].append((body.issued, record.record_id, record))
+            elif isinstance(body, Void):
+                self._signed_voids[record.signer][record.record_id] = body
         for signed in self._signed.values():
             signed.sort(key=lambda item: item[:2])
 
@@ -123,10 +151,29 @@ class _Walk:
             path, site = heappop(self._queue)
             if site not in self.settled:
                 self.settled[site] = path
+                self._apply_voids(site)
                 self._settle(site, path)
+        for site, subject in self.subjects.items():
+            if subject.vouches and site not in self.settled:
+                self._apply_voids(site)
         self._retire_themselves()
         by_site = {site: self._member(site, subject) for site, subject in self.subjects.items() if subject.vouches}
-        return Membership(self.founder, self.founder_key, frozenset(self.counted), by_site)
+        void_ids = frozenset(each for signed in self._signed_voids.values() for each in signed)
+        counted = frozenset(self.counted)
+        return Membership(self.founder, self.founder_key, counted, by_site, self.voids, void_ids, self.voided)
+
+    def _apply_voids(self, signer: bytes) -> None:
+        """Cancel the records that a signer voided. A retired signer's voids count only if they are honoured."""
+        honours = None if signer == self.founder else self.subjects[signer].honours
+        signed = sorted(self._signed_voids.get(signer, {}).items())
+        voids = {record_id: void for record_id, void in signed if honours is None or record_id in honours}
+        if not voids:
+            return
+        self.counted.update(voids)
+        self.voids[signer] = tuple(voids.values())
+        for issued, record_id, _ in self._signed.get(signer, ()):
+            if any(void.covers(issued) for void in voids.values()):
+                self.voided[record_id] = issued
 
     def _settle(self, signer: bytes, path: Path) -> None:
         for issued, record_id, record in self._signed.get(signer, ()):
@@ -146,6 +193,10 @@ class _Walk:
     def _apply(self, record: Record, issued: Hlc, path: Path) -> None:
         body = record.body
         assert isinstance(body, Vouch | Role | Retirement)
+        voided = record.record_id in self.voided
+        # A void must not bring back a retired device, or an authority that stepped down.
+        if voided and not isinstance(body, Retirement) and body.site != record.signer:
+            return
         if isinstance(body, Vouch):
             if site_id_of(body.public_key) != body.site:
                 return
@@ -153,7 +204,8 @@ class _Walk:
             return
         self.counted.add(record.record_id)
         subject = self.subjects[body.site]
-        subject.latest = max(subject.latest, issued)
+        if not voided:
+            subject.latest = max(subject.latest, issued)
         if isinstance(body, Retirement):
             subject.retire(body)
         elif isinstance(body, Vouch):
@@ -196,6 +248,7 @@ class _Walk:
             cutoff=subject.cutoff,
             honours=subject.honours or frozenset(),
             latest=subject.latest,
+            admitted_at=subject.vouches[0][0],
         )
 
 

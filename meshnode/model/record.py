@@ -17,9 +17,10 @@ from meshnode.model.site import SITE_BYTES, SiteKey, site_id_of
 VOUCH: Final = "sovm/ssp-vouch-v1"
 ROLE: Final = "sovm/ssp-role-v1"
 RETIREMENT: Final = "sovm/ssp-retirement-v1"
+VOID: Final = "sovm/ssp-void-v1"
 BINDING: Final = "sovm/ssp-transport-binding-v1"
 ENDPOINT: Final = "sovm/ssp-endpoint-v1"
-TRAVELLING: Final = (VOUCH, ROLE, RETIREMENT)  # every stored one to every peer, nothing else (profile §9)
+TRAVELLING: Final = (VOUCH, ROLE, RETIREMENT, VOID)  # the types that replicate (profile §9, §16)
 
 AUTHORITY: Final = "authority"
 MEMBER: Final = "member"
@@ -61,6 +62,24 @@ class Retirement:
 
 
 @dataclass(frozen=True, slots=True)
+class Void:
+    """Cancels the events and records that its signer dated with a wrong clock (profile §16).
+
+    It covers the milliseconds `first` to `last`, up to the counter `logical`. Higher counters stay valid, so the signer
+    can still write when that time really comes.
+    """
+
+    first: int
+    last: int
+    logical: int
+    issued: Hlc
+
+    def covers(self, hlc: Hlc) -> bool:
+        """Return whether this record cancels the reading."""
+        return self.first <= hlc.physical <= self.last and hlc.logical <= self.logical
+
+
+@dataclass(frozen=True, slots=True)
 class TransportBinding:
     """Ties a TLS key to the site whose `public_key` signed it (profile §7)."""
 
@@ -79,7 +98,7 @@ class EndpointAttestation:
     issued: int
 
 
-Body: TypeAlias = Vouch | Role | Retirement | TransportBinding | EndpointAttestation
+Body: TypeAlias = Vouch | Role | Retirement | Void | TransportBinding | EndpointAttestation
 
 
 @dataclass(frozen=True, slots=True)
@@ -151,6 +170,14 @@ def _retirement(fields: dict[str, Any]) -> Retirement:
     )
 
 
+def _void(fields: dict[str, Any]) -> Void:
+    first, last, logical = (_unsigned(fields[name], U64_MAX, name) for name in ("first", "last", "logical"))
+    issued = _hlc(fields["issued"], "issued")
+    if not issued.physical < first <= last:
+        raise MalformedError("a void record must cover a range that starts after it was issued")
+    return Void(first, last, logical, issued)
+
+
 def _binding(fields: dict[str, Any]) -> TransportBinding:
     if fields["transport"] != TRANSPORT_QUIC:
         raise MalformedError("transport is quic")
@@ -176,6 +203,7 @@ _SHAPES: Final[dict[str, tuple[frozenset[str], Callable[[dict[str, Any]], Body],
     VOUCH: (frozenset(("site", "public_key", "name", "issued")), _vouch, Vouch),
     ROLE: (frozenset(("site", "role", "issued")), _role, Role),
     RETIREMENT: (frozenset(("site", "cutoff", "honours", "issued")), _retirement, Retirement),
+    VOID: (frozenset(("first", "last", "logical", "issued")), _void, Void),
     BINDING: (frozenset(("transport", "spki", "public_key", "issued")), _binding, TransportBinding),
     ENDPOINT: (frozenset(("port", "boot", "issued")), _endpoint, EndpointAttestation),
 }

@@ -12,6 +12,7 @@ from typing import Any, Protocol
 
 from meshnode.limits import INVITE_TTL_MS, MIB, NEARBY_TTL_MS
 from meshnode.node.bundleviews import ExportView, IntakeView
+from meshnode.node.clockviews import ClockRepair, ClockStatus
 from meshnode.node.config import PolicyName, PolicyValue
 from meshnode.node.configviews import ConfigReceipt, ConfigView, ReloadView
 from meshnode.node.conflict_views import ConflictReceipt, ConflictView
@@ -383,6 +384,17 @@ class Operations(Protocol):
         Its links close, what it wrote later is dropped and taken back on every node, and its key is refused for ever.
         MembershipError where others would be out with it, since it alone had let them in after that time: what they
         wrote would be taken back too. `vouch` keeps one in; without `alone` they are ended.
+        """
+        ...
+
+    async def clock(self) -> ClockStatus:
+        """Return the system clock, the logical clock, and a warning if either looks wrong."""
+        ...
+
+    async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
+        """Trust the system clock, and reissue the writes and membership changes that this device dated later.
+
+        `recovery` names the file of the recovery key, which is needed if that key signed future-dated records.
         """
         ...
 

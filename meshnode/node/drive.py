@@ -126,7 +126,7 @@ class Hooks:
     """What the node wants to hear of a link."""
 
     started: Callable[[PeerDriver], Awaitable[None]]  # it is the one link to its site now; returns when it may open
-    greeted: Callable[[PeerDriver, Hello], None]
+    greeted: Callable[[PeerDriver, PeerHello], None]
     committed: Callable[[PeerDriver, Committed], None]  # after a commit that may concern others
     moved: Callable[[PeerDriver], None]  # something settled or was told: whoever waits looks again
     ended: Callable[[PeerDriver, Ending], None]
@@ -296,7 +296,7 @@ class PeerDriver:
         self.link.boot = effect.hello.boot
         self._spawn(self._jobs.heard(self.peer, effect.hello, effect.clock_offset_ms))
         self._say(LogEvent.LINK_UP, address=self.link.remote_address)
-        self._hooks.greeted(self, effect.hello)
+        self._hooks.greeted(self, effect)
 
     async def _open(self) -> None:
         await self._hooks.started(self)

@@ -21,6 +21,8 @@ from meshnode.node import keeping, members, syncing
 from meshnode.node.acknowledging import Acknowledging
 from meshnode.node.api import LEAVE_S
 from meshnode.node.bundling import Bundling
+from meshnode.node.clock import read_clock, repair_clock
+from meshnode.node.clockviews import ClockRepair, ClockStatus
 from meshnode.node.config import Config, policy_of
 from meshnode.node.configuring import Configuring
 from meshnode.node.contesting import Contesting
@@ -245,6 +247,18 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         """End a member."""
         key = await members.recovery_signer(recovery, passphrase)
         return await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+
+    async def clock(self) -> ClockStatus:
+        """Return the system clock, the logical clock, and a warning if either looks wrong."""
+        return await self.storage.read(lambda tx: read_clock(tx, self._membership(tx), wall_ms()))
+
+    async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
+        """Trust the system clock, and reissue everything that this device dated later."""
+        key = await members.recovery_signer(recovery, passphrase)
+        repair = await self._sign(lambda engine: repair_clock(engine.context, key))
+        while await self.storage.write(lambda engine: engine.follow_schema()):
+            pass  # the originals beat new writes until they are purged
+        return repair
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         """Retire this very device; without a running node nobody hears of it yet."""

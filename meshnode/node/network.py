@@ -16,7 +16,7 @@ from meshnode.engine.policy import PolicyChange
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
 from meshnode.model.delivery import Committed
-from meshnode.model.frames import FEATURES, Hello
+from meshnode.model.frames import FEATURES
 from meshnode.model.logevent import LogEvent, log_event
 from meshnode.model.membership import Membership
 from meshnode.model.pairing import NONCE_BYTES, Ends
@@ -33,6 +33,7 @@ from meshnode.net.endpoint import (
 )
 from meshnode.node.background import Background
 from meshnode.node.ceremony import UnknownInvites, invite_over
+from meshnode.node.clock_monitor import ClockMonitor
 from meshnode.node.comparing import Comparisons
 from meshnode.node.config import Config
 from meshnode.node.dialtarget import Attempt
@@ -46,6 +47,7 @@ from meshnode.node.remembered import remembered
 from meshnode.node.settings import NetworkSettings
 from meshnode.node.storage import Storage, wall_ms
 from meshnode.node.views import HOW_TO_CHOOSE
+from meshnode.sync.effects import PeerHello
 from meshnode.sync.greeting import Greeting
 from meshnode.sync.session import Session
 
@@ -88,6 +90,7 @@ class Network:
         self._generation = -1
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
         self._own_history = OwnHistory(time.monotonic)
+        self._clock = ClockMonitor(storage, self.clock_changed)
         self._unknown = UnknownInvites(wall_ms)
         self._background = Background()
         self._spawn = self._background.spawn
@@ -113,6 +116,7 @@ class Network:
         self._answer_until = kept.answer_until
         await self.membership_changed()
         self._finder.start(self._endpoint, self._members(), kept.addresses)
+        self._spawn(self._clock.run())
 
     async def _listen(self) -> Endpoint:
         """On the chosen port; where another program has it, on any, which announcements and dials make up for."""
@@ -227,6 +231,15 @@ class Network:
         if not change.scope:
             await self.ask()
 
+    async def clock_changed(self, keep: bytes | None = None) -> None:
+        """Replace every link except that to `keep`: their hellos, timers and watermarks date from the wrong clock."""
+        for driver in list(self._drivers.values()):
+            if driver.peer != keep:
+                driver.goodbye(CloseCode.DONE, "reconnecting after a clock change")
+                self._finder.again(driver.peer)
+        await self.membership_changed()
+        self.log_grew()
+
     async def membership_changed(self) -> None:
         """Judge links, dials and sightings again, and ask for what a new standing makes acceptable (profile §9)."""
         self._generation = self._storage.engine.context.generation
@@ -314,7 +327,9 @@ class Network:
                 async with asyncio.timeout(REPLACED_S):
                     await asyncio.gather(*leaving)
 
-    def _greeted(self, driver: PeerDriver, hello: Hello) -> None:
+    def _greeted(self, driver: PeerDriver, greeted: PeerHello) -> None:
+        hello = greeted.hello
+        self._spawn(self._clock.on_hello(greeted))
         self._met.add(driver.peer)
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us:

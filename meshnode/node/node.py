@@ -26,6 +26,7 @@ from meshnode.node.api import LEAVE_S
 from meshnode.node.background import to_the_end
 from meshnode.node.bell import Bell
 from meshnode.node.capturing import sign_captured
+from meshnode.node.clockviews import ClockRepair
 from meshnode.node.config import Config
 from meshnode.node.databases import database_of
 from meshnode.node.discovering import CUT_OFF
@@ -333,6 +334,13 @@ class Node(Embedding, Reloading, LocalNode):
             if self._linked() <= told or patience <= 0 or self._ended():
                 return msgspec.structs.replace(left, untold=await self._untold(set(map(site_text, told))))
             await Bell.wait(rung, min(patience, WAIT_LOOK_S))
+
+    async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
+        """Trust the system clock, and reissue everything that this device dated later."""
+        repair = await super().repair_clock(recovery=recovery, passphrase=passphrase)
+        if self._network is not None:
+            await self._network.clock_changed()
+        return repair
 
     async def verify(
         self,

@@ -8,6 +8,7 @@ from meshnode import __version__
 from meshnode.engine.publishing import may_publish
 from meshnode.model.site import mesh_tag, short_text, site_text
 from meshnode.node import admitting, reading
+from meshnode.node.clock import clock_warning
 from meshnode.node.groups import GROUPS_SHOWN
 from meshnode.node.home import Home
 from meshnode.node.moved import moved, moved_text
@@ -54,7 +55,10 @@ def status_of(mesh: Mesh, home: Home, incarnation: bytes | None, *, encrypted: b
         publishing=may_publish(tx, incarnation) and gone is None,
         moved="" if gone is None else moved_text(gone),
         notices=reading.notice_views(tx),
-        warnings=warnings_of(home, mesh.membership, site),
+        warnings=[
+            *filter(None, [clock_warning(tx, mesh.membership, mesh.now_ms)]),
+            *warnings_of(home, mesh.membership, site),
+        ],
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
     )

@@ -424,4 +424,12 @@ DROP TABLE meshnode_gate;
 DROP TRIGGER IF EXISTS meshnode_log_added;
 """
 
-MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6)
+_FORMAT_7 = """
+CREATE TABLE meshnode_clock_bounds (  -- when HLC readings were really taken (store/clock_bounds.py)
+    above BLOB NOT NULL PRIMARY KEY,  -- readings above this one ...
+    bound BLOB NOT NULL,              -- ... were taken no earlier than this
+    from_wall INTEGER NOT NULL        -- 1: the bound is the wall clock at that moment
+) WITHOUT ROWID;
+"""
+
+MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7)

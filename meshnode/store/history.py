@@ -58,11 +58,14 @@ def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]
     return [*gaps, (above, None)]
 
 
-def events_within(tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int) -> list[Found]:
+def events_within(
+    tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int, *, max_logical: int = 2**64 - 1
+) -> list[Found]:
     """The first events of a site with an HLC above the first bound and up to the second, in the order of clocks."""
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
     return tx.execute(  # type: ignore[no-any-return]
         "SELECT position, table_no, state, length(event) FROM meshnode_log WHERE site_no = ?"
-        " AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) ORDER BY physical, logical LIMIT ?",
-        (site_no, to_sql(lower[0]), to_sql(lower[1]), to_sql(upper[0]), to_sql(upper[1]), limit),
+        " AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) AND +logical <= ?"
+        " ORDER BY physical, logical LIMIT ?",
+        (site_no, *map(to_sql, (*lower, *upper, max_logical)), limit),
     ).fetchall()

@@ -8,7 +8,7 @@ from typing import Final, NamedTuple, NoReturn, TypeAlias
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.model.event import Event, parse_event_untrusted, split_event_untrusted
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import LAST, ZERO, Hlc
 from meshnode.store import bulk, logcounts
 from meshnode.store.database import Tx
 from meshnode.store.u64 import from_sql, to_sql
@@ -133,10 +133,16 @@ def newest_outside(tx: Tx, site_no: int, tables: Collection[int | None]) -> Hlc 
     return next(clocks, None)
 
 
-def newest_of_all(tx: Tx) -> Hlc:
-    """The highest clock of any site."""
+def newest_of_all(tx: Tx, *, above: Hlc = ZERO, up_to: Hlc = LAST, from_position: int = 0) -> Hlc:
+    """Return the highest clock of any site within these bounds, or `above` if there is none."""
+    query = (
+        f"{_CLOCKS} AND (physical, logical) > (?, ?) AND (physical, logical) <= (?, ?) AND +position >= ?"
+        " ORDER BY physical DESC, logical DESC LIMIT 1"
+    )
+    bounds = (*map(to_sql, (*above, *up_to)), from_position)
     numbers = tx.execute("SELECT no FROM meshnode_sites").fetchall()
-    return max((found for (number,) in numbers if (found := newest(tx, number)) is not None), default=ZERO)
+    rows = (tx.execute(query, (number, *bounds)).fetchone() for (number,) in numbers)
+    return max((Hlc(from_sql(row[0]), from_sql(row[1])) for row in rows if row), default=above)
 
 
 def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: int) -> list[Logged]:

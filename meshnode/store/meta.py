@@ -14,6 +14,7 @@ FOUNDER: Final = "founder"  # public key
 SITE: Final = "site"
 INCARNATION: Final = "incarnation"
 CLOCK: Final = "clock"
+REWOUND_AT: Final = "rewound_at"  # events before this log position may be ahead of the clock (profile §16)
 NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"

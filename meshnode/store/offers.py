@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Container, Iterable, Iterator
 from dataclasses import dataclass
 from itertools import takewhile
 from typing import Final, NamedTuple
@@ -179,27 +179,27 @@ def newest_of(tx: Tx, site_no: int, after: int, limit: int) -> list[int]:
     return [row[0] for row in takewhile(lambda row: row[0] > after, rows)]
 
 
-def records_after(tx: Tx, position: int) -> Offer:
-    """The next records; every stored one goes to every peer (profile §9)."""
+def records_after(tx: Tx, position: int, skip: Container[bytes] = ()) -> Offer:
+    """Return the next records, except those whose id is in `skip` (profile §9)."""
     offer = Offer.after(position)
     rows = tx.execute(
         "SELECT position, record, record_id FROM meshnode_records WHERE position > ? ORDER BY position LIMIT ?",
         (position, BATCH_EVENTS + 1),
     )
     for row_position, record, record_id in rows:
-        if not offer.add(row_position, _checked_record(row_position, record, record_id)):
+        if record_id not in skip and not offer.add(row_position, _checked_record(row_position, record, record_id)):
             return offer
         offer.scanned_to = row_position
     offer.exhausted = True
     return offer
 
 
-def records_at(tx: Tx, positions: Iterable[int]) -> tuple[Offer, list[int]]:
+def records_at(tx: Tx, positions: Iterable[int], skip: Container[bytes] = ()) -> tuple[Offer, list[int]]:
     """Records to offer again, and the positions that are done with."""
     offer, done = Offer.after(0), []
     for position in positions:
         row = tx.execute("SELECT record, record_id FROM meshnode_records WHERE position = ?", (position,)).fetchone()
-        if row is not None and not offer.add(position, _checked_record(position, *row)):
+        if row is not None and row[1] not in skip and not offer.add(position, _checked_record(position, *row)):
             break
         done.append(position)
     return offer, done

@@ -31,6 +31,12 @@ def is_stored(tx: Tx, record_id: bytes) -> bool:
     return tx.execute("SELECT 1 FROM meshnode_records WHERE record_id = ?", (record_id,)).fetchone() is not None
 
 
+def positions(tx: Tx, record_ids: Iterable[bytes]) -> list[int]:
+    """Return the positions of those of the records that are stored."""
+    query = "SELECT position FROM meshnode_records WHERE record_id = ?"
+    return [position for each in record_ids for (position,) in tx.execute(query, (each,)).fetchall()]
+
+
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
     """Keep one record at the next position; a position is never used again, not even after a removal."""
     position = meta.read_counter(tx, _POSITION)

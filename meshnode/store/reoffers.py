@@ -63,11 +63,11 @@ def lowest(tx: Reads, stream: Stream, kind: int) -> int | None:
     return None if row[0] is None else int(row[0])
 
 
-def holds(tx: Reads, stream: Stream, position: int) -> bool:
-    """Whether the event of a position is among them."""
+def holds(tx: Reads, stream: Stream, position: int, kind: int = EVENT) -> bool:
+    """Return whether the event or record at a position is queued."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
-        (*stream.key, EVENT, position),
+        (*stream.key, kind, position),
     ).fetchone()
     return row is not None
 

@@ -171,6 +171,18 @@ def of_site(tx: Tx, site_no: int) -> list[Group]:
     return [_group(row) for row in tx.execute(f"{_SELECT} WHERE site_no = ?", (site_no,)).fetchall()]
 
 
+def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
+    """Withdraw the watermarks of a site that stand at a cancelled reading, and stop waiting for such events."""
+    groups = of_site(tx, site_no)
+    for group in groups:
+        group.forgive(is_void)
+        if is_void(group.applied):
+            group.applied = ZERO
+        if is_void(group.reached):
+            group.reached = group.applied
+    save(tx, groups)
+
+
 def forget_site(tx: Tx, site_no: int) -> None:
     """Nothing is claimed of a site's groups any more (fail closed)."""
     tx.execute("DELETE FROM meshnode_watermarks WHERE site_no = ?", (site_no,))

@@ -13,7 +13,7 @@ from meshnode.errors import CloseCode
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.delivery import Adopt, Received, Settlement
 from meshnode.model.frames import CompareFrame, Hello, Request, WatermarkEntry
-from meshnode.model.hlc import Hlc
+from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
 
 RewindPoint: TypeAlias = Literal["genesis", "settled"]
@@ -102,6 +102,7 @@ class PeerHello:
     scope: Scope  # what the peer wants: the filter of every sending job on this link
     clock_offset_ms: int  # the peer's wall clock minus ours
     features: frozenset[str] = frozenset()  # agreed: how every sending job on this link sends
+    holds_of_ours: Hlc = ZERO  # our newest event that the peer has, even if it is beyond the skew bound
 
 
 @dataclass(frozen=True, slots=True)

@@ -354,7 +354,7 @@ class Session:
         known = max(self._state.own_newest, dict(self._state.max_hlc).get(self._greeting.site, ZERO))
         asked = (*self._requested, *self._state.requests)
         self._own_past.greeted(claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, asked=asked)
-        effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features)]
+        effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
         effects.extend(remarks(hello, skewed, known, self._greeting.site, now_ms))
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the links that were lost may have had offers

@@ -180,6 +180,8 @@ async def _pairing(ask: Asker) -> None:
 async def _members(ask: Asker) -> None:
     await ask("vouch", subject=KEY, name="c")
     await ask("set-role", subject="c", role="reader")
+    await ask("clock")
+    await ask("repair-clock")
     await ask("retire", subject="c")
     await ask("set-role", subject="b", role="authority")
     await ask("leave", timeout_s=1)

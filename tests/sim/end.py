@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Any
 from support.store_jobs import Job, Lane, Reply, run_job
 
 from meshnode.engine import links
+from meshnode.engine.clock_recovery import recover_if_confirmed
 from meshnode.engine.membership import accept_introduction_untrusted
 from meshnode.engine.offer import Filter
 from meshnode.engine.verify import verify_untrusted
@@ -179,9 +180,21 @@ class End:
     def _greeted(self, hello: PeerHello) -> None:
         self.lane = Lane(self.process.context, self.peer.site, Filter(hello.scope, hello.features))
         self._submit("hello", lambda: self._keep(hello), lambda _: None)
+        if self.process.node.recovers_clock:
+            self._recover_clock(hello)
         self.process.met.add(self.peer.site)
         self.process.unknown_to.discard(self.peer.site)
         self.process.tell_links()
+
+    def _recover_clock(self, greeted: PeerHello) -> None:
+        context, evidence = self.process.context, (self.peer.site, greeted.hello.wall, greeted.holds_of_ours)
+
+        def done(recovered: bool) -> None:
+            if recovered:
+                self.process.node.world.happened["clock recovered"] += 1
+                self.process.reconnect(keep=self)
+
+        self._submit("clock", lambda: context.transact(lambda tx: recover_if_confirmed(context, tx, *evidence)), done)
 
     def _keep(self, greeted: PeerHello) -> None:
         with self.process.context.transaction() as tx:

@@ -33,6 +33,7 @@ class Node:
         self.dropped: set[str] = set()  # tables that this copy of its database was once told to leave out
         self.job_us, self.sync_us = world.plan.job_us, world.plan.sync_us
         self.clock_error_us = 0
+        self.recovers_clock = False  # whether it runs clock recovery, as `ClockMonitor` does
         self.boots = 0
         self.disks = 1  # copies of the database that this node has had: one more after each loss or restoration
         self.replaced_us = 0  # when the last of them was put in place

@@ -188,6 +188,13 @@ class Process:
         end = self.ends[side.peer.site] = End(self, side, admitted=admitted)
         return end
 
+    def reconnect(self, keep: End | None = None) -> None:
+        """Replace every other link after a clock change."""
+        for end in list(self.ends.values()):
+            if end is not keep:
+                end.close(CloseCode.DONE, "reconnecting after a clock change")
+        self.log_grew()
+
     def unlinked(self, end: End) -> None:
         """A link ended."""
         if self.ends.get(end.peer.site) is end:

@@ -10,6 +10,7 @@ import msgspec
 
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.node.api import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
+from meshnode.node.clockviews import ClockStatus
 from meshnode.node.config import Config, PolicyName, PolicyValue, with_settings
 from meshnode.node.configfile import FileChange
 from meshnode.node.configtext import Said, parse_config
@@ -432,6 +433,9 @@ class MemoryNode:
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         return msgspec.structs.replace(self._record("role", subject, recovery), role=role)
+
+    async def clock(self) -> ClockStatus:
+        return ClockStatus(wall_ms=0, hlc=(0, 0))
 
     async def retire(
         self,

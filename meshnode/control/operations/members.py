@@ -8,6 +8,7 @@ from meshnode.control import requests as asked
 from meshnode.control.operation import Call
 from meshnode.errors import ClockExhaustedError, IdentityError, LockedError, MembershipError, NotFoundError
 from meshnode.node.api import LEAVE_S, Operations
+from meshnode.node.clockviews import ClockRepair, ClockStatus
 from meshnode.node.memberviews import LeaveView, MemberView, RecordView
 
 _SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
@@ -40,3 +41,11 @@ RETIRE: Final = Call(
     raises=_SIGNING,
 )
 LEAVE: Final = Call("leave", asked.Leave, LeaveView, _leave, raises=_SIGNING, waits=True)
+CLOCK: Final = Call("clock", asked.NoArguments, ClockStatus, lambda node, _: node.clock(), reads=True)
+REPAIR_CLOCK: Final = Call(
+    "repair-clock",
+    asked.RepairClock,
+    ClockRepair,
+    lambda node, a: node.repair_clock(recovery=a.recovery, passphrase=a.passphrase),
+    raises=_SIGNING,
+)

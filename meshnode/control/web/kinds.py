@@ -34,6 +34,11 @@ KINDS: Final[Mapping[str, Kind]] = {
     ),
     "clock-offset": Kind("Two clocks differ", "Set the clocks of both devices: the later clock decides what shows."),
     "clock-behind": Kind("This device's clock is behind what it wrote", "Set the clock of this device."),
+    "clock-ahead": Kind(
+        "This device dates its changes in the future", "Check the time, then run `meshnode clock --repair`."
+    ),
+    "clock-recovered": Kind("Future-dated changes were reissued", "No action is needed."),
+    "voided": Kind("A change that its author has since reissued was ignored", "No action is needed."),
     "quota": Kind("One device brings more than is kept for it", "Add the tables that its events wait for: see Tables."),
     "hlc-reuse": Kind(
         "One device wrote two events with one clock",
