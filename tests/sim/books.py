@@ -80,6 +80,8 @@ class Books:
         self.thinned: set[str] = set()  # tables of which some node asked for no more than their rows need
         self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # what a node compacted or took back, on record
         self.memberships: list[Membership] = []  # every one that some node went by
+        self.reissued: set[bytes] = set()  # signed together with a void record (profile §16)
+        self._voids: dict[bytes, object] = {}  # by site, as of the last look at its log
         self.clocks_fallen: defaultdict[int, list[tuple[Event, Event]]] = defaultdict(list)
 
     def update(self, node: Node) -> None:
@@ -99,6 +101,7 @@ class Books:
         held.events.clear()
         self._take(node, held, node.log_after(0))
         self._note_removed(node, held)
+        self._voids[node.site] = node.running.context.membership.voids
 
     def replaced(self, node: Node) -> None:
         """The node has another copy of its database: what it wrote since that copy is gone from there."""
@@ -166,7 +169,14 @@ class Books:
         self.events[event.data] = event
         if event.site == node.site:
             written = self.authored.setdefault(event.site, [])
-            latest = max(written, key=lambda each: each.hlc, default=None)
+            membership = node.running.context.membership
+            if node.site in membership.voids and membership.voids != self._voids.get(node.site):
+                self.reissued.add(event.data)
+            latest = max(
+                (each for each in written if not membership.is_void(each.site, each.hlc)),
+                key=lambda each: each.hlc,
+                default=None,
+            )
             if latest is not None and event.hlc <= latest.hlc:
                 self.clocks_fallen[node.number].append((event, latest))
             if node.disks > 1:

@@ -59,9 +59,17 @@ class ConflictsTrue(Checker):
         authored, held = books.authored.get(node.site, []), books.held[node.number]
         for event in authored[self._seen.get(node.site, 0) :]:
             position = held.events.get(event.data)
+            if event.data in books.reissued:  # it was written where its original was
+                position = self._written[self._original(node, event).event_id].position
             if position is not None:
                 self._written[event.event_id] = _Written(held, position)
         self._seen[node.site] = len(authored)
+
+    def _original(self, node: Node, event: Event) -> Event:
+        books, membership = self.world.watch.books, node.running.context.membership
+        authored = books.authored[node.site]
+        voided = [each for each in authored if membership.is_void(each.site, each.hlc)]
+        return voided[[each for each in authored if each.data in books.reissued].index(event)]
 
     def _hidden(self, node: Node, ours: Event, theirs: Event) -> bool:
         """Whether ours may have been acknowledged by a copy that was lost, or have left one after its backup."""
