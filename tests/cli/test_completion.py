@@ -295,8 +295,8 @@ def shown(terminal: int, wanted: bytes) -> None:
         text += os.read(terminal, 4096)
 
 
-def test_the_readme_puts_each_script_where_its_shell_finds_it(folder: Path) -> None:
-    blocks = re.findall(r"```sh\n(.*?)```", (Path(source()) / "README.md").read_text(encoding="utf-8"), re.DOTALL)
+def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> None:
+    blocks = re.findall(r"```sh\n(.*?)```", (Path(source()) / "docs/cli.md").read_text(encoding="utf-8"), re.DOTALL)
     (block,) = [block for block in blocks if "meshnode completion" in block]
     (folder / "bin" / "meshnode").write_text(f'#!/bin/sh\nexec {sys.executable} -m meshnode "$@"\n')
     for shell, line in [

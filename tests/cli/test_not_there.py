@@ -1,4 +1,4 @@
-"""What is named and is not there ends every verb with code 1, and one line: the command line was fine (README)."""
+"""Naming something that does not exist gives exit code 1 and a one-line error (docs/cli.md)."""
 
 from __future__ import annotations
 

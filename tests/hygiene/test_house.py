@@ -71,7 +71,7 @@ def test_private_names_of_aioquic_stay_in_one_module() -> None:
     assert found == []
 
 
-@pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", ".ci", "."])
+@pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", "docs", ".ci", "."])
 def test_the_project_speaks_of_itself_alone(folder: str) -> None:
     files = (ROOT / folder).iterdir() if folder == "." else (ROOT / folder).rglob("*")
     foreign = [

@@ -1,4 +1,4 @@
-"""The layers of the README, as import-linter holds them, and what a verb may import before it does anything."""
+"""The layers of docs/architecture.md, as import-linter holds them, and what a verb may import before it does anything."""
 
 from __future__ import annotations
 

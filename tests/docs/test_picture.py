@@ -1,4 +1,4 @@
-"""The picture at the head of the README is what the demo shows."""
+"""The demo image in the manual matches the output of `meshnode demo`."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 
 
 def test_the_demo_looks_as_its_picture_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.syspath_prepend(ROOT / "tests" / "readme")
+    monkeypatch.syspath_prepend(ROOT / "tests" / "docs")
     import picture
 
     drawn = tmp_path / "demo.svg"
@@ -21,7 +21,7 @@ def test_the_demo_looks_as_its_picture_does(tmp_path: Path, monkeypatch: pytest.
     assert picture.words(drawn.read_text(encoding="utf-8")) == picture.words(
         kept := picture.PICTURE.read_text(encoding="utf-8")
     )
-    assert "(tests/readme/demo.svg)" in (ROOT / "README.md").read_text(encoding="utf-8")
+    assert "(images/demo.svg)" in (ROOT / "docs" / "getting-started.md").read_text(encoding="utf-8")
     assert "url(http" not in kept
     assert "href" not in kept
     assert ElementTree.fromstring(kept).tag == "{http://www.w3.org/2000/svg}svg"

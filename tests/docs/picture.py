@@ -1,8 +1,8 @@
-"""Draws the README's picture: the demo as a terminal shows it once it is over, as SVG.
+"""Render the output of `meshnode demo` as an SVG image for the manual.
 
-    python tests/readme/picture.py [FILE]
+    python tests/docs/picture.py [FILE]
 
-It is the record of one run. What differs in the next one, `words` leaves out.
+The image records one run. `words` masks the parts that vary between runs.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from rich.terminal_theme import MONOKAI
 from meshnode.cli.demonstration.screen import Screen, summary
 from meshnode.cli.demonstration.story import Story
 
-PICTURE = Path(__file__).parent / "demo.svg"
+PICTURE = Path(__file__).parents[2] / "docs" / "images" / "demo.svg"
 COLUMNS = 92  # of the terminal
 VARYING = (
     (r"\b[0-9a-f]{32}\b", "digest"),

@@ -1,0 +1,49 @@
+"""Capture the dashboard of a real five-node mesh on loopback: `python tests/docs/screenshot.py [FILE]`."""
+
+import sys
+import tempfile
+from contextlib import ExitStack
+from dataclasses import dataclass
+from pathlib import Path
+
+from playwright.sync_api import sync_playwright
+
+sys.path.insert(0, str(Path(__file__).parents[1]))
+
+from support.dashboard import Served, chromium, visiting
+
+from meshnode import BlockingNode, Node
+
+SCREENSHOT = Path(__file__).parents[2] / "docs" / "images" / "dashboard.png"
+LOOPBACK = {"listen": "127.0.0.1", "mdns_enabled": False}
+PEERS = ("lap", "nas", "studio", "tablet")
+
+
+@dataclass
+class Note:
+    id: str
+    title: str = ""
+
+
+def capture(target: Path) -> None:
+    with ExitStack() as stack:
+        folder = Path(stack.enter_context(tempfile.TemporaryDirectory()))
+        desk = stack.enter_context(Served(Node.open(folder / "desk", name="desk", **LOOPBACK)))
+        notes = desk.do(desk.node.table("notes", Note).create(key="id"))
+        desk.do(notes.upsert(*(Note(f"n{number}", "Milk") for number in range(240))))
+        for name in PEERS:
+            invite = desk.do(desk.node.invite()).invite
+            peer = stack.enter_context(BlockingNode.open(folder / name, name=name, invite=invite, **LOOPBACK))
+            peer.table("notes", Note).create(key="id")
+            desk.do(desk.node.wait_synced(name))
+        # Follow the manual's advice, so that the page shows a healthy mesh.
+        (folder / "desk" / "recovery.key").rename(folder / "recovery.key")
+        desk.do(desk.node.set_role("nas", "authority"))
+        browser = stack.enter_context(chromium(stack.enter_context(sync_playwright())))
+        with visiting(browser, desk, viewport={"width": 1280, "height": 722}) as (page, _):
+            page.wait_for_timeout(5000)  # peers report their watermarks after a few idle seconds
+            page.screenshot(path=target)
+
+
+if __name__ == "__main__":
+    capture(Path(sys.argv[1]) if len(sys.argv) > 1 else SCREENSHOT)

@@ -1,0 +1,121 @@
+"""Everything that the documentation refers to exists, and the generated pages are current."""
+
+import os
+import re
+import subprocess
+import tomllib
+
+import generate
+import msgspec
+import pytest
+from support.manual import ROOT, anchors, prose, read
+
+from meshnode import Config, Node
+from meshnode.cli.commands import all_commands, program
+from meshnode.model import frames
+
+PROTOCOL = "meshnode/PROTOCOL.md"
+MANUAL = sorted(f"docs/{path.name}" for path in ROOT.glob("docs/*.md"))
+REFERENCE = [f"docs/reference/{name}" for name in generate.PAGES]
+TEXT = "\n".join(map(read, ["README.md", *MANUAL]))
+
+
+@pytest.mark.parametrize("name", generate.PAGES)
+def test_reference_page_is_current(name):
+    current = read(f"docs/reference/{name}") == generate.render(name)
+    assert current, "run `python tests/docs/generate.py`"
+
+
+def test_reference_covers_every_command_setting_and_node_method():
+    assert {command.name for command in program().commands} <= set(anchors("docs/reference/cli.md"))
+    assert set(re.findall(r"^\| `(\w+)`", read("docs/reference/settings.md"), re.M)) == set(Config.__struct_fields__)
+    documented = set(re.findall(r"#### `Node\.(\w+)`", read("docs/reference/python-api.md")))
+    assert {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))} <= documented
+
+
+@pytest.mark.parametrize("page", ["README.md", PROTOCOL, *MANUAL, *REFERENCE])
+def test_links_resolve(page):
+    assert len(set(anchors(page))) == len(anchors(page))
+    broken = []
+    for link in sorted(set(re.findall(r"\]\((?!https?:)([^)]+)\)", prose(page)))):
+        path, _, anchor = link.partition("#")
+        target = (ROOT / page).parent / path if path else ROOT / page
+        if not target.is_file() or (anchor and anchor not in anchors(target)):
+            broken.append(link)
+    assert broken == []
+
+
+def test_every_page_and_example_is_listed():
+    assert [page for page in MANUAL + REFERENCE if f"]({page})" not in read("README.md")] == []
+    listed = re.findall(r"^- \[.*\]\(\.\./examples/(.*)\): ", read("docs/embedding.md"), re.MULTILINE)
+    assert sorted(listed) == sorted(path.name for path in ROOT.glob("examples/*.py"))
+
+
+def test_commands_and_flags_exist():
+    flags = {
+        command.name: {flag for each in all_commands(command) for option in each.options for flag in option.flags}
+        for command in program().commands
+    }
+    mentions = re.findall(r"(?:`|\$ )meshnode ([a-z][a-z-]*)([^`\n]*)", TEXT)
+    assert len(mentions) > 50
+    unknown = [
+        name + rest for name, rest in mentions if name not in flags or set(re.findall(r"--[\w-]+", rest)) - flags[name]
+    ]
+    assert unknown == []
+
+
+def test_node_methods_exist():
+    names = set(re.findall(r"`Node\.(\w+)", TEXT))
+    assert len(names) > 5
+    assert names <= set(dir(Node))
+
+
+def test_settings_are_valid():
+    snippets = re.findall(r"```toml\n(.*?)```", TEXT, re.DOTALL) + re.findall(r"`([a-z_]+ = [^`(]+)`", TEXT)
+    assert len(snippets) > 5
+    for settings in map(tomllib.loads, snippets):
+        assert set(settings) <= set(Config.__struct_fields__)
+        msgspec.convert(settings, Config)
+
+
+def test_test_paths_exist():
+    paths = set(re.findall(r"\btests/[a-z_/]*(?:\.py)?", TEXT))
+    paths |= {f"tests/bench/{name}" for name in re.findall(r"`(\w+\.py)", read("docs/performance.md"))}
+    assert len(paths) > 10
+    assert sorted(path for path in paths if not (ROOT / path).exists()) == []
+
+
+def test_source_paths_exist():
+    paths = set(re.findall(r"`([\w/]+(?:/|\.py))`", read("docs/architecture.md")))
+    assert len(paths) > 20
+    assert sorted(path for path in paths if not (ROOT / "meshnode" / path).exists()) == []
+
+
+def test_clauses_cited_in_the_source_are_in_the_protocol():
+    source = "\n".join(map(read, ROOT.glob("meshnode/**/*.py")))
+    protocol = read(PROTOCOL)
+    number = r"(\d+(?:\.\d+)*)"
+    sections = set(re.findall(rf"^#+ {number}", protocol, re.MULTILINE))
+    assert set(re.findall(rf"profile §{number}", source)) <= sections
+    assert set(re.findall(rf"SSP/1 §{number}", source)) <= set(re.findall(rf"\| SSP/1 §{number}", protocol))
+    body = protocol.partition("\n## Appendix")[0]
+    assert set(re.findall(rf"(?<!SSP/1 )(?<!RFC \d{{4}} )§{number}", body)) <= sections
+
+
+def test_every_feature_has_a_protocol_section():
+    features = {value for name, value in vars(frames).items() if name.startswith("FEATURE_")}
+    assert features
+    assert features <= set(re.findall(r"^## \d+\. Feature `(.*)`", read(PROTOCOL), re.MULTILINE))
+
+
+def test_readme_has_the_install_and_test_commands():
+    assert [line.strip() for line in read("README.md").splitlines() if "pip install" in line] == [
+        "python3 -m venv .venv && .venv/bin/pip install . && .venv/bin/meshnode demo",
+        "python3 -m venv .venv && .venv/bin/pip install '.[test]' && .venv/bin/pytest",
+    ]
+
+
+def test_ci_script_is_executable_and_parses():
+    script = ROOT / ".ci" / "run"
+    assert os.access(script, os.X_OK)
+    subprocess.run(["bash", "-n", script], check=True)
