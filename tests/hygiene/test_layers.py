@@ -1,4 +1,4 @@
-"""The layers of docs/architecture.md, as import-linter holds them, and what a verb may import before it does anything."""
+"""The import layers of docs/architecture.md, and the modules that a command may load at startup."""
 
 from __future__ import annotations
 
