@@ -1,0 +1,1 @@
+"""One module per parser; the `fuzz` package describes the interface."""

@@ -1,0 +1,40 @@
+"""Key files, plain and protected. An input is tried as the whole file and as the DER inside the PEM armour."""
+
+import base64
+import tempfile
+from pathlib import Path
+
+from meshnode.codec import pkcs8
+from meshnode.codec.cose_key import private_to_cose
+from meshnode.errors import IdentityError
+from meshnode.model.site import SiteKey
+from meshnode.node import keyfile
+from meshnode.node.passphrase import Passphrase
+
+pkcs8._COST = 2  # the real scrypt cost allows three inputs per second
+
+SEED = bytes(range(32))
+PROTECTED = pkcs8.seal_seed(SEED, b"secret", salt=b"s" * 16, iv=b"i" * 16)
+BEGIN, *BODY, END = PROTECTED.splitlines()
+
+
+def seeds():
+    in_keyring = b"Passphrase kept by the keyring as: entry\n" + PROTECTED
+    return [private_to_cose(SEED), PROTECTED, in_keyring, base64.b64decode(b"".join(BODY))]
+
+
+def check(data):
+    return opens(data) or opens(b"\n".join([BEGIN, base64.b64encode(data), END]))
+
+
+def opens(content):
+    with tempfile.NamedTemporaryFile(buffering=0) as file:
+        file.write(content)
+        path = Path(file.name)
+        try:
+            keyfile.text_in(path)
+            key = keyfile.read_key(path, Passphrase("secret"))
+        except IdentityError:
+            return False
+    assert key.site == SiteKey.from_seed(SEED).site, "a damaged file was read as a different key"
+    return True
