@@ -2,8 +2,8 @@
 
 The node's own tables move into that database, beside the application's, and triggers note which rows are written; the
 running node signs and sends them. All ordinary tables are adopted, or those that are named, and each row that is there
-is signed once, as this device's. Where a table cannot sync, nothing is adopted, and all that is wrong is told with the
-SQL that mends it. No node may run here meanwhile; the application may. The database is in WAL mode from then on.
+is signed once, as this device's. If a table cannot sync, nothing is adopted, and each problem is listed with its
+table and column. No node may run here meanwhile; the application may. The database is in WAL mode from then on.
 """
 
 from __future__ import annotations
@@ -32,7 +32,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Adopt, or say what has to be mended before."""
+    """Adopt the tables, or list why they cannot sync."""
     for table in options.table:
         parse_table(table)
     if options.table_class is not None:
@@ -66,5 +66,5 @@ async def _adopt(options: argparse.Namespace) -> AdoptedView:
             for problem in error.problems:
                 print(f"- {printable(problem)}", file=sys.stderr)
             raise RegistrationError(
-                f"nothing was adopted: {len(error.problems)} to mend first, each told above with the SQL that does it"
+                "nothing was adopted: the tables listed above cannot sync; use `--table NAME` to adopt only the others"
             ) from error

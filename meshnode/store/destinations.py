@@ -1,14 +1,14 @@
-"""What makes a table fit to be a destination, looked at again at every start and schema change (profile §5)."""
+"""Check that a table can be replicated: at registration, at startup and after each schema change (profile §5)."""
 
 from __future__ import annotations
 
 import re
 from collections.abc import Iterable, Iterator, Sequence
-from typing import Any, Final, NamedTuple, NoReturn
+from typing import Any, Final, NoReturn
 
 from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
-from meshnode.store import mending, shapes
+from meshnode.store import shapes
 from meshnode.store.affinity import affinity_of
 from meshnode.store.capture import is_trigger
 from meshnode.store.database import Tx, UnreadableText
@@ -30,25 +30,13 @@ def open_destination(tx: Tx, entry: TableEntry) -> Destination | str:
         return str(error)
 
 
-class Fault(NamedTuple):
-    """What keeps a table from being a destination, and the SQL that mends it, where there is any."""
-
-    reason: str
-    sql: str = ""
-
-    @property
-    def text(self) -> str:
-        """Both, for a person."""
-        return f"{self.reason}; {self.sql}" if self.sql else self.reason
-
-
 def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> Destination:
-    """Look at the table; RegistrationError names what keeps it from being a destination and the SQL that mends it."""
+    """Describe the table. Raises RegistrationError with the first reason why it cannot be replicated."""
     strict = _table_kind(tx, entry)
     described, key_rows = _described(tx, entry)
     fault = next(_faults(tx, entry, described, key_rows, own_numbers=own_numbers), None)
     if fault is not None:
-        raise RegistrationError(fault.text)
+        raise RegistrationError(fault)
     key = tuple(_column(row, strict=strict) for row in key_rows)
     others = [_column(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
     return Destination(
@@ -65,12 +53,12 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> Destination:
     )
 
 
-def faults(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[Fault]:
-    """All that keeps a table from being a destination, each with the SQL that mends it alone."""
+def faults(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[str]:
+    """Return every reason why the table cannot be replicated."""
     try:
         _table_kind(tx, entry)
     except RegistrationError as error:
-        return [Fault(str(error))]
+        return [str(error)]
     return list(_faults(tx, entry, *_described(tx, entry), own_numbers=own_numbers))
 
 
@@ -89,14 +77,12 @@ def _faults(
     key_rows: Sequence[Sequence[Any]],
     *,
     own_numbers: bool,
-) -> Iterator[Fault]:
+) -> Iterator[str]:
     unreadable = [value for row in described for value in row if isinstance(value, UnreadableText)]
     if unreadable:
-        yield Fault(
-            f"table {entry.text!r} has {bytes(unreadable[0])!r} in its columns, which is not UTF-8: rename that"
-        )
+        yield f"a column definition of table {entry.text!r} contains {bytes(unreadable[0])!r}, which is not UTF-8"
         return
-    yield from _name_faults(tx, entry, [row[0] for row in described], len(key_rows))
+    yield from _name_faults(entry, [row[0] for row in described], len(key_rows))
     yield from _index_faults(tx, entry, [row[0] for row in key_rows])
     if key_rows and not own_numbers and _is_rowid_key(tx, entry):
         yield _numbering_fault(tx, entry, key_rows[0][0])
@@ -123,11 +109,6 @@ def _column(row: Sequence[Any], *, strict: bool) -> Column:
     return Column(name, declared, affinity_of(declared, strict=strict), strict_type, not_null, shows_default, default)
 
 
-def _known(tx: Tx, entry: TableEntry) -> shapes.Shape | None:
-    """What the table was when it was last a destination."""
-    return None if entry.no is None else shapes.read(tx, entry.no)[0]
-
-
 def _table_kind(tx: Tx, entry: TableEntry) -> bool:
     """Whether the table is STRICT; RegistrationError unless it is an ordinary table of exactly this name."""
     row = tx.execute(
@@ -137,11 +118,9 @@ def _table_kind(tx: Tx, entry: TableEntry) -> bool:
         _refuse_missing(tx, entry)
     kind, refused = row[0], "only ordinary tables can be synced"
     if kind == "view":
-        mend = mending.in_place_of_view(entry.text, _known(tx, entry))
-        raise RegistrationError(f"{entry.text!r} is a view; {refused}; {mend}")
+        raise RegistrationError(f"{entry.text!r} is a view; {refused}")
     if kind == "virtual":
-        mend = mending.in_place_of_virtual(tx, entry.text, _known(tx, entry))
-        raise RegistrationError(f"{entry.text!r} is a virtual table; {refused}; {mend}")
+        raise RegistrationError(f"{entry.text!r} is a virtual table; {refused}")
     if kind != "table":
         raise RegistrationError(f"{entry.text!r} is a part of a virtual table; {refused}: choose another name")
     return bool(row[1])
@@ -149,39 +128,27 @@ def _table_kind(tx: Tx, entry: TableEntry) -> bool:
 
 def _refuse_missing(tx: Tx, entry: TableEntry) -> NoReturn:
     missing = f"there is no table {entry.text!r} in the database"
-    found = tx.execute(
-        "SELECT name, type FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (entry.text,)
-    ).fetchone()
+    found = tx.execute("SELECT name FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (entry.text,)).fetchone()
     if found:
-        mend = f"; {mending.renamed(tx, found[0], entry.text)}" if found[1] == "table" else ""
-        raise RegistrationError(f"{missing}; there is {found[0]!r}, and names match byte for byte{mend}")
-    known = _known(tx, entry)
-    if known is None:
+        raise RegistrationError(f"{missing}; there is {found[0]!r}, and names match byte for byte")
+    shape = None if entry.no is None else shapes.read(tx, entry.no)[0]
+    if shape is None:
         raise RegistrationError(f"{missing}: CREATE it, or name its key and its columns")
-    raise RegistrationError(f"{missing} any more; {mending.created(entry.text, known)}")
+    key = ", ".join(repr(name) for name, _ in shape.key)
+    raise RegistrationError(f"{missing} any more; it syncs again once it exists (its primary key was {key})")
 
 
-def _name_faults(tx: Tx, entry: TableEntry, names: Iterable[str], key_columns: int) -> Iterator[Fault]:
+def _name_faults(entry: TableEntry, names: Iterable[str], key_columns: int) -> Iterator[str]:
     if key_columns == 0:
-        yield Fault(
-            f"table {entry.text!r} has no primary key, so no event can name a row of it; recreate it with one",
-            mending.keyed(tx, entry.text, _known(tx, entry)),
-        )
+        yield f"table {entry.text!r} has no primary key, so its rows cannot be identified across devices"
     if key_columns > KEY_COLUMNS:
-        yield Fault(
-            f"table {entry.text!r} has {key_columns} key columns, and an event has at most {KEY_COLUMNS}; recreate it "
-            "with fewer",
-            mending.keyed(tx, entry.text, _known(tx, entry)),
-        )
+        yield f"table {entry.text!r} has {key_columns} key columns, and the limit is {KEY_COLUMNS}"
     for name in names:
         if not name or len(name.encode()) > NAME_BYTES:
-            yield Fault(
-                f"column {name[:40]!r} of table {entry.text!r}: an event's column names have 1 to {NAME_BYTES} bytes",
-                mending.renamed_column(tx, entry.text, name, NAME_BYTES),
-            )
+            yield f"column {name[:40]!r} of table {entry.text!r}: a column name must have 1 to {NAME_BYTES} bytes"
 
 
-def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterator[Fault]:
+def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterator[str]:
     """A key's collation, and every other UNIQUE."""
     for name, origin in tx.execute(
         "SELECT name, origin FROM pragma_index_list(?, 'main') WHERE \"unique\" = 1", (entry.text,)
@@ -192,40 +159,29 @@ def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterat
         if origin == "pk":
             for column, collation in parts:
                 if collation != "BINARY":
-                    yield Fault(
-                        f"key column {column!r} of table {entry.text!r} has the collation {collation}, with which two "
-                        "keys that differ would be one row; recreate the table with COLLATE BINARY, which is the usual "
-                        "one",
-                        mending.binary_key(tx, entry.text, key_names),
+                    yield (
+                        f"key column {column!r} of table {entry.text!r} has the collation {collation}, which treats "
+                        "different keys as one row; only keys with COLLATE BINARY can be synced"
                     )
         elif {column for column, _ in parts} != set(key_names) or any(coll != "BINARY" for _, coll in parts):
             columns = ", ".join(repr(column or "an expression") for column, _ in parts)
-            yield Fault(
-                f"column {columns} of table {entry.text!r} is UNIQUE: two devices may write the same value while "
-                "apart, and both rows must stand",
-                "" if isinstance(name, UnreadableText) else mending.plain_index(tx, entry.text, name),
+            index = f" (index {name!r})" if origin == "c" else ""
+            yield (
+                f"column {columns} of table {entry.text!r} is UNIQUE{index}: two devices could write the same value "
+                "while offline, and the table could not hold both rows"
             )
 
 
-def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> Fault:
-    sql = tx.execute("SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (entry.text,)).fetchone()[
-        0
-    ]
-    what = (
-        "AUTOINCREMENT"
-        if _AUTOINCREMENT.search(_QUOTED.sub("", mending.written(sql)))
-        else "a bare INTEGER PRIMARY KEY"
-    )
-    anew = (
-        "random numbers for new rows; its rows are referred to and keep theirs, so let one device alone bring them"
-        if mending.is_referred_to(tx, entry.text)
-        else "a TEXT PRIMARY KEY and random ids in place of its numbers"
-    )
-    return Fault(
-        f"key column {column!r} of table {entry.text!r} is {what}, numbered by SQLite: two devices would both make "
-        "row 5 and merge two different things into one; say `--own-numbers` (`own_numbers=True`) if the application "
-        f"chooses them itself, or recreate it with {anew}",
-        mending.own_key(tx, entry.text, column, _known(tx, entry)),
+def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
+    (sql,) = tx.execute(
+        "SELECT sql FROM main.sqlite_master WHERE type = 'table' AND name = ?", (entry.text,)
+    ).fetchone()
+    text = sql.decode(errors="replace") if isinstance(sql, UnreadableText) else sql
+    kind = "AUTOINCREMENT" if _AUTOINCREMENT.search(_QUOTED.sub("", text)) else "a bare INTEGER PRIMARY KEY"
+    return (
+        f"key column {column!r} of table {entry.text!r} is {kind}, numbered by SQLite: two devices would give "
+        "different rows the same number, and those rows would merge; pass `--own-numbers` (`own_numbers=True`) only "
+        "if the application assigns numbers that are unique across devices"
     )
 
 

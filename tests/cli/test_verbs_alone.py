@@ -183,7 +183,7 @@ async def test_the_verbs_that_drop_history(home: Path) -> None:
     assert (await meshnode("put", "notes", "id=n1", "title=again", home=home)).code == 0
 
 
-async def test_a_table_that_cannot_be_used_is_told_with_what_mends_it_by_every_verb(home: Path) -> None:
+async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None:
     assert (await meshnode("put", "notes", "id=n1", "title=Milk", home=home)).code == 0
     database = home / "meshnode.db"
     run_sql(database, "CREATE UNIQUE INDEX one_title ON notes (title)")
@@ -191,7 +191,7 @@ async def test_a_table_that_cannot_be_used_is_told_with_what_mends_it_by_every_v
         result = await meshnode(*verb, home=home)
         assert result.code != 0
         assert "'notes' cannot be used as it stands" in result.err
-        assert 'DROP INDEX "one_title"' in result.err
+        assert "index 'one_title'" in result.err
     status = await meshnode("status", "--output", "json", home=home)
     assert "UNIQUE" in status.json["unusable"]["notes"]
     assert "takes no part as it stands" in (await meshnode("status", home=home)).out

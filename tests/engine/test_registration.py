@@ -1,4 +1,4 @@
-"""profile §5: which tables may be destinations; each refusal names the column and what mends it."""
+"""profile §5: which tables may be destinations; each refusal names the column and the reason."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ REFUSED = [
     ("CREATE TABLE t (id TEXT, x TEXT COLLATE RTRIM, PRIMARY KEY (id, x)) WITHOUT ROWID", "'x'.*RTRIM"),
     ("CREATE TABLE t (id TEXT PRIMARY KEY, mail UNIQUE)", "'mail'.*UNIQUE"),
     ("CREATE TABLE t (id TEXT PRIMARY KEY, a, b, UNIQUE (a, b))", "'a', 'b'.*UNIQUE"),
-    ("CREATE TABLE t (id INTEGER PRIMARY KEY, a)", "'id'.*bare INTEGER PRIMARY KEY.*TEXT PRIMARY KEY"),
+    ("CREATE TABLE t (id INTEGER PRIMARY KEY, a)", "'id'.*bare INTEGER PRIMARY KEY.*--own-numbers"),
     ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a)", "'id'.*AUTOINCREMENT"),
     ("CREATE VIEW t AS SELECT 1 AS id", "view"),
     ("CREATE VIRTUAL TABLE t USING fts5 (a)", "virtual"),
@@ -57,15 +57,13 @@ def test_accepted(sql: str, tmp_path: Path) -> None:
     assert [row[1] for row in bench.sql("SELECT * FROM t")] in ([2], ["2"])
 
 
-def test_unique_index_names_the_sql_that_mends_it(tmp_path: Path) -> None:
+def test_a_unique_index_is_named(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY, mail)")
     bench.sql("CREATE UNIQUE INDEX by_mail ON t (mail)")
-    with pytest.raises(RegistrationError, match='DROP INDEX "by_mail"; CREATE INDEX') as caught:
+    with pytest.raises(RegistrationError, match="index 'by_mail'"):
         bench.engine.register_table(T)
-    mend = str(caught.value).split(" both rows must stand; ")[1]
-    for statement in mend.split("; "):
-        bench.sql(statement)
+    bench.sql("DROP INDEX by_mail")
     bench.engine.register_table(T)
 
 

@@ -21,8 +21,6 @@ from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError
 from meshnode.node import adopting
 from meshnode.store.database import Database
-from meshnode.store.reader import Reader
-from meshnode.store.unfit import all_faults
 
 SCHEMA = """
 CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT NULL DEFAULT 0);
@@ -164,7 +162,7 @@ async def test_nodes_that_are_killed_while_both_applications_write(tmp_path: Pat
 
 
 @pytest.mark.parametrize("tables", [(), ("--table", "people")], ids=["all", "named"])
-def test_all_that_is_wrong_is_told_and_its_sql_mends_it(tables: tuple[str, ...], tmp_path: Path) -> None:
+def test_adopt_lists_every_problem_and_advises_no_sql(tables: tuple[str, ...], tmp_path: Path) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     shell(
@@ -177,11 +175,9 @@ def test_all_that_is_wrong_is_told_and_its_sql_mends_it(tables: tuple[str, ...],
     told = [line for line in refused.err.splitlines() if line.startswith("- ")]
     assert (refused.code, len(told)) == (2, 2 if tables else 3)
     assert app.read_bytes() == before
-    for line in told:
-        shell(app, line[line.index("BEGIN;") :])
-    done(home, "adopt", str(app), *tables)
-    assert '"people"' in done(home, "table", "list", "--output", "json").out
-    assert shell(app, "SELECT * FROM people") == "a|x\n"
+    assert "column 'id' of table 'people' has the collation NOCASE" in refused.err
+    assert "column 'mail' of table 'people' is UNIQUE" in refused.err
+    assert "CREATE TABLE" not in refused.err
 
 
 async def test_a_program_adopts_tables_of_the_database_that_its_node_is_in(tmp_path: Path) -> None:
@@ -385,21 +381,3 @@ def test_what_was_done_to_a_table_while_it_was_released_is_found_when_it_is_adop
     assert rows(app, "SELECT * FROM tags") == [("1", "a")]
     assert rows(app, "SELECT title, more, count(*) FROM notes GROUP BY 1, 2") == [("new", 1, 299), ("old", None, 1)]
     done(home, "check")
-
-
-@pytest.mark.parametrize("key", ["id INTEGER PRIMARY KEY", "id INTEGER PRIMARY KEY AUTOINCREMENT"])
-def test_the_sql_that_mends_a_numbered_key_keeps_what_refers_to_it(tmp_path: Path, key: str) -> None:
-    app = tmp_path / "app.db"
-    shell(app, f"CREATE TABLE p ({key}, n); CREATE TABLE c (id TEXT PRIMARY KEY, p REFERENCES P ON DELETE CASCADE)")
-    shell(app, "INSERT INTO p VALUES (1, 'a'); INSERT INTO c VALUES ('c', 1)")
-
-    def faults() -> list[Any]:
-        with closing(Reader(app, sqlite=sqlite3)) as reader, reader.snapshot() as tx:
-            return list(all_faults(tx, sqlite3, [("main", "p"), ("main", "c")], own_numbers=False))
-
-    (fault,) = faults()
-    assert "--own-numbers" in fault.text
-    shell(app, f"PRAGMA foreign_keys = ON; {fault.sql}; INSERT INTO p (n) VALUES ('b')")
-    assert rows(app, "SELECT n FROM c JOIN p ON p.id = c.p") == [("a",)]
-    assert rows(app, "SELECT id > 2 FROM p WHERE n = 'b'") == [(1,)]
-    assert faults() == []
