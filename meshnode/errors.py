@@ -177,4 +177,4 @@ class CorruptStateError(StoreError):
 
 
 class RegistrationError(UsageError):
-    """A table that cannot be a destination; the message names the column and the SQL that mends it (profile §5)."""
+    """A table that cannot be a destination; the message names the table, the column and the reason (profile §5)."""

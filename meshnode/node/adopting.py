@@ -36,10 +36,10 @@ Tell: TypeAlias = Callable[[int, int], None]
 
 
 class UnfitError(RegistrationError):
-    """Tables that cannot be adopted as they stand: a text for each thing that is wrong, with the SQL that mends it."""
+    """Some tables cannot be adopted; each of `problems` names the table, the column and the reason."""
 
     def __init__(self, path: Path, problems: Sequence[str]) -> None:
-        super().__init__(f"nothing of {path} was adopted: {len(problems)} to mend; " + "; ".join(problems))
+        super().__init__(f"nothing of {path} was adopted: " + "; ".join(problems))
         self.problems = list(problems)
 
 
@@ -124,7 +124,7 @@ def _fit_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list
     """The names of those to adopt; UnfitError with all that is wrong with any of them."""
     with closing(DatabaseFile(path).reader()) as reader, reader.snapshot() as tx:
         named = [parse_table(table) for table in tables] or [parse_table(name) for name in ordinary(tx)]
-        problems = [fault.text for fault in all_faults(tx, sqlite3, named, own_numbers=own_numbers)]
+        problems = all_faults(tx, named, own_numbers=own_numbers)
     if problems:
         raise UnfitError(path, problems)
     if not named:

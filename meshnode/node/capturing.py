@@ -37,9 +37,9 @@ async def fit_tables(storage: Storage, tables: Sequence[str], *, own_numbers: bo
 
     def read(tx: Tx) -> list[tuple[str, str]]:
         named = [parse_table(table) for table in tables or ordinary(tx)]
-        found = list(all_faults(tx, storage.file.sqlite, named, own_numbers=own_numbers))
+        found = all_faults(tx, named, own_numbers=own_numbers)
         if found:
-            raise RegistrationError("nothing was adopted; " + "; ".join(fault.text for fault in found))
+            raise RegistrationError("nothing was adopted; " + "; ".join(found))
         return named
 
     return await storage.read(read)

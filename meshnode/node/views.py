@@ -178,7 +178,7 @@ class TableView(View, frozen=True, kw_only=True):
     withheld: int = 0
     horizon: tuple[int, int] | None = None
     table_class: str = "shared"  # shared, raw or private (NEOTH)
-    unusable: str = ""  # why it takes no part as it stands, and the SQL that mends it (profile §5)
+    unusable: str = ""  # why the table cannot be replicated (profile §5)
 
 
 class PolicyView(View, frozen=True, kw_only=True):
