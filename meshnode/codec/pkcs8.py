@@ -4,6 +4,9 @@
 second; so the few bytes of DER around the ciphertext are written here. What is read is exactly what is written, with
 the one cost: no file makes this node spend more. `cryptography` is imported where a key is under a passphrase, and
 nowhere else.
+
+CBC has no integrity check, so a damaged file could decrypt to a different, valid seed. A line after the PEM block,
+which other readers ignore, holds a CRC-32 of the DER. It is optional, because older files lack it.
 """
 
 from __future__ import annotations
@@ -22,6 +25,7 @@ _COST, _BLOCK, _PARALLEL = 1 << 14, 8, 8  # 16 MiB and some 0.3 s a guess; more 
 _KEY_BYTES = 32
 _CIPHERTEXT_BYTES = 64  # 48 bytes of PrivateKeyInfo, padded
 _FIRST, _LAST = b"-----BEGIN ENCRYPTED PRIVATE KEY-----", b"-----END ENCRYPTED PRIVATE KEY-----"
+_CHECKSUM = b"Checksum: "
 _LINE = 64  # characters of base64 (RFC 7468)
 
 _SEQUENCE, _INTEGER, _OCTETS, _OID = 0x30, 0x02, 0x04, 0x06
@@ -43,14 +47,15 @@ def seal_seed(seed: bytes, passphrase: bytes, *, salt: bytes, iv: bytes) -> byte
     padding = _CIPHERTEXT_BYTES - len(_PRIVATE_KEY_INFO) - SEED_BYTES
     encryptor = _cipher(passphrase, salt, iv).encryptor()
     ciphertext = encryptor.update(_PRIVATE_KEY_INFO + seed + bytes([padding]) * padding) + encryptor.finalize()
-    text = base64.b64encode(_der(salt, iv, ciphertext))
+    der = _der(salt, iv, ciphertext)
+    text = base64.b64encode(der)
     lines = [text[at : at + _LINE] for at in range(0, len(text), _LINE)]
-    return b"\n".join([_FIRST, *lines, _LAST, b""])
+    return b"\n".join([_FIRST, *lines, _LAST, _checksum_line(der), b""])
 
 
 def open_seed(data: bytes, passphrase: bytes) -> bytes | None:
     """The seed in what `seal_seed` wrote; None under another passphrase. CodecError for anything else."""
-    body = data.partition(_FIRST)[2].partition(_LAST)[0]
+    body, _, trailer = data.partition(_FIRST)[2].partition(_LAST)
     try:
         der = base64.b64decode(b"".join(body.split()), validate=True)
     except binascii.Error as error:
@@ -58,6 +63,8 @@ def open_seed(data: bytes, passphrase: bytes) -> bytes | None:
     salt, iv, ciphertext = _parts(der)
     if _der(salt, iv, ciphertext) != der:
         raise CodecError("not a key under a passphrase in the form that this node writes")
+    if _CHECKSUM in trailer and _checksum_line(der) not in trailer:
+        raise CodecError("the key is damaged: its checksum does not match")
     decryptor = _cipher(passphrase, salt, iv).decryptor()
     plain = decryptor.update(ciphertext) + decryptor.finalize()
     seed = plain[len(_PRIVATE_KEY_INFO) :][:SEED_BYTES]
@@ -70,6 +77,10 @@ def passphrase_key(passphrase: bytes, salt: bytes) -> bytes:
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
     return Scrypt(salt=salt, length=_KEY_BYTES, n=_COST, r=_BLOCK, p=_PARALLEL).derive(passphrase)
+
+
+def _checksum_line(der: bytes) -> bytes:
+    return _CHECKSUM + b"%08x" % binascii.crc32(der)
 
 
 def _cipher(passphrase: bytes, salt: bytes, iv: bytes) -> Cipher[modes.CBC]:

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import base64
+from contextlib import suppress
+from itertools import product
 
 import pytest
 from cryptography.hazmat.primitives import serialization
@@ -27,7 +29,7 @@ def test_openssl_opens_what_is_written() -> None:
 
 
 def test_a_guess_costs_16_mib_eight_times_over() -> None:
-    der = base64.b64decode(b"".join(SEALED.splitlines()[1:-1]))
+    der = base64.b64decode(b"".join(SEALED.splitlines()[1:-2]))
     assert bytes.fromhex("02024000 020108 020108") in der  # scrypt's N, r and p
 
 
@@ -63,6 +65,21 @@ def test_damage_is_an_error_or_a_wrong_passphrase_and_never_another_key(at: int,
     except CodecError:
         return
     assert found in (None, SEED)
+
+
+@pytest.mark.usefixtures("cheap_passphrases")
+def test_no_flipped_bit_opens_as_another_key() -> None:
+    sealed = seal_seed(SEED, b"open", salt=SALT, iv=IV)
+    for at, bit in product(range(len(sealed)), range(8)):
+        damaged = bytearray(sealed)
+        damaged[at] ^= 1 << bit
+        with suppress(CodecError):
+            assert open_seed(bytes(damaged), b"open") == SEED
+
+
+def test_a_file_without_a_checksum_or_with_other_line_endings_opens() -> None:
+    assert open_seed(SEALED.partition(b"Checksum")[0], b"open") == SEED
+    assert open_seed(SEALED.replace(b"\n", b"\r\n"), b"open") == SEED
 
 
 @pytest.mark.parametrize("lengths", [(31, 16, 16), (32, 15, 16), (32, 16, 17)])
