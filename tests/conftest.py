@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import gc
 import signal
 import sys
 from collections.abc import Iterator
@@ -10,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from hypothesis import settings
+from hypothesis import HealthCheck, settings
 
 from meshnode.codec import pkcs8
 from meshnode.model.noticekinds import NOTICE_KINDS
@@ -23,8 +24,23 @@ sys.path.insert(0, str(Path(__file__).parent))
 if signal.getsignal(signal.SIGINT) is signal.SIG_IGN:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
-settings.register_profile("repeatable", derandomize=True, print_blob=True)
+# By default Hypothesis fails an example that takes over 200 ms, which a busy machine can cause at any time.
+settings.register_profile(
+    "repeatable", derandomize=True, print_blob=True, deadline=None, suppress_health_check=[HealthCheck.too_slow]
+)
 settings.load_profile("repeatable")
+
+
+def pytest_collection_finish() -> None:
+    """Keep the collected suite out of garbage collections, whose pauses would run into the tests' short timeouts."""
+    gc.freeze()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    from support.seeded import GENERATOR
+
+    GENERATOR.seed(item.nodeid)
 
 
 @pytest.fixture(autouse=True, scope="session")

@@ -4,22 +4,15 @@ from __future__ import annotations
 
 import asyncio
 import os
-import socket
-from contextlib import closing
 
 import pytest
 from support.memory_node import MemoryNode
+from support.ports import free_port
 
 from meshnode.control import connection
 from meshnode.control.metrics_port import metrics_port
 
 HEAD = b"GET /metrics HTTP/1.1\r\nHost: localhost\r\n"
-
-
-def tcp_port() -> int:
-    with closing(socket.socket()) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def open_files() -> int:
@@ -28,7 +21,7 @@ def open_files() -> int:
 
 async def test_connections_without_a_request_make_room_and_end() -> None:
     """Else anybody on this machine could take all descriptors of the node: no control socket, no settings, no links."""
-    port, most = tcp_port(), 8
+    port, most = free_port(), 8
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(connection, "CONNECTIONS", most)
         patch.setattr(connection, "HEAD_S", 0.3)

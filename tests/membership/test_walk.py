@@ -156,7 +156,7 @@ def test_three_hundred_members_are_walked_quickly() -> None:
         member = site_key(number)
         records += [vouch(device, member, number), role(device, member, number, "member")]
     parsed_records = [parsed(each) for each in records]
-    started = time.perf_counter()
+    started = time.thread_time()
     membership = walk(parsed_records, FOUNDER.public_key)
-    assert time.perf_counter() - started < 0.5
+    assert time.thread_time() - started < 0.5
     assert len(membership.members()) == 301

@@ -17,6 +17,7 @@ from pathlib import Path
 
 import pytest
 from support.nodes import COLUMNS, KEY, TABLE, add_notes, free_port, linked, loopback, note, pair_of_homes, until
+from support.seeded import random_bytes
 
 from meshnode import Home, Node
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
@@ -99,7 +100,7 @@ def truncated(path: Path) -> None:
 
 
 def overwritten(path: Path) -> None:
-    (path / "meshnode.db").write_bytes(os.urandom(100_000))
+    (path / "meshnode.db").write_bytes(random_bytes(100_000))
 
 
 def emptied(path: Path) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 import math
-import os
 import sqlite3
 import threading
 from collections.abc import Awaitable, Callable, Iterator
@@ -16,6 +15,7 @@ from typing import Any
 
 import pytest
 from support.nodes import free_port
+from support.seeded import random_bytes
 
 from meshnode import BlockingNode, Node
 from meshnode.errors import ClosedError, ConfigError, RowError, StoreError, UsageError
@@ -158,7 +158,7 @@ async def refused(error: type[Exception], told: str, home: Path, **given: Any) -
 async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_made_of_it(tmp_path: Path) -> None:
     text, noise, home = tmp_path / "text.db", tmp_path / "noise.db", tmp_path / "n"
     text.write_text("no database " * 1000)
-    noise.write_bytes(os.urandom(8192))  # as an encrypted one looks
+    noise.write_bytes(random_bytes(8192))  # as an encrypted one looks
     for each in (text, noise):
         await refused(StoreError, "is no SQLite database, or an encrypted one, .*: name another", home, database=each)
     await refused(StoreError, "no folder .*absent.*: make it first", home, database=tmp_path / "absent" / "app.db")

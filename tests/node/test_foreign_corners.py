@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 
 import pytest
@@ -10,6 +9,7 @@ from support.foreign_bytes import Site, digest, encode, framed, now_ms
 from support.foreign_node import running
 from support.foreign_peer import Foreigner, Link
 from support.nodes import until
+from support.seeded import random_bytes
 
 from meshnode import MeshError
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
@@ -21,7 +21,7 @@ async def silent(link: Link) -> None:
     """Nothing more is on the event stream once a frame of ours was handled."""
     if link.peer.last is None:
         link.open()
-    await link.offered(link.peer.event({"id": os.urandom(4).hex()}, {"title": "barrier"}))
+    await link.offered(link.peer.event({"id": random_bytes(4).hex()}, {"title": "barrier"}))
     await link.wire.ping()
     assert link.wire.frame(link._in) is None
 
@@ -177,7 +177,7 @@ async def test_a_site_told_of_its_twin_stops_publishing(tmp_path: Path) -> None:
 async def test_a_database_that_is_not_that_of_the_home_publishes_nothing(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-    (tmp_path / "incarnation").write_text(os.urandom(16).hex() + "\n")
+    (tmp_path / "incarnation").write_text(random_bytes(16).hex() + "\n")
     async with running(tmp_path) as here:
         await here.put("a")
         async with peer.greeted(here.port) as link:
@@ -296,7 +296,7 @@ async def test_what_an_unknown_column_type_refuses_is_still_accepted(tmp_path: P
 async def test_events_of_an_unknown_author_are_not_kept_for_later(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        stranger = Site(os.urandom(32))
+        stranger = Site(random_bytes(32))
         async with peer.greeted(here.port) as link:
             link.open()
             event = stranger.event(peer.mesh, {"id": "a"}, {}, peer.hlc())

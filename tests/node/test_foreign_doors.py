@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from pathlib import Path
@@ -16,6 +15,7 @@ from support.foreign_node import Here, running
 from support.foreign_pairing import pair, pairing
 from support.foreign_peer import Foreigner, Link
 from support.foreign_wire import Certificate, Listener, bound_site, certificate_for, connection, listener
+from support.seeded import random_bytes
 
 from meshnode.limits import INVITE_TRIES, SILENCE_S
 
@@ -27,7 +27,7 @@ def _is_ended_by_tls(wire: Any, alert: AlertDescription) -> bool:
 def _certificates(peer: Foreigner, member: Foreigner) -> dict[str, list[Certificate]]:
     """Certificates that authenticate nobody."""
     site, mesh = peer.site, peer.mesh
-    other = Site(os.urandom(32))
+    other = Site(random_bytes(32))
     own = certificate_for(site, mesh)
     lifted = certificate_for(member.site, mesh)
     value = next(each.value.value for each in lifted.certificate.extensions)  # type: ignore[attr-defined]
@@ -98,7 +98,7 @@ async def test_the_nodes_side_of_the_handshake(tmp_path: Path) -> None:
 async def test_a_site_that_nobody_knows_is_not_a_member(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        stranger = Foreigner(Site(os.urandom(32)), mesh=peer.mesh, node=peer.node)
+        stranger = Foreigner(Site(random_bytes(32)), mesh=peer.mesh, node=peer.node)
         introductions: dict[str, Callable[[Link], object]] = {
             "hello": lambda link: link.hello(),
             "nothing that admits": lambda link: link.say({"t": "introduce", "records": []}),
@@ -125,7 +125,7 @@ async def test_a_site_not_yet_known_introduces_itself(tmp_path: Path) -> None:
             lambda new: [founder.vouch(peer.mesh, new.site, peer.hlc())],
             lambda new: _chain(peer, founder, new),
         ):
-            new = Foreigner(Site(os.urandom(32)), "new", peer.mesh, peer.node, peer.founder, dict(peer.keys))
+            new = Foreigner(Site(random_bytes(32)), "new", peer.mesh, peer.node, peer.founder, dict(peer.keys))
             async with new.dial(here.port) as link:
                 link.say({"t": "introduce", "records": records(new)})
                 link.hello()
@@ -140,7 +140,7 @@ async def test_a_site_not_yet_known_introduces_itself(tmp_path: Path) -> None:
 
 def _chain(peer: Foreigner, founder: Site, new: Foreigner) -> list[bytes]:
     """Records of an authority nobody heard of, and its vouch, in an order that does not help."""
-    authority = Site(os.urandom(32))
+    authority = Site(random_bytes(32))
     chain = [
         founder.vouch(peer.mesh, authority, peer.hlc()),
         founder.role(peer.mesh, authority, "authority", peer.hlc()),
@@ -163,7 +163,7 @@ async def test_a_member_may_introduce_itself_too(tmp_path: Path) -> None:
 async def test_an_introduction_is_at_most_64_kib(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        stranger = Foreigner(Site(os.urandom(32)), mesh=peer.mesh, node=peer.node)
+        stranger = Foreigner(Site(random_bytes(32)), mesh=peer.mesh, node=peer.node)
         vouch = here.recovery().vouch(peer.mesh, stranger.site, peer.hlc())
         rest = 64 * 1024 - len(encode({"t": "introduce", "records": [vouch, bytes(30_000), bytes(30_000)]}))
         for more, code in ((1, 8), (0, None)):
@@ -204,10 +204,10 @@ async def crossed(tmp_path: Path, *, node_is_smaller: bool) -> AsyncIterator[tup
     """A link that the peer opened, and one that the node opened after it; both have greeted."""
     async with AsyncExitStack() as stack:
         here_at = await stack.enter_async_context(running(tmp_path))
-        site = Site(os.urandom(32))
+        site = Site(random_bytes(32))
         node = bytes.fromhex((await here_at.node.status()).site)
         while (node < site.site) != node_is_smaller:
-            site = Site(os.urandom(32))
+            site = Site(random_bytes(32))
         peer = await here_at.member(site=site)
         await stack.aclose()
         listening: Listener = await stack.enter_async_context(listener(peer.certificate()))
@@ -275,7 +275,7 @@ async def test_a_restarted_peer_takes_the_place_of_its_dead_link(tmp_path: Path)
         peer = await here.member()
         async with peer.greeted(here.port) as older:
             older.wire.vanish()
-            peer.boot = os.urandom(8)
+            peer.boot = random_bytes(8)
             async with peer.greeted(here.port) as newer:
                 newer.open()
                 await newer.offered(peer.event({"id": "a"}, {}))
@@ -285,7 +285,7 @@ async def test_twins_are_told(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as older:
-            peer.boot = os.urandom(8)
+            peer.boot = random_bytes(8)
             async with peer.greeted(here.port) as newer:
                 assert (await newer.wire.end())[0] == 11
                 assert (await older.wire.end())[0] == 11
@@ -343,7 +343,7 @@ async def test_expired_consumed_and_unknown_look_alike(tmp_path: Path) -> None:
             async with pairing(peer, here.port, invite) as ceremony:
                 ceremony.hello()
                 ends.append(await _end_of(ceremony))
-        ends.append(await refusal(peer, here, peer.take_invite(consumed), invite=os.urandom(8)))
+        ends.append(await refusal(peer, here, peer.take_invite(consumed), invite=random_bytes(8)))
         assert ends[0][0] == 2
         assert len(set(ends)) == 1, ends
 
@@ -365,7 +365,7 @@ PROOFS = {"mac", "sig", "public key"}  # what is no frame of §10 at all is a pr
 WRONG: dict[str, Callable[[Any], dict[str, Any]]] = {
     "mac": lambda ceremony: {"mac": bytes(32)},
     "sig": lambda ceremony: {"sig": bytes(64)},
-    "public key": lambda ceremony: {"public_key": Site(os.urandom(32)).public_key},
+    "public key": lambda ceremony: {"public_key": Site(random_bytes(32)).public_key},
     "short mac": lambda ceremony: {"mac": b""},
     "long name": lambda ceremony: {"name": "n" * 129},
     "more": lambda ceremony: {"more": 1},
@@ -393,7 +393,7 @@ async def test_five_wrong_proofs_burn_an_invite(tmp_path: Path, tries: int) -> N
         text = (await here.node.invite(60_000)).invite
         invite = peer.take_invite(text)
         for _ in range(3):
-            assert (await refusal(peer, here, invite, invite=os.urandom(8)))[0] == 2  # burns nothing
+            assert (await refusal(peer, here, invite, invite=random_bytes(8)))[0] == 2  # burns nothing
         for _ in range(tries):
             async with pairing(peer, here.port, invite) as ceremony:
                 ceremony.hello()

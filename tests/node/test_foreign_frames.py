@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -12,6 +11,7 @@ from support.foreign_bytes import encode, framed
 from support.foreign_node import running
 from support.foreign_peer import Link
 from support.foreign_wire import Ended
+from support.seeded import random_bytes
 
 U64 = 2**64 - 1
 
@@ -128,7 +128,7 @@ async def test_what_is_no_frame_of_the_profile_is_a_protocol_error(tmp_path: Pat
             async with peer.greeted(here.port) as link:
                 misbehave(link)
                 assert await ended(link, case) == 1, case
-            peer.last, peer.epoch = None, os.urandom(8)
+            peer.last, peer.epoch = None, random_bytes(8)
         async with peer.greeted(here.port) as link:  # the node lives on
             link.open()
             await link.offered(peer.event({"id": "a"}, {}))
@@ -227,13 +227,13 @@ async def test_numbers_of_64_bits_cost_a_peer_its_link_at_most_by_code_1(tmp_pat
         peer = await here.member()
         ends: dict[str, int] = {}
         for case, say in largest.items():
-            peer.last, peer.epoch, peer.inbound = None, os.urandom(8), None
+            peer.last, peer.epoch, peer.inbound = None, random_bytes(8), None
             hello = {"wall": U64, "hlc": [U64, U64], "max_hlc": {bytes(16): [0, U64]}} if case == "wall" else {}
             async with peer.greeted(here.port, **hello) as link:
                 say(link)
                 try:
                     await link.wire.ping()
-                    link.open(epoch=os.urandom(8), at=1)
+                    link.open(epoch=random_bytes(8), at=1)
                     link.offer(events=[peer.event({"id": "b"}, {})])
                     while (await link.control("ack"))["epoch"] != peer.epoch:
                         pass  # of what the case itself offered

@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from pathlib import Path
 
 from support.foreign_bytes import now_ms
 from support.foreign_node import running
+from support.seeded import random_bytes
 
 FLOOD = 3000
 
@@ -26,7 +26,7 @@ async def test_a_flood_of_requests_is_a_few_writes_and_one_notice(tmp_path: Path
             await link.took_until("records")
             here.node.storage.write = counting  # type: ignore[method-assign]
             for _ in range(FLOOD):
-                link.say({"t": "request", "id": os.urandom(8), "what": "table", "schema": "main", "table": "none"})
+                link.say({"t": "request", "id": random_bytes(8), "what": "table", "schema": "main", "table": "none"})
             await link.wire.ping()
             async with asyncio.timeout(60):
                 await here.put("a")
@@ -55,7 +55,7 @@ async def test_an_observer_of_twins_goes_on_publishing(tmp_path: Path) -> None:
         twin, other = await here.member(), await here.member()
         async with twin.greeted(here.port) as first, other.greeted(here.port) as link:
             await link.took_until("records")
-            twin.boot = os.urandom(8)
+            twin.boot = random_bytes(8)
             async with twin.greeted(here.port) as second:
                 assert (await second.wire.end())[0] == 11
                 assert (await first.wire.end())[0] == 11

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 from pathlib import Path
@@ -15,6 +14,7 @@ from support.foreign_node import running
 from support.foreign_pairing import Inviter, found, invite_text
 from support.foreign_peer import Foreigner, Link
 from support.foreign_wire import Certificate, Listener, certificate_for, listener
+from support.seeded import random_bytes
 
 from meshnode import MeshError, join
 
@@ -24,7 +24,7 @@ BOTH = "ssp/1 ssp-pair/1"
 @asynccontextmanager
 async def joining(home: Path, **invite: Any) -> AsyncIterator[tuple[Foreigner, Listener, Inviter, asyncio.Task[Any]]]:
     """A device that joins, at the moment its connection has come."""
-    peer, secret = found(), os.urandom(16)
+    peer, secret = found(), random_bytes(16)
     certificate = peer.certificate()
     async with listener(certificate, alpn=BOTH) as listening:
         text = invite_text(peer, listening.port, secret=secret, **invite)
@@ -89,14 +89,14 @@ async def test_an_inviter_that_cannot_prove_itself_is_not_joined(tmp_path: Path,
 
 
 async def test_an_inviter_other_than_the_invite_names_hears_nothing(tmp_path: Path) -> None:
-    peer, secret = found(), os.urandom(16)
+    peer, secret = found(), random_bytes(16)
     for certificate in (
-        certificate_for(Site(os.urandom(32)), peer.mesh),
-        certificate_for(peer.site, os.urandom(16)),
+        certificate_for(Site(random_bytes(32)), peer.mesh),
+        certificate_for(peer.site, random_bytes(16)),
     ):
         async with listener(certificate, alpn=BOTH) as listening:
             text = invite_text(peer, listening.port, secret=secret)
-            task = asyncio.create_task(join(tmp_path / os.urandom(4).hex(), text, name="joiner", timeout_s=3.0))
+            task = asyncio.create_task(join(tmp_path / random_bytes(4).hex(), text, name="joiner"))
             wire = await listening.wire()
             assert (await wire.end())[0] in (0, 2)
             assert not wire.received, "no frame for somebody else"
@@ -107,11 +107,11 @@ async def test_an_inviter_other_than_the_invite_names_hears_nothing(tmp_path: Pa
 async def test_an_invite_that_was_mistyped_or_expired_is_not_dialed(tmp_path: Path) -> None:
     peer = found()
     async with listener(peer.certificate(), alpn=BOTH) as listening:
-        text = invite_text(peer, listening.port, secret=os.urandom(16))
+        text = invite_text(peer, listening.port, secret=random_bytes(16))
         mistyped = text[:-1] + ("a" if text[-1] != "a" else "b")
-        expired = invite_text(peer, listening.port, secret=os.urandom(16), expires=1)
-        newer = invite_text(peer, listening.port, secret=os.urandom(16), v=2)
-        more = invite_text(peer, listening.port, secret=os.urandom(16), more=1)
+        expired = invite_text(peer, listening.port, secret=random_bytes(16), expires=1)
+        newer = invite_text(peer, listening.port, secret=random_bytes(16), v=2)
+        more = invite_text(peer, listening.port, secret=random_bytes(16), more=1)
         short = invite_text(peer, listening.port, secret=b"short")
         for wrong in (mistyped, expired, newer, more, short, text.partition(":")[2][:-3], ""):
             with pytest.raises(MeshError):
@@ -135,7 +135,7 @@ SERVERS: dict[str, tuple[int, Callable[[Foreigner], list[Certificate]]]] = {
     "another mesh": (2, lambda member: [certificate_for(member.site, bytes(16))]),
     "without binding": (2, lambda member: [certificate_for(member.site, member.mesh, binding=None)]),
     "two": (2, lambda member: [member.certificate(), member.certificate()]),
-    "a stranger": (3, lambda member: [certificate_for(Site(os.urandom(32)), member.mesh)]),
+    "a stranger": (3, lambda member: [certificate_for(Site(random_bytes(32)), member.mesh)]),
 }
 
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from contextlib import suppress
 from pathlib import Path
 
@@ -11,6 +10,7 @@ from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Link
 from support.foreign_wire import Ended, listener
 from support.nodes import until
+from support.seeded import random_bytes
 
 from meshnode.limits import PENDING_RECORDS_PER_SIGNER
 
@@ -47,7 +47,7 @@ async def test_a_backdated_vouch_of_a_stolen_authority_lets_nobody_in(tmp_path: 
         thief, member = await here.member("thief"), await here.member("member")
         mesh = thief.mesh
         await here.node.set_role(thief.site.site.hex(), "authority")
-        honest, guest = Site(os.urandom(32)), Site(os.urandom(32))
+        honest, guest = Site(random_bytes(32)), Site(random_bytes(32))
         async with thief.greeted(here.port) as link:
             link.open()
             before = thief.site.vouch(mesh, honest, thief.hlc(), "honest")
@@ -82,7 +82,7 @@ async def test_a_backdated_vouch_of_a_stolen_authority_lets_nobody_in(tmp_path: 
 async def test_nothing_that_a_junior_signs_touches_a_senior(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         junior, other = await here.member("junior"), await here.member("other")
-        mesh, node, founder = junior.mesh, Site(os.urandom(32)), here.recovery()
+        mesh, node, founder = junior.mesh, Site(random_bytes(32)), here.recovery()
         await here.node.set_role("junior", "authority")
         node.site = junior.node  # as a subject of records nothing but the id counts
         standing = await members(here)
@@ -115,7 +115,7 @@ async def test_a_flood_of_records_by_one_member_is_bounded_and_keeps_nobody_out(
     async with running(tmp_path) as here:
         flooder, other = await here.member("flooder"), await here.member("other")
         mesh, step = flooder.mesh, 256
-        stranger = Site(os.urandom(32))
+        stranger = Site(random_bytes(32))
         noise = [
             flooder.site.vouch(mesh, stranger, (now_ms(), number)) for number in range(PENDING_RECORDS_PER_SIGNER + 200)
         ]
@@ -127,7 +127,7 @@ async def test_a_flood_of_records_by_one_member_is_bounded_and_keeps_nobody_out(
             assert rejected == 200
             assert len((await told(link, *noise[-200:]))["rejected"]) == 200, "again and again"
             assert await kept_of(here, flooder.site) == PENDING_RECORDS_PER_SIGNER
-        newcomer = Site(os.urandom(32))
+        newcomer = Site(random_bytes(32))
         async with other.greeted(here.port) as link:
             link.open()
             ack = await told(link, here.recovery().vouch(mesh, newcomer, other.hlc()))
@@ -191,13 +191,13 @@ async def test_a_node_believes_its_retirement_where_a_peer_proves_it(tmp_path: P
     async with running(tmp_path) as here:
         peer = await here.member("peer")
         await here.put("a", "kept")
-        mesh, founder, node = peer.mesh, here.recovery(), Site(os.urandom(32))
+        mesh, founder, node = peer.mesh, here.recovery(), Site(random_bytes(32))
         node.site = peer.node
         at = (now_ms() + 1, 0)
         lies: list[list[bytes]] = [
             [],
             [peer.site.retirement(mesh, node, at, at)],
-            [Site(os.urandom(32)).retirement(mesh, node, at, at)],
+            [Site(random_bytes(32)).retirement(mesh, node, at, at)],
             [founder.retirement(bytes(16), node, at, at)],
             [b"", b"\xff" * 100],
         ]
@@ -235,7 +235,7 @@ async def test_a_node_that_is_turned_away_dials_once_more_to_be_told_why(tmp_pat
 
         await until(here.node, claimed)
         link = await Link(peer, await listening.wire(), opened_by_us=False).reached()
-        node = Site(os.urandom(32))
+        node = Site(random_bytes(32))
         node.site = peer.node
         at = (now_ms() + 1, 0)
         link.say({"t": "introduce", "records": [here.recovery().retirement(peer.mesh, node, at, at)]})

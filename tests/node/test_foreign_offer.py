@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import Callable
 from pathlib import Path
 from typing import Any
@@ -10,6 +9,7 @@ from typing import Any
 from support.foreign_bytes import Frame, digest, offered, short_ids
 from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Got, Link
+from support.seeded import random_bytes
 
 OFFER = {"features": ["offer"]}
 DEFLATE = {"features": ["deflate"]}
@@ -193,7 +193,7 @@ async def test_frames_that_are_not_as_the_feature_spells_them_end_the_link(tmp_p
                 link.open()
                 say(link)
                 assert (await link.wire.end())[0] == code, case
-            peer.last, peer.epoch = None, os.urandom(8)
+            peer.last, peer.epoch = None, random_bytes(8)
 
 
 async def test_an_ack_that_does_not_fit_the_offer_ends_the_link(tmp_path: Path) -> None:
@@ -216,4 +216,4 @@ async def test_without_the_feature_its_frames_are_unknown(tmp_path: Path) -> Non
                 link.open()
                 say(link)
                 assert (await link.wire.end())[0] == 1
-            peer.last, peer.epoch = None, os.urandom(8)
+            peer.last, peer.epoch = None, random_bytes(8)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import os
 from contextlib import AsyncExitStack
 from itertools import islice
 from pathlib import Path
@@ -16,6 +15,7 @@ from support.foreign_pairing import Pairing, found, pairing
 from support.foreign_peer import Foreigner
 from support.foreign_wire import Ended, certificate_for, listener
 from support.nodes import PATIENCE_S
+from support.seeded import random_bytes
 
 from meshnode.errors import PairingError
 from meshnode.node import ceremony
@@ -76,7 +76,7 @@ async def test_what_a_stranger_does_burns_no_invite(tmp_path: Path) -> None:
         for number in range(6):
             async with pairing(stranger, here.port, content) as link:
                 if number % 3 == 0:
-                    link.hello(invite=os.urandom(8))
+                    link.hello(invite=random_bytes(8))
                     assert (await link.wire.end())[0] == 2
                 elif number % 3 == 1:
                     link.hello()  # even with the id: it leaves without a proof
@@ -161,9 +161,9 @@ async def test_silent_strangers_keep_no_guest_out(tmp_path: Path) -> None:
     async with running(tmp_path) as here, AsyncExitStack() as strangers:
         port = await opened(here)
         for _ in range(2 * STRANGERS):  # each is there, and says nothing
-            stranger = await strangers.enter_async_context(visiting(port, Site(os.urandom(32))))
+            stranger = await strangers.enter_async_context(visiting(port, Site(random_bytes(32))))
             stranger.say("near-hello", commit=stranger.committed(), name="stranger")
-        async with visiting(port, Site(os.urandom(32))) as guest:
+        async with visiting(port, Site(random_bytes(32))) as guest:
             code = await guest.until_digits()
             view = await here.node.nearby(seen="open", timeout_s=PATIENCE_S)
             assert (view.state, view.code) == ("asks", code)
@@ -172,7 +172,7 @@ async def test_silent_strangers_keep_no_guest_out(tmp_path: Path) -> None:
 async def test_one_guests_digits_are_compared_and_no_other_learns_any(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
-        async with visiting(port, Site(os.urandom(32))) as slow, visiting(port, Site(os.urandom(32))) as guest:
+        async with visiting(port, Site(random_bytes(32))) as slow, visiting(port, Site(random_bytes(32))) as guest:
             slow.say("near-hello", commit=slow.committed(), name="slow")
             slow.commit = (await slow.hear("near-open", "commit", "name"))["commit"]
             code = await guest.until_digits()
@@ -185,12 +185,12 @@ async def test_one_guests_digits_are_compared_and_no_other_learns_any(tmp_path: 
 async def test_strangers_do_not_push_out_the_guest_that_is_compared(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
-        async with visiting(port, Site(os.urandom(32))) as guest:
+        async with visiting(port, Site(random_bytes(32))) as guest:
             code = await guest.until_digits()
             assert (await here.node.nearby(seen="open", timeout_s=PATIENCE_S)).state == "asks"
 
             async def come() -> None:
-                async with visiting(port, Site(os.urandom(32))) as stranger:
+                async with visiting(port, Site(random_bytes(32))) as stranger:
                     await stranger.wire.end()
 
             strangers = [asyncio.create_task(come()) for _ in range(3 * STRANGERS)]
@@ -232,7 +232,7 @@ async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:
 async def test_a_welcome_without_both_words_is_not_to_be_had(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
-        async with visiting(port, Site(os.urandom(32))) as guest:
+        async with visiting(port, Site(random_bytes(32))) as guest:
             code = await guest.until_digits()
             await here.node.nearby(seen="open", timeout_s=PATIENCE_S)
             guest.say("near-yes")
@@ -243,7 +243,7 @@ async def test_a_welcome_without_both_words_is_not_to_be_had(tmp_path: Path) -> 
 
 async def test_a_ceremony_relayed_between_two_links_shows_no_digits(tmp_path: Path) -> None:
     """The middle hands every frame on as it is: commitments are of the ends that TLS proved, so the first one fails."""
-    middle, asked = Site(os.urandom(32)), []
+    middle, asked = Site(random_bytes(32)), []
 
     async def yes(comparison: Comparison) -> bool:
         asked.append(comparison)
@@ -277,7 +277,7 @@ async def test_a_guest_that_reveals_what_it_did_not_commit_to_learns_no_nonce(tm
     """Or it could choose its own nonce after the host's, and with it the digits."""
     async with running(tmp_path) as here:
         port = await opened(here)
-        async with visiting(port, Site(os.urandom(32))) as guest:
+        async with visiting(port, Site(random_bytes(32))) as guest:
             guest.say("near-hello", commit=guest.committed(bytes(32)), name="x")
             await guest.hear("near-open", "commit", "name")
             guest.say("near-reveal", nonce=guest.nonce)

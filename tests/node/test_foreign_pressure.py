@@ -20,6 +20,7 @@ from support.foreign_pairing import pair
 from support.foreign_peer import Foreigner, Link
 from support.foreign_wire import Ended
 from support.nodes import PATIENCE_S
+from support.seeded import random_bytes
 
 from meshnode.errors import CloseCode
 from meshnode.limits import (
@@ -101,7 +102,7 @@ async def pour(link: Link, events: list[bytes]) -> tuple[int, int]:
     moved_at = loop.time()
     with suppress(Ended):
         link.hello()
-        link.open(epoch=os.urandom(8), at=1)
+        link.open(epoch=random_bytes(8), at=1)
         while loop.time() < moved_at + STILL_S and link.wire.ended is None:
             before = unsent(link)
             if before < ENOUGH_BYTES:
@@ -146,7 +147,7 @@ async def goes_on(node: Standing, event: bytes) -> bool:
         while True:
             with suppress(Ended):
                 async with node.peer.greeted(node.port) as link:
-                    link.open(epoch=os.urandom(8), at=1)
+                    link.open(epoch=random_bytes(8), at=1)
                     return (await link.offered(event))["rejected"] == []
 
 
@@ -196,7 +197,7 @@ async def test_what_is_not_on_disk_keeps_the_window_of_its_link_shut(tmp_path: P
             assert here.node._network is not None
             (driver,) = here.node._network._drivers.values()
             async with standing_writer(here):
-                link.open(epoch=os.urandom(8), at=1)
+                link.open(epoch=random_bytes(8), at=1)
                 sent = [link.offer(events=[event] * EVENTS) for _ in range(WINDOW_FRAMES)]
                 before = -1
                 while before < gone(link):  # until no further byte leaves

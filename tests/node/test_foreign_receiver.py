@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import Any
 
 from support.foreign_bytes import BINDING, EVENT, Site, encode, now_ms
 from support.foreign_node import running
 from support.foreign_peer import Foreigner, Link, Sent
+from support.seeded import random_bytes
 
 from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
 
@@ -59,7 +59,7 @@ def _variants(peer: Foreigner) -> list[tuple[str, bytes]]:
     """(what the ack counts it as, event) of every verdict that a peer can bring about by an event alone."""
     key, columns = {"id": "v"}, {"title": "v"}
     good = peer.event(key, columns)
-    stranger, mesh = Site(os.urandom(32)), peer.mesh
+    stranger, mesh = Site(random_bytes(32)), peer.mesh
     payload = {
         "table_schema": "main",
         "table_name": "notes",
@@ -323,7 +323,7 @@ async def test_a_watermark_beyond_the_skew_bound_is_ignored(tmp_path: Path) -> N
 async def test_bad_records_are_counted_as_dropped(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        founder, other = here.recovery(), Site(os.urandom(32))
+        founder, other = here.recovery(), Site(random_bytes(32))
         assert founder.public_key == peer.founder
         mesh = peer.mesh
         forged = bytearray(founder.vouch(mesh, other, peer.hlc()))
@@ -352,7 +352,7 @@ async def test_records_in_any_order_make_a_member(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         founder, mesh = here.recovery(), peer.mesh
-        authority, device = Site(os.urandom(32)), Site(os.urandom(32))
+        authority, device = Site(random_bytes(32)), Site(random_bytes(32))
         chain = [
             founder.vouch(mesh, authority, peer.hlc()),
             founder.role(mesh, authority, "authority", peer.hlc()),
@@ -375,7 +375,7 @@ async def test_readers_and_the_retired_write_nothing(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         founder, mesh = here.recovery(), peer.mesh
-        reader, retired = Site(os.urandom(32)), Site(os.urandom(32))
+        reader, retired = Site(random_bytes(32)), Site(random_bytes(32))
         vouched = [founder.vouch(mesh, reader, peer.hlc()), founder.vouch(mesh, retired, peer.hlc())]
         before, cutoff, after = peer.hlc(), peer.hlc(), peer.hlc()
         records = [

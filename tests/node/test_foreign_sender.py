@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from pathlib import Path
 from typing import Any
 
@@ -10,6 +9,7 @@ import pytest
 from support.foreign_bytes import ROLE, VOUCH, digest, now_ms
 from support.foreign_node import running
 from support.foreign_peer import Foreigner, Got, Inbound, Link
+from support.seeded import random_bytes
 
 from meshnode.limits import WINDOW_FRAMES
 
@@ -18,7 +18,7 @@ async def quiet(link: Link) -> None:
     """Nothing more comes on the event stream: the node handled a frame of ours and a PING after whatever it had."""
     if link.peer.last is None:
         link.open()
-    await link.offered(link.peer.event({"id": os.urandom(4).hex()}, {"title": "barrier"}))
+    await link.offered(link.peer.event({"id": random_bytes(4).hex()}, {"title": "barrier"}))
     await link.wire.ping()
     assert link.wire.frame(link._in) is None
 
@@ -428,7 +428,7 @@ async def test_a_vouch_arrives_before_the_events_it_admits(tmp_path: Path) -> No
 async def test_the_frontier_is_ticked_and_merged_but_not_invented(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
-        stranger = os.urandom(16)
+        stranger = random_bytes(16)
         async with peer.greeted(here.port) as link:
             await link.took_until("records")
             link.open()

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import sqlite3
 from contextlib import closing
 from pathlib import Path
@@ -12,6 +11,7 @@ from support.foreign_bytes import now_ms
 from support.foreign_node import Here, running
 from support.foreign_peer import Foreigner, Link
 from support.nodes import until
+from support.seeded import random_bytes
 
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.node.home import Home
@@ -116,7 +116,7 @@ async def test_invented_groups_fill_neither_the_status_nor_the_disk(tmp_path: Pa
         async with peer.greeted(here.port) as link:
             link.open()
             invented = [[peer.site.site, "main", f"t{number}", now_ms(), 0] for number in range(2_000)]
-            strangers = [[os.urandom(16), "main", "notes", now_ms(), 0] for _ in range(2_000)]
+            strangers = [[random_bytes(16), "main", "notes", now_ms(), 0] for _ in range(2_000)]
             tell(link, *invented, *strangers)
 
             async def told() -> bool:

@@ -191,12 +191,6 @@ async def fetch(port: int, host: str, path: str = "/metrics", method: str = "GET
     return int(head.split()[1]), head.lower(), body
 
 
-def tcp_port() -> int:
-    with socket.socket() as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
-
-
 async def test_a_port_that_is_taken_is_logged_and_stops_nothing(caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taking:
         async with scraping(taking.getsockname()[1]):
@@ -204,7 +198,7 @@ async def test_a_port_that_is_taken_is_logged_and_stops_nothing(caplog: pytest.L
 
 
 async def test_the_port_answers_this_machine_and_no_web_page() -> None:
-    port = tcp_port()
+    port = free_port()
     async with scraping(port):
         status, head, body = await fetch(port, f"localhost:{port}")
         assert (status, body) == (200, exposition(await MemoryNode().metrics()))

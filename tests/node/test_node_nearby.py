@@ -91,7 +91,6 @@ async def test_pair_nearby_then_sync(desk: Node, tmp_path: Path) -> None:
 
 
 async def test_one_opening_shows_digits_once(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_join, "DIAL_S", 0.2)  # nobody listens there any more
     opened = await desk.nearby_open()
     guest = pairing(tmp_path / "lap", opened)
     view = await asked(desk)
@@ -99,7 +98,9 @@ async def test_one_opening_shows_digits_once(desk: Node, tmp_path: Path, monkeyp
     assert await refused(guest) == "declined at the other device"
     closed = await desk.nearby(seen="asks", timeout_s=PATIENCE_S)
     assert (closed.state, closed.reason, closed.code) == ("closed", "declined here", "")
-    assert "cannot be reached (tried " in await refused(pairing(tmp_path / "lap", opened))
+    with monkeypatch.context() as patch:
+        patch.setattr(nearby_join, "DIAL_S", 0.2)  # only for the dial that must fail
+        assert "cannot be reached (tried " in await refused(pairing(tmp_path / "lap", opened))
     with pytest.raises(NotFoundError, match="not to be compared any more"):
         await desk.nearby_answer(view.code, yes=True)
     assert await desk.peers() == []

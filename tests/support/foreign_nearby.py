@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -10,6 +9,7 @@ from typing import Any
 
 from support.foreign_bytes import Frame, Site, digest, encode, framed
 from support.foreign_wire import Certificate, Wire, bound_site, certificate_for, connection, spki_of
+from support.seeded import random_bytes
 
 NO_MESH = bytes(16)
 
@@ -22,7 +22,7 @@ class Nearby:
     site: Site
     certificate: Certificate
     host: bool = False
-    nonce: bytes = field(default_factory=lambda: os.urandom(32))
+    nonce: bytes = field(default_factory=lambda: random_bytes(32))
     commit: bytes = b""  # the other side's
     theirs: bytes = b""
 

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-import os
-import socket
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass
@@ -14,6 +12,8 @@ from meshnode import Config, Node
 from support.foreign_bytes import Site
 from support.foreign_pairing import pair
 from support.foreign_peer import Foreigner
+from support.ports import free_port
+from support.seeded import random_bytes
 
 INVITE_MS = 600_000
 
@@ -32,7 +32,7 @@ class Here:
 
     async def member(self, name: str = "foreigner", site: Site | None = None) -> Foreigner:
         """A foreign peer that was paired."""
-        peer = Foreigner(site or Site(os.urandom(32)), name)
+        peer = Foreigner(site or Site(random_bytes(32)), name)
         await pair(peer, self.port, (await self.node.invite(INVITE_MS)).invite)
         return peer
 
@@ -48,13 +48,6 @@ class Here:
     async def noticed(self, kind: str) -> int:
         """How often the node surfaced a kind of condition."""
         return sum(notice.count for notice in (await self.node.status()).notices if notice.kind == kind)
-
-
-def free_port() -> int:
-    """A UDP port that nobody uses."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 @asynccontextmanager

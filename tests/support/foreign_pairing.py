@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import base64
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from dataclasses import dataclass, field
@@ -14,6 +13,7 @@ from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PublicKey
 from support.foreign_bytes import VOUCH, Frame, Site, derive, digest, encode, framed, keyed, now_ms
 from support.foreign_peer import Foreigner
 from support.foreign_wire import Certificate, Wire, bound_site, certificate_for, connection, spki_of
+from support.seeded import random_bytes
 
 # --- pairing as the joiner (profile §10)
 
@@ -26,7 +26,7 @@ class Pairing:
     peer: Foreigner
     invite: Frame
     certificate: Certificate
-    nonce: bytes = field(default_factory=lambda: os.urandom(16))
+    nonce: bytes = field(default_factory=lambda: random_bytes(16))
     theirs: bytes = b""
 
     def hello(self, **changes: Any) -> None:
@@ -106,8 +106,8 @@ async def pairing(peer: Foreigner, port: int, invite: Frame) -> AsyncIterator[Pa
 
 def found(name: str = "inviter") -> Foreigner:
     """A first device, an authority of a mesh of its own."""
-    peer, founder = Foreigner.create(name), Site(os.urandom(32))
-    peer.mesh, peer.founder = os.urandom(16), founder.public_key
+    peer, founder = Foreigner.create(name), Site(random_bytes(32))
+    peer.mesh, peer.founder = random_bytes(16), founder.public_key
     peer.keys[founder.site] = founder.public_key
     for record in (
         founder.vouch(peer.mesh, peer.site, peer.hlc(), name),
@@ -140,7 +140,7 @@ class Inviter:
     peer: Foreigner
     secret: bytes
     certificate: Certificate
-    nonce: bytes = field(default_factory=lambda: os.urandom(16))
+    nonce: bytes = field(default_factory=lambda: random_bytes(16))
     theirs: bytes = b""
     joiner: bytes = b""
 

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import base64
 import itertools
-import os
 import zlib
 from collections import deque
 from collections.abc import AsyncIterator, Iterable
@@ -34,6 +33,7 @@ from support.foreign_bytes import (
     strictly,
 )
 from support.foreign_wire import Certificate, Wire, bound_site, certificate_for, connection
+from support.seeded import random_bytes
 
 # --- a peer and its links
 
@@ -93,17 +93,17 @@ class Foreigner:
     founder: bytes = b""  # the founder's public key
     keys: dict[bytes, bytes] = field(default_factory=dict)
     inbound: Inbound | None = None
-    epoch: bytes = field(default_factory=lambda: os.urandom(8))
+    epoch: bytes = field(default_factory=lambda: random_bytes(8))
     last: Sent | None = None
-    incarnation: bytes = field(default_factory=lambda: os.urandom(16))
-    boot: bytes = field(default_factory=lambda: os.urandom(8))
+    incarnation: bytes = field(default_factory=lambda: random_bytes(16))
+    boot: bytes = field(default_factory=lambda: random_bytes(8))
     records: list[bytes] = field(default_factory=list)
     _ticks: Iterable[int] = field(default_factory=lambda: itertools.count(1))
 
     @classmethod
     def create(cls, name: str = "foreigner") -> Foreigner:
         """One with a key of its own making."""
-        return cls(Site(os.urandom(32)), name)
+        return cls(Site(random_bytes(32)), name)
 
     def hlc(self) -> Hlc:
         """An HLC above those given before."""
@@ -410,7 +410,7 @@ class Link:
 
     async def answered(self, **request: Any) -> list[Got]:
         """Ask, and take everything up to the answer (a barrier on the control stream as well)."""
-        request_id = os.urandom(8)
+        request_id = random_bytes(8)
         self.say({"t": "request", "id": request_id, **request})
         taken = [await self.took()]
         while taken[-1].frame.get("id") != request_id:

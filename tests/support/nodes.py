@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import signal
-import socket
 import sys
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
 from pathlib import Path
@@ -18,18 +17,12 @@ from meshnode.node.bell import Bell
 from meshnode.node.home import Home
 from meshnode.node.views import ChangeView
 from support.forks import DEVNULL, PIPE, Running, fork
+from support.ports import free_port
 
 PATIENCE_S = 60.0  # seconds until a test that waits has failed
 LOOK_S = 1.0  # seconds between two looks that no bell asked for
 TABLE = "notes"
 KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"}
-
-
-def free_port() -> int:
-    """A UDP port on loopback that nobody uses now."""
-    with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
-        probe.bind(("127.0.0.1", 0))
-        return int(probe.getsockname()[1])
 
 
 def loopback(*peers: int, port: int = 0, name: str = "") -> Config:
