@@ -55,6 +55,11 @@ def check_readable(tx: Tx) -> None:
         )
 
 
+def is_older(tx: Tx) -> bool:
+    """Return whether the database holds a node's tables in a format that needs migrating."""
+    return 0 < format_of(tx) < FORMAT
+
+
 def _refuse_newer(found: int) -> None:
     if found > FORMAT:
         raise StoreError(
