@@ -29,6 +29,7 @@ from meshnode.node.keyfile import is_protected, write_key
 from meshnode.node.moved import COPY, Mark, mark_moved, refuse_moved, take_back
 from meshnode.node.passphrase import checked
 from meshnode.node.private import sync_folder, write_private
+from meshnode.node.upgrading import in_current_format
 from meshnode.node.views import HOW_TO_CHOOSE, MovedView
 from meshnode.store import meta
 from meshnode.store.connection import encrypt_into
@@ -167,7 +168,7 @@ def _copy_database(home: Home, key: SiteKey, copy: Path) -> str:
     """A copy of the database for its owner alone, and the device's name."""
     os.close(os.open(copy, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600))
     file = database_of(home, key)
-    with closing(file.reader()) as reader, reader.snapshot() as tx:
+    with closing(in_current_format(file).reader()) as reader, reader.snapshot() as tx:
         check_readable(tx)
         if not may_publish(tx, home.incarnation()):
             raise IdentityError(f"this node may be a copy of the device, choose first: {HOW_TO_CHOOSE}")

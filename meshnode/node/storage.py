@@ -21,6 +21,7 @@ from meshnode.node.databases import DatabaseFile
 from meshnode.node.meter import Meter
 from meshnode.node.noticelog import NoticeLog
 from meshnode.node.readahead import ReadAhead
+from meshnode.node.upgrading import in_current_format
 from meshnode.store.database import Tx
 from meshnode.store.notices import Notice
 from meshnode.store.schema import check_readable
@@ -80,7 +81,7 @@ class Storage:
                 "where that names another place, or join again in a new home"
             )
         if key is None:
-            storage = cls(file, None)
+            storage = cls(in_current_format(file), None)
             try:
                 with storage._reader.snapshot() as tx:
                     check_readable(tx)
