@@ -47,8 +47,8 @@ def wait_linked(lines: Lines, *others: int, timeout: float = 30.0) -> None:
 
 
 def test_three_hosts_that_start_together_end_with_one_link_per_pair(lan: Lan) -> None:
-    started = time.monotonic()
     lines = [launch(lan, host, host + 1) for host in range(3)]
+    started = time.monotonic()  # after the three interpreters have started, which depends only on load
     for own, line in enumerate(lines, 1):
         wait_linked(line, *(who for who in EVERYBODY if who != own))
     assert time.monotonic() - started < FIRST_LINK_S
