@@ -106,7 +106,12 @@ def test_every_order_ends_alike(make: Callable[[], Device]) -> None:
     assert FOURTH.site not in device.context.membership.by_site
 
 
-@settings(max_examples=40, derandomize=True, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow])
+@settings(
+    max_examples=40,
+    derandomize=True,
+    deadline=None,
+    suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
+)
 @given(record_sets(), st.randoms(use_true_random=False))
 def test_batches_add_up_to_the_walk_over_all(
     tmp_path_factory: pytest.TempPathFactory, records: list[Record], shuffler: random.Random

@@ -1,0 +1,97 @@
+"""Run a build of meshnode, either the working tree or an earlier commit, in its own process."""
+
+import json
+import os
+import sqlite3
+import subprocess
+import sys
+import time
+from contextlib import closing, contextmanager
+from dataclasses import dataclass
+from pathlib import Path
+
+from support.ports import free_port
+
+ROOT = Path(__file__).parents[2]
+DATA = Path(__file__).parent / "data"
+RELEASE = "f2b9135"
+FORMATS = {1: "17fe770", 2: "11a0d4d", 4: "82e0b96", 5: "f6675da", 6: RELEASE}  # format 3 was never released
+PASSPHRASE = "correct horse é"
+TIMEOUT_S = 120
+
+
+def has_commit(commit):
+    try:
+        return subprocess.run(["git", "cat-file", "-e", commit], cwd=ROOT, capture_output=True).returncode == 0
+    except FileNotFoundError:
+        return False
+
+
+def checkout(commit, folder):
+    """Extract the package as of `commit` into `folder`, and return the folder."""
+    folder.mkdir(exist_ok=True)
+    archive = subprocess.check_output(["git", "archive", commit, "meshnode"], cwd=ROOT)
+    subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
+    imported = python(folder, "-c", "import meshnode; print(meshnode.__file__)")
+    assert Path(imported.strip()).resolve().is_relative_to(folder.resolve()), (
+        "the installed package shadows the old one"
+    )
+    return folder
+
+
+def start(build, *arguments, **options):
+    """Start Python so that it imports meshnode from the folder `build`."""
+    command = [sys.executable, *map(str, arguments)]
+    environment = os.environ | {"PYTHONPATH": str(build), "PYTHONDONTWRITEBYTECODE": ""}  # compile each build once
+    return subprocess.Popen(command, cwd=build, env=environment, encoding="utf-8", start_new_session=True, **options)
+
+
+def python(build, *arguments, stdin=""):
+    """Run Python with that build, require success, and return its output."""
+    with start(build, *arguments, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=subprocess.PIPE) as process:
+        try:
+            out, err = process.communicate(stdin, TIMEOUT_S)
+        finally:
+            process.kill()
+    assert process.returncode == 0, f"{arguments}: {out}{err}"
+    return out
+
+
+def sql(database, statement):
+    with closing(sqlite3.connect(database, timeout=TIMEOUT_S, isolation_level=None)) as connection:
+        return connection.execute(statement).fetchall()
+
+
+def until(condition):
+    deadline = time.monotonic() + TIMEOUT_S
+    while not condition():
+        assert time.monotonic() < deadline, "timed out"
+        time.sleep(0.1)
+
+
+@dataclass
+class Device:
+    """A home and the build that operates on it."""
+
+    home: Path
+    build: Path = ROOT
+
+    def run(self, *words, stdin=""):
+        return python(self.build, "-m", "meshnode", "--home", self.home, *words, stdin=stdin)
+
+    def json(self, *words):
+        return json.loads(self.run(*words, "--output", "json"))
+
+    @contextmanager
+    def running(self, *peers):
+        """Run the node on loopback, and yield its address."""
+        port = free_port()
+        no_mdns = "--no-mdns" if "--no-mdns" in self.run("up", "--help") else "--no-discovery"  # its earlier name
+        flags = ["--listen", "127.0.0.1", "--port", port, no_mdns, *(f"--peer={peer}" for peer in peers)]
+        with start(self.build, "-m", "meshnode", "--home", self.home, "up", *flags) as node:
+            try:
+                until(lambda: node.poll() is not None or self.json("status")["running"])
+                assert node.poll() is None, "the node did not start"
+                yield f"127.0.0.1:{port}"
+            finally:
+                node.terminate()

@@ -1,0 +1,33 @@
+import json
+import tarfile
+from functools import cache
+
+import pytest
+
+from compat.builds import DATA, checkout, has_commit
+
+
+@pytest.fixture
+def unpack(tmp_path):
+    """Unpack an archive of `data/` into `tmp_path`, and return what its writer reported."""
+
+    def unpack(name):
+        with tarfile.open(DATA / f"{name}.tar.xz") as tar:
+            tar.extraction_filter = lambda member, _path: member  # keep the permissions, which the node checks
+            tar.extractall(tmp_path)
+        return json.loads((tmp_path / "expected.json").read_text())
+
+    return unpack
+
+
+@pytest.fixture(scope="session")
+def build_of(tmp_path_factory):
+    """Return the build of an earlier commit, or skip the test where the git history is missing."""
+
+    @cache
+    def build_of(commit):
+        if not has_commit(commit):
+            pytest.skip(f"needs commit {commit} in the git history")
+        return checkout(commit, tmp_path_factory.mktemp(commit))
+
+    return build_of

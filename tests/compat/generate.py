@@ -1,0 +1,133 @@
+"""Write the missing files of `data/` by running released builds. Existing files are never rewritten.
+
+Joining may use mDNS, so run this in a network namespace:
+
+    cd tests && unshare -n sh -c 'ip link set lo up && python -m compat.generate'
+
+Each archive holds homes, and in `expected.json` what the build that wrote them reported. The keys are test keys.
+"""
+
+import json
+import re
+import tarfile
+import tempfile
+from functools import partial
+from pathlib import Path
+
+from compat.builds import DATA, FORMATS, PASSPHRASE, RELEASE, Device, checkout, python, sql, until
+
+ENCRYPTED_FORMATS = (4, 6)  # not every format, because encrypted databases do not compress
+NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT", "--column", "n:INTEGER")
+LATER = ("table", "add", "later", "--key", "id:TEXT")
+ATTACH = """
+import asyncio, dataclasses, sys, meshnode
+
+@dataclasses.dataclass
+class Task:
+    id: str
+
+async def main(file, home, key):
+    async with meshnode.attach(file, schema="todo", home=home) as app:
+        tasks = await app.table("tasks", Task).create(key="id")
+        await tasks.upsert(Task(key))
+        print(*sorted([task.id async for task in tasks.rows()]))
+
+asyncio.run(main(*sys.argv[1:]))
+"""
+
+
+def write_mesh(folder, build, number):
+    """Write two members with a conflict, a deleted row, a held event and, on each side, an unsent write."""
+    desk, laptop = Device(folder / "desk", build), Device(folder / "laptop", build)
+    desk.run("init", "--name", "desk")
+    desk.run(*NOTES)
+    desk.run("put", "notes", "id=kept", "title=Grüße 🙂", f"n:={2**63 - 1}")
+    desk.run("put", "notes", "id=deleted", "title=gone")
+    desk.run("rm", "notes", "id=deleted")
+    desk.run("put", "notes", "id=conflict", "title=from desk", "n:=null")
+    with desk.running() as address:
+        laptop.run("join", desk.json("invite")["invite"], "--yes", "--name", "laptop")
+        laptop.run(*NOTES)
+        laptop.run(*LATER)
+        laptop.run("put", "later", "id=held")
+        laptop.run("put", "notes", "id=conflict", "title=from laptop")
+        with laptop.running(address):
+            laptop.run("wait", "--all", "--timeout", "100")
+            until(lambda: desk.json("digest", "notes") == laptop.json("digest", "notes"))
+        if number >= 4:
+            Device(folder.parent / "lost", build).run("join", desk.json("invite")["invite"], "--yes", "--name", "lost")
+            desk.run("retire", "lost", "--yes")
+    for device in (desk, laptop):
+        device.run("put", "notes", f"id=unsent-{device.home.name}", "title=offline")
+    if number in ENCRYPTED_FORMATS:
+        write_vault(Device(folder / "vault", build))
+    if number >= 5:
+        adopt(desk)
+    commands = ["status", "peers", "digest", "rows notes"] + (["members", "conflicts", "events"] if number >= 4 else [])
+    expected = {command: desk.json(*command.split()) for command in commands}
+    if number >= 5:
+        sql(desk.home / "app.db", "INSERT INTO items VALUES ('unsigned', 0.1)")
+    return expected
+
+
+def write_vault(vault):
+    """Write a home with protected keys and an encrypted database."""
+    for words in (("init", "--name", "vault", "--encrypt"), NOTES, ("put", "notes", "id=secret", "title=Milk")):
+        vault.run(*words, "--passphrase-fd", "0", stdin=PASSPHRASE)
+
+
+def adopt(device):
+    database, config = device.home / "app.db", device.home / "config.toml"
+    sql(database, "CREATE TABLE items (id TEXT PRIMARY KEY, value)")
+    sql(database, "INSERT INTO items VALUES ('signed', x'00ff')")
+    device.run("adopt", database)
+    # A relative path lets the home be unpacked anywhere.
+    config.write_text(re.sub(r"(?m)^database = .*", 'database = "app.db"', config.read_text()))
+
+
+def write_files(folder, build):
+    """Write protected keys, settings, a bundle, an identity export and an attached file."""
+    desk, moved = Device(folder / "desk", build), Device(folder.parent / "moved", build)
+    desk.run("init", "--name", "desk")
+    desk.run(*NOTES)
+    with desk.running():
+        python(build, "-c", ATTACH, folder / "attached.db", desk.home, "old")
+        moved.run("join", desk.json("invite")["invite"], "--yes", "--name", "moved")
+    for setting in ("mdns_enabled false", "max_links 7", "replay_budget_days 9", "trusted_ssids Café Home"):
+        desk.run("config", "set", *setting.split())
+    moved.run(*NOTES)
+    moved.run("put", "notes", "id=carried", "title=Milk")
+    moved.run("export-events", folder / "events.bundle", "--all")
+    expected = {"config": desk.json("config", "show"), "site": moved.json("status")["site"]}
+    expected["rows"] = moved.json("rows", "notes")
+    moved.run("identity", "export", folder / "identity.export", "--passphrase-fd", "0", stdin=PASSPHRASE)
+    desk.run("identity", "protect", "--new-passphrase-fd", "0", stdin=PASSPHRASE)
+    return expected
+
+
+def archive(name, commit, write):
+    target = DATA / f"{name}.tar.xz"
+    if target.exists():
+        return
+    print(f"writing {target.name} with {commit}", flush=True)
+    with tempfile.TemporaryDirectory() as scratch:
+        folder = Path(scratch) / "content"
+        folder.mkdir()
+        expected = write(folder, checkout(commit, Path(scratch) / "build"))
+        (folder / "expected.json").write_text(json.dumps(expected, indent=1))
+        with tarfile.open(target, "w:xz") as tar:
+            tar.add(folder, ".")
+
+
+def main():
+    archive(f"files-{RELEASE}", RELEASE, write_files)
+    for number, commit in FORMATS.items():
+        archive(f"format-{number}", commit, partial(write_mesh, number=number))
+    snapshot = DATA / f"surface-{RELEASE}.json"
+    if not snapshot.exists():
+        with tempfile.TemporaryDirectory() as scratch:
+            snapshot.write_text(python(checkout(RELEASE, Path(scratch)), Path(__file__).with_name("surface.py")))
+
+
+if __name__ == "__main__":
+    main()

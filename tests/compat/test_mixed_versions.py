@@ -1,0 +1,63 @@
+"""The release and the current build work together, whichever takes which role."""
+
+import pytest
+from support.verbs import done
+
+from compat.builds import PASSPHRASE, RELEASE, ROOT, TIMEOUT_S, Device, python, sql, until
+from compat.generate import ATTACH, NOTES
+from compat.test_stored_data import READ_ONLY
+
+
+@pytest.fixture(params=["release-first", "current-first"])
+def builds(request, build_of):
+    release = build_of(RELEASE)
+    return (release, ROOT) if request.param == "release-first" else (ROOT, release)
+
+
+def titles(device):
+    return dict(sql(device.home / "meshnode.db", "SELECT id, title FROM notes"))
+
+
+def test_pairing_sync_and_bundles(builds, tmp_path):
+    host, guest = Device(tmp_path / "host", builds[0]), Device(tmp_path / "guest", builds[1])
+    host.run("init", "--name", "host")
+    host.run(*NOTES)
+    host.run("put", "notes", "id=early", "title=backlog")
+    with host.running() as address:
+        guest.run("join", host.json("invite")["invite"], "--yes", "--name", "guest")
+        guest.run(*NOTES)
+        with guest.running(address):
+            until(lambda: titles(guest) == {"early": "backlog"})
+            guest.run("rm", "notes", "id=early")
+            host.run("put", "notes", "id=live", "title=Milk")
+            for device in (host, guest):
+                device.run("wait", "--all", "--timeout", TIMEOUT_S // 2)
+            assert titles(host) == titles(guest) == {"live": "Milk"}
+            host.run("verify", "guest")
+    host.run("put", "notes", "id=live", "title=by bundle")
+    host.run("export-events", tmp_path / "bundle", "--for", "guest")
+    guest.run("import-events", tmp_path / "bundle")
+    assert titles(guest) == {"live": "by bundle"}
+    guest.run("check")
+
+
+def test_commands_and_attached_apps_use_a_running_node_of_the_other_version(builds, unpack, tmp_path):
+    unpack("format-6")
+    node, client = (Device(tmp_path / "laptop", build) for build in builds)
+    with node.running():
+        client.run("put", "notes", "id=new", "title=Milk")
+        assert titles(node)["new"] == "Milk"
+        assert client.json("status")["running"]
+        assert python(client.build, "-c", ATTACH, tmp_path / "attached.db", node.home, "task").split() == ["task"]
+        for command in READ_ONLY:
+            done(node.home, *command.split())
+    node.run("check")
+
+
+def test_the_release_opens_keys_that_the_current_build_protected(build_of, tmp_path):
+    old, new = Device(tmp_path / "home", build_of(RELEASE)), Device(tmp_path / "home")
+    old.run("init")
+    plain = (old.home / "site.key").read_bytes()
+    new.run("identity", "protect", "--new-passphrase-fd", "0", stdin=PASSPHRASE)
+    old.run("identity", "unprotect", "--passphrase-fd", "0", stdin=PASSPHRASE)
+    assert (old.home / "site.key").read_bytes() == plain
