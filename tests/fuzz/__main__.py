@@ -18,10 +18,10 @@ def fuzz(name, seconds, scratch):
     """Fuzz one target. libFuzzer ends the process, with a non-zero status after a finding."""
     import atheris
 
-    from fuzz.mutator import mutate
-
     tempfile.tempdir = scratch
     with atheris.instrument_imports(include=["meshnode"]):
+        from fuzz.mutator import mutate
+
         target = importlib.import_module(f"fuzz.targets.{name}")
     corpus = OUTPUT / name / "corpus"
     corpus.mkdir(parents=True, exist_ok=True)

@@ -1,9 +1,13 @@
 """A structure-aware mutator: byte mutations alone rarely leave deterministic CBOR valid."""
 
 import random
+from contextlib import suppress
 
 import atheris
 import cbor2
+
+from meshnode.codec import cbor
+from meshnode.errors import CodecError
 
 INTEGERS = [0, 1, -1, 255, 2**16, 2**32, 2**48, 2**63 - 1, 2**63, 2**64 - 1, -(2**63), -(2**64)]
 VALUES = [*INTEGERS, None, True, False, -0.0, 1.5, 1e308, "", "*", "\0", "é\"'", "x" * 300, b"", bytes(16), [], {}]
@@ -13,13 +17,11 @@ def mutate(data, max_size, seed):
     """Change one value inside `data` if it is CBOR. Otherwise, and one time in four, mutate its bytes."""
     rng = random.Random(seed)
     if rng.random() < 0.75:
-        try:
-            root = [cbor2.loads(data)]
-            if cbor2.dumps(root[0], canonical=True) == data:
-                _change(*rng.choice(list(_slots(root))), rng)
+        with suppress(CodecError):
+            root = [cbor.decode_untrusted(data)]
+            _change(*rng.choice(list(_slots(root))), rng)
+            if root:
                 return cbor2.dumps(root[0], canonical=True)[:max_size]
-        except (cbor2.CBORError, ValueError, TypeError, LookupError, RecursionError):
-            pass
     return atheris.Mutate(data, max_size)
 
 
