@@ -64,10 +64,7 @@ def write_mesh(folder, build, number):
     if number >= 5:
         adopt(desk)
     commands = ["status", "peers", "digest", "rows notes"] + (["members", "conflicts", "events"] if number >= 4 else [])
-    expected = {command: desk.json(*command.split()) for command in commands}
-    if number >= 5:
-        sql(desk.home / "app.db", "INSERT INTO items VALUES ('unsigned', 0.1)")
-    return expected
+    return {command: desk.json(*command.split()) for command in commands}
 
 
 def write_vault(vault):
@@ -81,6 +78,7 @@ def adopt(device):
     sql(database, "CREATE TABLE items (id TEXT PRIMARY KEY, value)")
     sql(database, "INSERT INTO items VALUES ('signed', x'00ff')")
     device.run("adopt", database)
+    sql(database, "INSERT INTO items VALUES ('unsigned', 0.1)")
     # A relative path lets the home be unpacked anywhere.
     config.write_text(re.sub(r"(?m)^database = .*", 'database = "app.db"', config.read_text()))
 

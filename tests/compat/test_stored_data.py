@@ -76,7 +76,6 @@ def test_migration_keeps_everything_and_unsent_writes_arrive(number, unpack, tmp
     expected, desk, laptop = unpack(f"format-{number}"), tmp_path / "desk", tmp_path / "laptop"
     done(desk, "table", "class", "notes", "shared")  # a write that changes no row
     if number >= 5:  # that write also signed the pending SQL write to `items`, whose rows are compared below
-        expected["status"]["rows"] += 1
         expected["status"]["events"] += 1
         for everything, notes in (("digest", "digest notes"), ("events", "events --table notes")):
             expected[notes] = [each for each in expected.pop(everything) if each["table"] == "notes"]
