@@ -97,6 +97,13 @@ CONFLICT_VALUE_BYTES = 4 * KIB  # a value that the ledger keeps itself; a larger
 CONFLICT_LIST_BYTES = 8 * MIB  # of keys and values in one list of conflicts; against a member that writes large ones
 TAKEN_RANGES = 256  # ranges of our log of which it is remembered by when one peer had them
 REQUESTS_PER_PEER = 64  # unanswered requests kept for one peer
+REPORT_BYTES = 768 * 1024  # one progress report; a node stores one per member
+REPORT_GROUPS = 4096  # groups in one progress report
+REPORT_RECORDS = 4096  # membership records in one progress report
+REPORT_SITES = 1024  # members whose progress is exchanged on one connection; against invented sites
+REPORT_QUEUE_BYTES = 8 * MIB  # one peer's reports that await verification; against a flood
+REPORT_BURST = 10  # reports that a node may sign in quick succession
+REPORT_INTERVAL_MS = 5_000  # milliseconds between two reports after such a burst
 TOLD_GROUPS_PER_PEER = 16_384  # groups of which one peer's watermarks are remembered; against one that invents groups
 
 # --- Transport.

@@ -113,6 +113,8 @@ class PeerView(View, frozen=True, kw_only=True):
     groups_ahead: int = 0  # in which this node is behind it
     groups: list[GroupView] = []  # the largest gaps of both, those of unknown size first
     groups_more: int = 0  # beyond those
+    reported_ms: int | None = None  # when its signed progress report arrived, if these figures come from one
+    via: str = ""  # name of the member that relayed that report
 
 
 class Status(View, frozen=True, kw_only=True):
