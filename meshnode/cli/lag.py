@@ -22,6 +22,9 @@ def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     """A line for each peer that is behind, and one for each that this node is behind of."""
     for peer in peers:
         told = "" if peer.linked or peer.told_ms is None else f" (told {ago(peer.told_ms)})"
+        if peer.via and peer.reported_ms is not None:
+            state = "not in sync" if peer.behind or peer.ahead else "up to date"
+            yield f"{_label(peer)}: {state}, reported through {printable(peer.via)} {ago(peer.reported_ms)}"
         if peer.groups_behind:
             most = _most(peer, "behind", "of which it told nothing")
             if peer.behind or peer.unconfirmed:

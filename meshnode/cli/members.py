@@ -11,8 +11,8 @@ from datetime import UTC, datetime
 from typing import Any
 
 from meshnode.cli import connect
-from meshnode.cli.output import print_many, print_table
-from meshnode.node.memberviews import MemberView
+from meshnode.cli.output import print_many, print_table, printable
+from meshnode.node.memberviews import MemberView, RecordView
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -26,7 +26,21 @@ def run(options: argparse.Namespace) -> int:
         print_many(views, options.output)
     else:
         print_table([_row(view) for view in views])
+        for view in views:
+            print_acknowledgements(view)
     return 0
+
+
+def print_acknowledgements(view: MemberView | RecordView) -> None:
+    """Print which members have acknowledged a device's retirement and which have not."""
+    subject = f"Retirement of {printable(view.name)!r} ({view.short})"
+    if view.acknowledged:
+        print(f"{subject} acknowledged by: {printable(', '.join(view.acknowledged))}.")
+    if view.unacknowledged:
+        print(
+            f"{subject} not yet acknowledged by: {printable(', '.join(view.unacknowledged))}. "
+            "They may still sync with the retired device."
+        )
 
 
 async def _members(options: argparse.Namespace) -> Sequence[MemberView]:
@@ -50,6 +64,8 @@ def _row(view: MemberView) -> dict[str, Any]:
 def _seen(view: MemberView) -> str:
     if view.linked:
         return "linked"
+    if view.via:
+        return f"through {view.via}"
     return "never" if view.last_seen_ms is None else _minute(view.last_seen_ms)
 
 

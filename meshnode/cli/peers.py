@@ -1,6 +1,7 @@
 """Show the other members of the mesh, linked or not.
 
 `behind` counts the events here that a member has not acknowledged, `ahead` what it told of and is not here yet.
+For a member that is not linked, `via` names the member that relayed its signed progress report.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_many
 from meshnode.node.views import PeerView
 
-_SHOWN = ("short", "name", "role", "linked", "address", "behind", "ahead", "note")
+_SHOWN = ("short", "name", "role", "linked", "address", "behind", "ahead", "via", "note")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:

@@ -13,6 +13,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.model.comparison import TableTold
 from meshnode.model.hlc import Hlc
+from meshnode.model.report import Version
 
 VERSION: Final = 1
 EPOCH_BYTES: Final = 8
@@ -30,7 +31,8 @@ FEATURE_COVERING: Final = "covering"  # a table may be asked for without its his
 FEATURE_LIVE: Final = "live"
 FEATURE_OFFER: Final = "offer"
 FEATURE_VERIFY: Final = "verify"
-FEATURES: Final = (FEATURE_DEFLATE, FEATURE_COVERING, FEATURE_LIVE, FEATURE_OFFER, FEATURE_VERIFY)
+FEATURE_PROGRESS: Final = "progress"
+FEATURES: Final = (FEATURE_DEFLATE, FEATURE_COVERING, FEATURE_LIVE, FEATURE_OFFER, FEATURE_VERIFY, FEATURE_PROGRESS)
 """What this implementation lists in its hello."""
 
 WHAT_TABLE: Final = "table"
@@ -132,6 +134,13 @@ class Links(Frame, frozen=True, tag="links"):
     """The sites that its sender is linked to at present, besides the peer itself (feature `offer`)."""
 
     sites: tuple[bytes, ...]
+
+
+class Progress(Frame, frozen=True, tag="progress"):
+    """Versions of the progress reports that the sender has, and reports that the peer lacks (feature `progress`)."""
+
+    have: dict[bytes, Version]
+    reports: tuple[bytes, ...]
 
 
 class Compare(Frame, frozen=True, tag="compare"):
@@ -304,7 +313,7 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
 
 
 CompareFrame: TypeAlias = Compare | CompareAsk | CompareTell | CompareEnd
-ControlFrame: TypeAlias = Introduce | Hello | Ack | Nak | Watermarks | Links | Request | CompareFrame | Bye
+ControlFrame: TypeAlias = Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Request | CompareFrame | Bye
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired
 NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelcome

@@ -29,6 +29,7 @@ from meshnode.limits import (
     LINKED_SITES,
     NAME_BYTES,
     OFFER_EVENTS,
+    REPORT_SITES,
 )
 from meshnode.model import frame_fields_untrusted as fields
 from meshnode.model import frames, nearby
@@ -36,6 +37,7 @@ from meshnode.model.compare_untrusted import COMPARE_FRAMES
 from meshnode.model.deflate import inflate_untrusted
 from meshnode.model.frame_fields_untrusted import Read
 from meshnode.model.offered import offered_untrusted
+from meshnode.model.report import ID_BYTES, Version
 from meshnode.model.site import SITE_BYTES
 
 NO_FEATURES: Final[frozenset[str]] = frozenset()
@@ -154,6 +156,21 @@ def _ack(value: dict[str, Any]) -> frames.Ack:
     return ack
 
 
+def _report_version(value: Any) -> Version:
+    if type(value) is not list or len(value) != 2:
+        raise ProtocolError("not a pair of sequence number and digest")
+    return Version(fields.u64(value[0]), fields.byte_string(0, ID_BYTES)(value[1]))
+
+
+def _reports(value: Any) -> tuple[bytes, ...]:
+    if len(fields.byte_strings(value)) > REPORT_SITES:
+        raise ProtocolError(f"more than {REPORT_SITES} entries", CloseCode.LIMIT)
+    return tuple(value)
+
+
+_PROGRESS: Final = fields.struct(
+    frames.Progress, {"have": fields.mapping(_SITE, _report_version, REPORT_SITES), "reports": _reports}
+)
 _CONTROL: Final[Mapping[str, Read]] = {
     "introduce": fields.struct(frames.Introduce, {"records": lambda value: tuple(fields.byte_strings(value))}),
     "hello": _hello,
@@ -170,6 +187,7 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, Read]]] = {
         "links": fields.struct(frames.Links, {"sites": _ascending(_SITE, LINKED_SITES)}),
     },
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
+    frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
 }
 _EVENTS: Final[Mapping[str, Read]] = {
     "open": fields.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),

@@ -28,7 +28,7 @@ from meshnode.model.delivery import (
     StagedFrame,
     Told,
 )
-from meshnode.model.frames import CompareFrame, Hello, Request
+from meshnode.model.frames import CompareFrame, Hello, Progress, Request
 from meshnode.model.logevent import LogEvent, log_event
 from meshnode.model.site import short_text
 from meshnode.net.endpoint_ports import FULL_THERE, TOO_MANY_PEERS
@@ -47,6 +47,7 @@ from meshnode.sync.effects import (
     PeerBye,
     PeerCompares,
     PeerHello,
+    PeerProgress,
     PeerWatermarks,
     Resend,
     RolledBack,
@@ -133,6 +134,7 @@ class Hooks:
     rolled_back: Callable[[PeerDriver], None]  # a peer knows later events of this site than are here
     compared: Callable[[PeerDriver, CompareFrame], None]  # a frame of a comparison; ProtocolError ends the link
     own_end: Callable[[PeerDriver], None]  # a peer showed that this device was retired
+    progress: Callable[[PeerDriver, Progress], None]  # ProtocolError ends the link
 
 
 class PeerDriver:
@@ -203,6 +205,10 @@ class PeerDriver:
         """Say this in a comparison."""
         self._carry_out(self.session.compare(frame))
 
+    def progress(self, frame: Progress) -> None:
+        """Send progress reports."""
+        self._carry_out(self.session.progress(frame))
+
     def publish(self, allowed: bool) -> None:
         """Whether this node may offer anything."""
         self._carry_out(self.session.publish(allowed, self._now_ms()))
@@ -223,7 +229,10 @@ class PeerDriver:
     # --- bytes in
 
     def _control(self, data: bytes) -> None:
+        links = self.session.peer_links
         self._carry_out(self.session.control_untrusted(data, self._now_ms()))
+        if self.session.peer_links != links:
+            self._hooks.moved(self)  # the peer may now need reports that it used to get directly
         self._bound()
 
     def _events(self, data: bytes) -> None:
@@ -272,8 +281,8 @@ class PeerDriver:
                     self._hooks.moved(self)
                 case PeerHello():
                     self._greet(effect)
-                case PeerCompares(frame):
-                    self._compared_untrusted(frame)
+                case PeerCompares(frame) | PeerProgress(frame):
+                    self._dispatch_untrusted(frame)
                 case Notice(kind, text):
                     self._note(kind, text)
                 case Commit():
@@ -284,9 +293,12 @@ class PeerDriver:
                     self._spawn(self._work(effect))
         self._set_timer()
 
-    def _compared_untrusted(self, frame: CompareFrame) -> None:
+    def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
         try:
-            self._hooks.compared(self, frame)
+            if isinstance(frame, Progress):
+                self._hooks.progress(self, frame)
+            else:
+                self._hooks.compared(self, frame)
         except ProtocolError as error:
             self.link.close(error.code, str(error))
 

@@ -4,9 +4,11 @@ from __future__ import annotations
 
 import asyncio
 import os
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Container, Iterable
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
+
+import msgspec
 
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES
 from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch, own_key
@@ -22,6 +24,7 @@ from meshnode.node.memberviews import LeaveView, RecordView
 from meshnode.node.naming import Known, known_of, site_called
 from meshnode.node.passphrase import Passphrase
 from meshnode.node.recovery import read_recovery
+from meshnode.node.views import PeerView
 from meshnode.store.database import Tx
 
 if TYPE_CHECKING:  # of no use to who only reads
@@ -81,6 +84,16 @@ def leave(engine: Engine) -> LeaveView:
     view = _signed(engine, None, lambda context, tx: issue_retirement(context, tx, own_key(context).site, signer=None))
     assert view.cutoff is not None
     return LeaveView(site=view.site, short=view.short, name=view.name, cutoff=view.cutoff)
+
+
+def with_told(left: LeaveView, peers: Iterable[PeerView], told: Container[str]) -> LeaveView:
+    """Add the names of the members that know this device has left, and of those that do not."""
+    names = {peer.site: peer.name or peer.short for peer in peers if not peer.retired}
+    return msgspec.structs.replace(
+        left,
+        told=tuple(name for site, name in names.items() if site in told),
+        untold=tuple(name for site, name in names.items() if site not in told),
+    )
 
 
 def _signed(engine: Engine, recovery: SiteKey | None, issue: Callable[[Context, Tx], bytes]) -> RecordView:

@@ -26,6 +26,9 @@ class MemberView(View, frozen=True, kw_only=True):
     last_seen_ms: int | None = None
     address: str | None = None
     software: str = ""
+    via: str = ""  # name of the member that relayed its latest progress report
+    acknowledged: tuple[str, ...] = ()  # names of the other active members that have the retirement
+    unacknowledged: tuple[str, ...] = ()  # and of those that may still sync with the retired device
 
 
 class RecordView(View, frozen=True, kw_only=True):
@@ -42,6 +45,8 @@ class RecordView(View, frozen=True, kw_only=True):
     role: str = ""  # of a role
     cutoff: tuple[int, int] | None = None  # of a retirement
     lost: tuple[str, ...] = ()  # no members any more because of it: only the retired device had let them in
+    acknowledged: tuple[str, ...] = ()  # names of the other active members that have the retirement
+    unacknowledged: tuple[str, ...] = ()  # and of those that may still sync with the retired device
 
 
 class LeaveView(View, frozen=True, kw_only=True):
@@ -52,6 +57,7 @@ class LeaveView(View, frozen=True, kw_only=True):
     name: str
     cutoff: tuple[int, int]
     untold: tuple[str, ...] = ()  # members that have not heard of it yet
+    told: tuple[str, ...] = ()  # members that have, and will relay it to the others
 
 
 def only_authority(views: Sequence[MemberView]) -> MemberView | None:

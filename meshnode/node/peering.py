@@ -6,6 +6,8 @@ from collections.abc import Container, Mapping, Sequence
 from dataclasses import dataclass, field
 from math import inf
 
+import msgspec
+
 from meshnode.engine.offer import Filter
 from meshnode.errors import CorruptStateError
 from meshnode.model.delivery import PATH, GroupName, Told
@@ -15,11 +17,13 @@ from meshnode.model.membership import Membership
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.site import short_text, site_text
 from meshnode.node.groups import PeerGroups, lagging_views, peer_groups
+from meshnode.node.report_lag import ReportReader
 from meshnode.node.views import BehindView, LaggingView, PeerView, WaitResult
 from meshnode.store import peers, policies, told, watermarks
 from meshnode.store.backlog import Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
 from meshnode.store.database import Tx
 from meshnode.store.lagging import lagging
+from meshnode.store.reports import StoredReport
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +40,7 @@ class Heard:
     offered: Filter | None = None  # what it asked for; None: as its last hello on disk has it
     links: frozenset[bytes] = frozenset()  # whom it says it is linked to
     stopped: str = ""  # why our stream to it stands still
+    report_current: bool = False  # connected peers have no newer progress report of it
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +57,18 @@ class Mesh:
     policy: Policy
     classes: Mapping[tuple[str, str], TableClass]  # of the tables that are not simply shared
     now_ms: int
+    reports: ReportReader
+
+    def report_of(self, site: bytes) -> StoredReport | None:
+        """Return another active member's progress report. For a connected member only its acks count."""
+        if site == self.own or self.heard.get(site, Heard()).linked or self.membership.retired(site) is not None:
+            return None
+        return self.reports.get(site)
+
+    def relay_of(self, site: bytes) -> str:
+        """Return the name of the member that relayed that report, or an empty string."""
+        stored = self.report_of(site)
+        return self.name_of(stored.via) if stored is not None and stored.via is not None else ""
 
     def name_of(self, site: bytes) -> str:
         """What people call a site."""
@@ -88,7 +105,8 @@ def read_mesh(tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, 
     words.pop(own, None)
     applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     policy, classes = policies.read(tx), policies.classes(tx)
-    return Mesh(tx, membership, own, heard, peers.all_heard(tx), applied, words, policy, classes, now_ms)
+    reports = ReportReader(tx, membership, applied, now_ms)
+    return Mesh(tx, membership, own, heard, peers.all_heard(tx), applied, words, policy, classes, now_ms, reports)
 
 
 def offered_to(tx: Tx, site: bytes, heard: Heard) -> Filter:
@@ -99,7 +117,9 @@ def offered_to(tx: Tx, site: bytes, heard: Heard) -> Filter:
 def peer_views(mesh: Mesh) -> list[PeerView]:
     """The other members in site order."""
     kept = peers.addresses(mesh.tx)
-    return [_peer_view(mesh, member, kept.get(member.site, [])) for member in mesh.others()]
+    return [
+        _with_report(mesh, member.site, _peer_view(mesh, member, kept.get(member.site, []))) for member in mesh.others()
+    ]
 
 
 def lagging_now(mesh: Mesh) -> list[LaggingView]:
@@ -152,6 +172,33 @@ def _peer_view(mesh: Mesh, member: Member, addresses: Sequence[str]) -> PeerView
     )
 
 
+def _with_report(mesh: Mesh, site: bytes, view: PeerView) -> PeerView:
+    """Replace the figures from a member's acks with those from its report, if that is newer or confirms more."""
+    stored = mesh.report_of(site)
+    if stored is None or view.stuck:
+        return view
+    lag = mesh.reports.lag(stored)
+    ahead = lag.ahead
+    if not mesh.reports.overrides_acks(stored):
+        ahead = max(ahead, _ahead(mesh, site, mesh.heard.get(site, Heard())))
+        if (lag.behind, ahead) >= (view.behind + view.unconfirmed, view.ahead):
+            return view
+    groups = peer_groups(mesh.applied, lag.told, lambda *table: table in lag.tables, mesh.takes, mesh.name_of)
+    return msgspec.structs.replace(
+        view,
+        behind=lag.behind,
+        unconfirmed=0,
+        ahead=ahead,
+        told_ms=stored.received_ms,
+        groups_behind=groups.behind,
+        groups_ahead=groups.ahead,
+        groups=list(groups.shown),
+        groups_more=groups.behind + groups.ahead - len(groups.shown),
+        reported_ms=stored.received_ms,
+        via=mesh.relay_of(site),
+    )
+
+
 def _ahead(mesh: Mesh, site: bytes, heard: Heard) -> int:
     """Groups that this node takes in which the peer told of later events, and whether it authored something else."""
     newest = {} if heard.newest is None else {site: heard.newest}
@@ -184,6 +231,8 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
 
 def _behind(view: PeerView) -> BehindView:
     reasons = [] if view.linked else ["not linked"]
+    if view.via:
+        reasons.append(f"last reported through {view.via}")
     if view.behind:
         reasons.append(f"{view.behind} of ours not acknowledged")
     if view.unconfirmed:

@@ -6,11 +6,12 @@ from meshnode.engine.membership import stored_records
 from meshnode.model.issuing import NO_MEMBER_HERE, RETIRED_HERE, authorities, named
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
-from meshnode.model.record import Retirement
+from meshnode.model.record import Record, Retirement
 from meshnode.model.site import short_text, site_text
 from meshnode.node.home import Home
 from meshnode.node.memberviews import MemberView
 from meshnode.node.peering import Heard, Mesh
+from meshnode.node.retirement_acks import acknowledgements
 from meshnode.store import peers
 from meshnode.store.database import Tx
 
@@ -19,9 +20,9 @@ def member_views(mesh: Mesh) -> list[MemberView]:
     """Everybody who is or was a member: authorities by seniority, then the others as they came, then the retired."""
     standing = authorities(mesh.membership)
     ranks = {each.site: number for number, each in enumerate(standing, 1)}
-    enders, kept = _enders(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
+    retirements, kept = _retirements(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
     views = [
-        _view(mesh, each, ranks.get(each.site), enders.get(each.site), kept.get(each.site, []))
+        _view(mesh, each, ranks.get(each.site), retirements.get(each.site), kept.get(each.site, []))
         for each in mesh.membership.members()
     ]
     return sorted(views, key=lambda each: (each.retired, each.seniority or len(views), each.since_ms, each.site))
@@ -50,8 +51,9 @@ def warnings_of(home: Home, membership: Membership, own: bytes) -> list[str]:
     return warnings
 
 
-def _view(mesh: Mesh, member: Member, rank: int | None, ender: bytes | None, kept: list[str]) -> MemberView:
+def _view(mesh: Mesh, member: Member, rank: int | None, retirement: Record | None, kept: list[str]) -> MemberView:
     row, heard = mesh.rows.get(member.site), mesh.heard.get(member.site, Heard())
+    acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(
         site=site_text(member.site),
         short=short_text(member.site),
@@ -64,11 +66,14 @@ def _view(mesh: Mesh, member: Member, rank: int | None, ender: bytes | None, kep
         since_ms=member.vouched_at.physical,
         retired=member.cutoff is not None,
         cutoff=None if member.cutoff is None else member.cutoff[:],
-        retired_by="" if ender is None else _name(mesh, ender),
+        retired_by="" if retirement is None else _name(mesh, retirement.signer),
         linked=heard.linked,
         last_seen_ms=mesh.now_ms if heard.linked else row.last_seen_ms if row else None,
         address=heard.address or (kept[0] if kept else None),
         software=row.software if row else "",
+        via=mesh.relay_of(member.site),
+        acknowledged=acknowledged,
+        unacknowledged=unacknowledged,
     )
 
 
@@ -76,10 +81,10 @@ def _name(mesh: Mesh, site: bytes) -> str:
     return "the recovery key" if site == mesh.membership.founder else mesh.name_of(site)
 
 
-def _enders(tx: Tx, membership: Membership) -> dict[bytes, bytes]:
-    """Of each retired site, who signed the retirement that set its cutoff."""
+def _retirements(tx: Tx, membership: Membership) -> dict[bytes, Record]:
+    """Return the record that set the cutoff of each retired site."""
     return {
-        record.body.site: record.signer
+        record.body.site: record
         for record in stored_records(tx)
         if isinstance(record.body, Retirement)
         and record.record_id in membership.counted

@@ -424,4 +424,26 @@ DROP TABLE meshnode_gate;
 DROP TRIGGER IF EXISTS meshnode_log_added;
 """
 
-MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6)
+_FORMAT_7 = """
+CREATE TABLE meshnode_reports (       -- the latest signed progress report of each member (store/reports.py)
+    site BLOB NOT NULL PRIMARY KEY,
+    via BLOB,
+    received_ms INTEGER NOT NULL,
+    cursor_sum INTEGER NOT NULL,
+    digest BLOB NOT NULL,
+    report BLOB NOT NULL
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time (store/logsums.py)
+    chunk INTEGER NOT NULL,
+    chunk_events INTEGER NOT NULL,    -- events in the whole chunk when it was summed
+    site_no INTEGER NOT NULL,
+    table_no INTEGER NOT NULL,
+    events INTEGER NOT NULL,
+    checksum INTEGER NOT NULL,
+    physical INTEGER NOT NULL,        -- of the newest event
+    PRIMARY KEY (chunk, site_no, table_no)
+) WITHOUT ROWID;
+"""
+
+MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7)

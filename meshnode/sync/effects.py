@@ -12,7 +12,7 @@ from typing import Literal, TypeAlias
 from meshnode.errors import CloseCode
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.delivery import Adopt, Received, Settlement
-from meshnode.model.frames import CompareFrame, Hello, Request, WatermarkEntry
+from meshnode.model.frames import CompareFrame, Hello, Progress, Request, WatermarkEntry
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 
@@ -131,6 +131,13 @@ class PeerCompares:
 
 
 @dataclass(frozen=True, slots=True)
+class PeerProgress:
+    """A frame for the node's `sync.gossip` (feature `progress`); it does not affect delivery."""
+
+    frame: Progress
+
+
+@dataclass(frozen=True, slots=True)
 class PeerBye:
     """The peer is leaving; nothing further is sent to it."""
 
@@ -167,6 +174,7 @@ Effect: TypeAlias = (
     | RolledBack
     | PeerWatermarks
     | PeerCompares
+    | PeerProgress
     | PeerBye
     | Notice
     | Close

@@ -9,7 +9,7 @@ from meshnode.model.metering import OTHER, Counts
 
 RECEIVED: Final = "received"
 SENT: Final = "sent"
-_CONTROL: Final = ("hello", "introduce", "ack", "nak", "watermarks", "links", "request", "bye")
+_CONTROL: Final = ("hello", "introduce", "ack", "nak", "watermarks", "links", "progress", "request", "bye")
 _EVENTS: Final = ("open", "batch", "live", "offer", "records", "answered")
 KINDS: Final = frozenset((*_CONTROL, *_EVENTS))
 _AT = 3  # of a frame's CBOR: behind the head of the map and the key "t", which is the first of them in every frame

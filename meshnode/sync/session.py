@@ -25,15 +25,18 @@ from meshnode.model.frames import (
     FEATURE_COVERING,
     FEATURE_LIVE,
     FEATURE_OFFER,
+    FEATURE_PROGRESS,
     FEATURE_VERIFY,
     Ack,
     Bye,
     CompareFrame,
+    ControlFrame,
     Hello,
     Introduce,
     Links,
     Nak,
     Open,
+    Progress,
     Request,
     WatermarkEntry,
     Watermarks,
@@ -50,6 +53,7 @@ from meshnode.sync.effects import (
     PeerBye,
     PeerCompares,
     PeerHello,
+    PeerProgress,
     PeerWatermarks,
     RolledBack,
     SendControl,
@@ -238,6 +242,10 @@ class Session:
         """Say this in a comparison."""
         return [said(message)] if self.compares and not self._dead else []
 
+    def progress(self, message: Progress) -> list[Effect]:
+        """Send progress reports, if the peer agreed to the feature."""
+        return [said(message)] if FEATURE_PROGRESS in self._features and not self._dead else []
+
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Whether this node may offer anything (profile §8: not while it does not know which copy it is)."""
         self._held = not allowed
@@ -318,6 +326,10 @@ class Session:
             return self._hello_untrusted(message, now_ms)
         if self.hello is None:
             raise ProtocolError("the hello comes first")
+        return self._message_untrusted(message, now_ms)
+
+    def _message_untrusted(self, message: ControlFrame, now_ms: int) -> list[Effect]:
+        """Handle a control frame that follows the hello."""
         if isinstance(message, CompareFrame):
             return [PeerCompares(message)]
         match message:
@@ -332,6 +344,8 @@ class Session:
                 return self._watermarks_untrusted(message, now_ms)
             case Links():
                 self._sending().linked_to(frozenset(message.sites))
+            case Progress():
+                return [PeerProgress(message)]
             case Bye():
                 self._leaving = True
                 return [PeerBye(message.code, message.reason)]
