@@ -27,7 +27,10 @@ def run(options: argparse.Namespace) -> int:
         return 0
     print(f"This device, {printable(view.name)!r} ({view.short}), has left the mesh; its rows can still be read.")
     if view.untold:
-        print(f"Not told yet: {printable(', '.join(view.untold))}. Let `meshnode up` run until one of them is linked.")
+        advice = "Let `meshnode up` run until one of them is linked."
+        if view.told:
+            advice = f"They will learn of it through {printable(', '.join(view.told))}."
+        print(f"Not told yet: {printable(', '.join(view.untold))}. {advice}")
     return 0
 
 

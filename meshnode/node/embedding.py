@@ -23,7 +23,8 @@ class Embedding(TypedTables, LocalNode):
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
         """Until a member, by name or site id, has all that this node holds and this node all of its; or every member.
 
-        What a member has, only it can say: one that was not linked since this node came online is waited for.
+        What a member has, only it can say: one that was not linked since this node came online is waited for,
+        unless a linked member relays its signed progress report.
         BehindError after `timeout_s` seconds, which says who is behind and why; NotFoundError where there is no such
         member.
         """
@@ -53,7 +54,9 @@ class Embedding(TypedTables, LocalNode):
         while True:
             rung, begun = self.storage.changed.listen(), loop.time()
             heard = {site_text(site) for site, each in self._heard().items() if each.offered is not None}
+            current = {site_text(site) for site, each in self._heard().items() if each.report_current}
             views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
+            heard |= {view.site for view in views if view.via and view.site in current}
             unsure = {view.site for view in views} - heard if greeted else set()
             # That a peer's newest event is here says nothing of the rest: only the peer can.
             unsure |= {site_text(site) for site, each in self._heard().items() if each.linked and each.awaits_backlog}

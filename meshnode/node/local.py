@@ -4,11 +4,9 @@ from __future__ import annotations
 
 import asyncio
 import secrets
-from collections.abc import AsyncIterator, Callable, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import TypeVar
-
-import msgspec
 
 from meshnode.engine import identity, retention
 from meshnode.engine.engine import Engine
@@ -35,6 +33,7 @@ from meshnode.node.letting_in import LettingIn
 from meshnode.node.memberviews import LeaveView, RecordView
 from meshnode.node.moved import refuse_moved, take_back
 from meshnode.node.projecting import Projecting
+from meshnode.node.retirement_acks import await_acknowledgements
 from meshnode.node.storage import Storage, wall_ms
 from meshnode.node.syncviews import SyncRequest
 from meshnode.node.transacting import Transacting
@@ -244,12 +243,13 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     ) -> RecordView:
         """End a member."""
         key = await members.recovery_signer(recovery, passphrase)
-        return await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        record = await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        return await await_acknowledgements(record, self.members, self.storage.changed)
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         """Retire this very device; without a running node nobody hears of it yet."""
         left = await self._sign(members.leave)
-        return msgspec.structs.replace(left, untold=await self._untold())
+        return members.with_told(left, await self.peers(), ())
 
     async def set_online(self, online: bool) -> None:
         """Only a running node has links."""
@@ -283,10 +283,6 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def _sign(self, job: Callable[[Engine], T]) -> T:
         """Records are stored: a running node tells them now, and judges its links by them."""
         return await self._write(job)
-
-    async def _untold(self, told: Container[str] = ()) -> tuple[str, ...]:
-        waiting = [view for view in await self.peers() if not view.retired and view.site not in told]
-        return tuple(view.name or view.short for view in waiting)
 
     async def _wake(self, sites: Sequence[bytes]) -> None:
         """Only a running node has cycles."""

@@ -87,11 +87,11 @@ def kept(mesh: Mesh) -> Kept:
     tx = mesh.tx
     events, held = queries.event_counts(tx)
     tables = reading.table_views(tx)
-    lag_ms = {}
-    for member in mesh.others()[:PEERS_SHOWN]:
+    lag_ms, peers = {}, peer_views(mesh)[:PEERS_SHOWN]
+    for member, peer in zip(mesh.others(), peers, strict=False):
         offered = offered_to(tx, member.site, mesh.heard.get(member.site, _NO_HEARD))
         oldest = None
-        if member.cutoff is None:
+        if member.cutoff is None and (peer.behind or peer.reported_ms is None):
             oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)
         lag_ms[member.site.hex()] = 0 if oldest is None else max(mesh.now_ms - oldest, 0)
     return Kept(
@@ -101,7 +101,7 @@ def kept(mesh: Mesh) -> Kept:
         tables=len(tables),
         notices=queries.notice_count(tx),
         conflicts=conflicts.open_ones(tx),
-        peers=peer_views(mesh)[:PEERS_SHOWN],
+        peers=peers,
         lag_ms=lag_ms,
     )
 

@@ -43,6 +43,7 @@ from meshnode.node.jobs import StoreJobs
 from meshnode.node.own_history import OwnHistory
 from meshnode.node.peering import Heard
 from meshnode.node.remembered import remembered
+from meshnode.node.report_exchange import ReportExchange
 from meshnode.node.settings import NetworkSettings
 from meshnode.node.storage import Storage, wall_ms
 from meshnode.node.views import HOW_TO_CHOOSE
@@ -68,6 +69,7 @@ class Network:
         self._storage = storage
         self._boot = secrets.token_bytes(BOOT_BYTES)
         self.comparisons = Comparisons(storage)
+        self._reports = ReportExchange(storage, lambda: self.publishing)
         self._hooks = Hooks(
             self._started,
             self._greeted,
@@ -77,6 +79,7 @@ class Network:
             self._rolled_back,
             self.comparisons.heard_untrusted,
             self._own_end,
+            self._reports.receive_untrusted,
         )
         self._drivers: dict[Link, PeerDriver] = {}
         self._leaving: set[PeerDriver] = set()  # their links ended, jobs of theirs may still be under way
@@ -112,6 +115,7 @@ class Network:
         self._met = set(kept.met)
         self._answer_until = kept.answer_until
         await self.membership_changed()
+        self._spawn(self._reports.run())
         self._finder.start(self._endpoint, self._members(), kept.addresses)
 
     async def _listen(self) -> Endpoint:
@@ -143,6 +147,7 @@ class Network:
 
     async def stop(self, code: CloseCode, reason: str) -> None:
         """Say goodbye to everybody and give the port back; jobs under way finish."""
+        await self._reports.flush()
         for driver in list(self._drivers.values()):
             driver.goodbye(code, reason)
         await self._finder.stop()
@@ -175,7 +180,8 @@ class Network:
         """What is known of each peer beyond the database, as it is now: any thread may read it."""
         for driver in self.live():
             self._remember(driver)
-        return dict(self._heard)
+        current = self._reports.gossip.current_sites()
+        return self._heard | {site: replace(self._heard.get(site, Heard()), report_current=True) for site in current}
 
     # --- what the node tells
 
@@ -321,6 +327,7 @@ class Network:
             self._came_from(driver)
         self._heard[driver.peer] = Heard(newest=hello.max_hlc.get(driver.peer))
         self._tell_links()
+        self._reports.connected(driver)
         self._moved(driver)
 
     def _came_from(self, driver: PeerDriver) -> None:
@@ -346,6 +353,7 @@ class Network:
     def _ended(self, driver: PeerDriver, ending: Ending) -> None:
         self._remember(driver)
         self.comparisons.ended(driver)
+        self._reports.disconnected(driver)
         self._storage.meter.link_ends.add(ending.name, ending.by)
         self._drivers.pop(driver.link, None)
         self._leaving.add(driver)

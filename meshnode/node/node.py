@@ -331,7 +331,7 @@ class Node(Embedding, Reloading, LocalNode):
             told = self._network.turned_away_by if self._network is not None else frozenset()
             patience = end - loop.time()
             if self._linked() <= told or patience <= 0 or self._ended():
-                return msgspec.structs.replace(left, untold=await self._untold(set(map(site_text, told))))
+                return members.with_told(left, await self.peers(), set(map(site_text, told)))
             await Bell.wait(rung, min(patience, WAIT_LOOK_S))
 
     async def verify(

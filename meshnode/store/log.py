@@ -230,6 +230,7 @@ def remove(tx: Tx, positions: Iterable[int]) -> None:
 def label(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Make the columns of a row those of its event again."""
     tx.log_touched = True
+    tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> logcounts.CHUNK_BITS,))
     tx.execute(
         "UPDATE meshnode_log SET site_no = ?, physical = ?, logical = ?, id_prefix = ?, table_no = ?"
         " WHERE position = ?",
