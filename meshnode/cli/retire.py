@@ -13,6 +13,7 @@ import argparse
 
 from meshnode.cli import connect
 from meshnode.cli.evict import time_ms
+from meshnode.cli.members import print_acknowledgements
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.questions import LAST, add_yes, require_yes
 from meshnode.cli.recovery import add_recovery, recovery_of
@@ -53,6 +54,7 @@ def run(options: argparse.Namespace) -> int:
         print_one(view, options.output)
         return 0
     print(f"{printable(view.name)!r} ({view.short}) is retired, by {printable(view.by)}.")
+    print_acknowledgements(view)
     if view.lost:
         print(
             f"No members any more, since it alone had let them in: {printable(', '.join(view.lost))}. "
