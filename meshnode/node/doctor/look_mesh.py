@@ -32,10 +32,15 @@ async def look_at_links(patient: Patient) -> LinkFacts:
         others = [Reach(peer.name, False, "") for peer in status.peers if not peer.retired]
         return LinkFacts(False, members=tuple(others))
     found = await patient.answering.discover(seconds=0)
+    relays = {peer.short: peer.via for peer in status.peers if not peer.behind and not peer.ahead}
     return LinkFacts(
         True,
         status.online,
-        tuple(Reach(f"{m.name} ({m.short})", m.linked, m.dial.why) for m in found.members if not m.retired),
+        tuple(
+            Reach(f"{m.name} ({m.short})", m.linked, m.dial.why, relays.get(m.short, ""))
+            for m in found.members
+            if not m.retired
+        ),
         tuple(Reach(peer.address, peer.dial.state == "linked", peer.dial.why) for peer in found.peers),
         status.retired,
     )

@@ -80,6 +80,7 @@ class Reach:
     who: str
     linked: bool
     why: str
+    via: str = ""  # the member through which it reported that it is up to date
 
 
 @dataclass(frozen=True, slots=True)
@@ -102,11 +103,16 @@ def judge_links(facts: LinkFacts) -> list[FindingView]:
     todo = "is it on, and in reach? see `interfaces` and `mdns`"
     if facts.retired:
         todo = "no member links with a device that was retired: see `membership`"
+    connected = any(each.linked for each in facts.members)
+    relayed = [each for each in facts.members if each.via and connected]
     findings = [
         warned("links", f"no link to {each.who}: {each.why}", todo)
         for each in (*facts.members, *facts.peers)
-        if not each.linked
+        if not each.linked and each not in relayed
     ]
+    if relayed and not findings:
+        names = [f"{each.who} through {each.via}" for each in relayed]
+        return passed("links", f"every member is linked or up to date through another: {listed(names)}")
     if not facts.members and not findings:
         return passed("links", "no other member yet: `meshnode invite` lets one in")
     return or_passed("links", findings, f"linked to {counted_text(len(facts.members), 'other')}, to all")
