@@ -99,7 +99,7 @@ def standing_of(peer: PeerView) -> Standing:
     if peer.stuck:
         return Standing("bad", "stands still")
     if not peer.linked:
-        return Standing("idle", "not linked")
+        return Standing("idle", "relayed" if peer.via else "not linked")
     if peer.behind or peer.ahead:
         return Standing("warn", "catching up")
     if peer.groups_behind or peer.groups_ahead:

@@ -28,6 +28,8 @@ def standing_of(member: MemberView) -> State:
         return State("good", "this device")
     if member.linked:
         return State("good", "linked")
+    if member.via:
+        return State("idle", "relayed")
     if member.last_seen_ms is None:
         return State("warn", "let in, not seen yet")
     return State("idle", "not linked")
