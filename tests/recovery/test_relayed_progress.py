@@ -1,0 +1,264 @@
+"""`wait`, `peers` and `members` for members that are reached only through others, on real nodes."""
+
+import shutil
+from contextlib import asynccontextmanager
+from itertools import pairwise
+
+import pytest
+from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, linked, loopback, note, until
+
+from meshnode import Node, join
+from meshnode.cli.lag import peer_lines
+from meshnode.cli.members import print_acknowledgements
+from meshnode.engine import reporting
+from meshnode.model.frames import FEATURE_PROGRESS, FEATURES
+from meshnode.model.report import Arrival, ReportJob, sign_report, table_tag
+from meshnode.node import network
+from meshnode.node.reads import open_reading
+from meshnode.store import delivery, logcounts, logsums, reoffers, reports
+
+
+class Devices:
+    """Nodes that are offline except while two of them meet."""
+
+    def __init__(self, folder):
+        self.folder, self.nodes, self._configs = folder, {}, {}
+
+    async def create(self, names):
+        for name in names:  # each dials those before it
+            self._configs[name] = loopback(*(config.port for config in self._configs.values()), name=name)
+        first = await self.open(names[0])
+        await first.set_online(True)
+        for name in names[1:]:
+            await join(self.folder / name, (await first.invite()).invite, name=name)
+        await first.set_online(False)
+        nodes = [first, *[await self.open(name) for name in names[1:]]]
+        await add_notes(*nodes)
+        return nodes
+
+    async def open(self, name):
+        node = self.nodes[name] = await Node(self.folder / name, config=self._configs[name]).__aenter__()
+        await node.set_online(False)
+        return node
+
+
+@pytest.fixture
+async def devices(tmp_path):
+    devices = Devices(tmp_path)
+    yield devices
+    for node in devices.nodes.values():
+        await node.close()
+
+
+def site(node):
+    return node.storage.engine.context.site
+
+
+async def stored(node):
+    return {key: each.signed for key, each in (await node.storage.read(reports.read_all)).items()}
+
+
+@asynccontextmanager
+async def together(one, other):
+    for node in sorted((one, other), key=lambda each: each.home.path):
+        await node.set_online(True)
+    await linked(one, other)
+    for node in (one, other):
+        assert (await node.wait(timeout_s=PATIENCE_S, live_only=True)).complete
+    yield
+    for node in (other, one):
+        await node.set_online(False)
+
+
+async def carry(*route):
+    for one, other in pairwise(route):
+
+        async def exchanged(one=one, other=other):
+            ours = await stored(one)
+            return {site(one), site(other)} <= ours.keys() and ours == await stored(other)
+
+        async with together(one, other):
+            await until(other, exchanged)
+
+
+async def peer(node, name):
+    return next(view for view in await node.peers() if view.name == name)
+
+
+async def member(node, name):
+    return next(view for view in await node.members() if view.name == name)
+
+
+async def write(node, *numbers, table=TABLE):
+    await node.import_rows(table, [note(number) for number in numbers])
+
+
+async def deliver(node, about, data):
+    job = ReportJob((Arrival(about, site(node), data, relayed=True),), refresh=False)
+    await node.storage.write(lambda engine: reporting.update_reports(engine.context, job))
+
+
+async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
+    a, b, c, d = await devices.create("abcd")
+    await write(a, 1, 2)
+    await carry(a, b, c, d)
+    assert not (await a.wait(timeout_s=0)).complete
+    await c.close()
+    await carry(await devices.open("c"), b, a)
+
+    assert (await a.wait(timeout_s=0)).complete
+    view = await peer(a, "d")
+    assert (view.behind, view.groups_behind, view.via) == (0, 0, "b")
+    assert next(peer_lines([view])).startswith("d: up to date, reported through b")
+    assert [(state.cursor, state.record_cursor) for state in await a.sync_state("d")] == [(0, 0)]
+    async with together(a, b):
+        await a.wait_synced("d")
+        assert "up to date through another" in str(await a.doctor(["links"]))
+
+    await write(a, 3)
+    await a.close()
+    async with open_reading(a.home) as stopped:
+        assert (await peer(stopped, "d")).behind == 1
+
+
+async def test_a_member_that_stops_right_after_syncing_leaves_a_report(devices):
+    a, b, c = await devices.create("abc")
+    await write(a, 1)
+    await carry(a, b)
+    async with together(b, c):
+        pass
+    await carry(b, a)
+    assert (await a.wait(timeout_s=0)).complete
+
+
+async def test_a_restore_overrides_earlier_acks_and_replayed_reports(devices, tmp_path):
+    a, b, c = await devices.create("abc")
+    await carry(a, b)
+    await c.close()
+    shutil.copytree(tmp_path / "c", tmp_path / "backup")
+    c = await devices.open("c")
+    await write(a, 1, 2)
+    await carry(a, c)
+    context, last = c.storage.engine.context, (await stored(c))[site(c)]
+    year_ahead = sign_report(context.key, context.mesh_id, last.version.sequence + 365 * 86_400_000, last.content)
+    for node in (a, b):
+        await deliver(node, site(c), year_ahead.data)
+    assert (await peer(a, "c")).behind == 0
+
+    await c.close()
+    shutil.rmtree(tmp_path / "c")
+    (tmp_path / "backup").rename(tmp_path / "c")
+    c = await devices.open("c")
+    await carry(b, c)
+    await carry(b, a)
+    await deliver(a, site(c), year_ahead.data)
+    assert (await peer(a, "c")).behind == 2
+
+    await carry(b, c, b, a)
+    assert (await a.wait(timeout_s=0)).complete
+
+
+async def test_a_relay_cannot_sign_for_another_member(devices):
+    a, b, c = await devices.create("abc")
+    await carry(a, b)
+    await deliver(a, site(c), (await stored(b))[site(b)].data.replace(site(b), site(c), 1))
+    assert site(c) not in await stored(a)
+    assert await a.notices(kind="bad-signature")
+
+
+async def test_tables_that_a_member_declines_or_lacks_are_not_waited_for(devices):
+    a, b, c = await devices.create("abc")
+    for table in ("unwanted", "diary", "only_on_a"):
+        await a.add_table(table, KEY, COLUMNS)
+        await write(a, 1, table=table)
+    for table in ("diary", "secret"):
+        await c.add_table(table, KEY, COLUMNS)
+        await c.classify(table, "private")
+        await write(c, 2, table=table)
+    await c.set_policy("scope", ["*.*", "!main.unwanted"])
+    await carry(a, b, c, b, a)
+
+    assert (await a.wait(timeout_s=0)).complete
+    assert [group.table for group in (await peer(a, "c")).groups] == ["only_on_a"]  # held there, not applied
+    data = (await stored(a))[site(c)].data
+    assert table_tag(a.storage.engine.context.mesh_id, "main", "secret") not in data
+    assert not any(name in data for name in (b"secret", b"diary", b"only_on_a"))
+
+
+async def test_events_that_the_relay_does_not_carry_are_waited_for(devices):
+    a, b, c = await devices.create("abc")
+    await b.set_policy("scope", ["main.other"])
+    await write(a, 1, 2, 3)
+    await write(c, 4)
+    await carry(a, b, c, b, a)
+    assert [(each.name, each.behind, each.ahead) for each in (await a.wait(timeout_s=0)).behind] == [("c", 3, 1)]
+
+
+async def test_history_compacted_on_the_relay_is_not_waited_for(devices):
+    a, b, c = await devices.create("abc")
+    for title in ("first", "second"):
+        await a.import_rows(TABLE, [note(1, title)])
+    await carry(a, b)
+    await b.compact()
+    await carry(b, c, b, a)
+    assert (await c.status()).events == 1
+    assert (await a.wait(timeout_s=0)).complete
+
+
+async def test_cached_sums_follow_removals_from_the_log(devices):
+    (a,) = await devices.create("a")
+
+    def skip_to_next_chunk(engine):
+        with engine.context.transaction():
+            engine.context.next_position += 1 << logcounts.CHUNK_BITS
+
+    await write(a, 1, 2)
+    await a.storage.write(skip_to_next_chunk)
+    await write(a, 3)
+
+    def check(tx):
+        uncached = logsums.by_group(tx)
+        assert logsums.update_cache(tx)
+        assert tx.execute("SELECT events FROM meshnode_log_sums").fetchall() == [(2,)]
+        assert logsums.by_group(tx) == uncached
+        for position, left in ((1, 2), (2, 1)):
+            tx.execute("DELETE FROM meshnode_log WHERE position = ?", (position,))
+            assert [each.events for each in logsums.by_group(tx).values()] == [left]
+
+    await a.storage.write(lambda engine: engine.context.transact(check))
+
+
+async def test_a_retirement_is_acknowledged_directly_and_through_reports(devices, capsys):
+    a, b, c, _ = await devices.create("abcd")
+    async with together(a, b):
+        record = await a.retire("d")
+    assert (record.acknowledged, record.unacknowledged) == (("b",), ("c",))
+    print_acknowledgements(record)
+    assert "not yet acknowledged by: c." in capsys.readouterr().out
+
+    await carry(b, c, b, a)
+    retired = await member(a, "d")
+    assert (retired.acknowledged, retired.unacknowledged) == (("b", "c"), ())
+
+
+async def test_acks_count_without_reports_unless_the_record_was_rejected(devices, monkeypatch):
+    monkeypatch.setattr(network, "FEATURES", tuple(each for each in FEATURES if each != FEATURE_PROGRESS))
+    a, b, _, _ = await devices.create("abcd")
+    await a.retire("d")
+    async with together(a, b):
+        assert (await member(a, "d")).acknowledged == ("b",)
+    assert await stored(a) == await stored(b) == {}
+
+    def reject(tx):
+        last = tx.execute("SELECT max(position) FROM meshnode_records").fetchone()
+        reoffers.add(tx, delivery.streams(tx)[0], reoffers.RECORD, last, waiting=True)
+
+    await a.storage.write(lambda engine: engine.context.transact(reject))
+    assert (await member(a, "d")).unacknowledged == ("b", "c")
+
+
+async def test_leave_names_the_member_that_will_relay_it(devices):
+    a, b, _ = await devices.create("abc")
+    async with together(a, b):
+        left = await b.leave()
+    assert (left.told, left.untold) == (("a",), ("c",))
