@@ -18,7 +18,7 @@ from meshnode.engine.verify import verify_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
 from meshnode.limits import INTRODUCE_S
 from meshnode.model.delivery import PATH, Committed
-from meshnode.model.frames import Batch, Live
+from meshnode.model.frames import FEATURE_PROGRESS, Batch, Live, Progress
 from meshnode.sync.effects import (
     Advance,
     Close,
@@ -28,6 +28,7 @@ from meshnode.sync.effects import (
     Notice,
     PeerBye,
     PeerHello,
+    PeerProgress,
     PeerWatermarks,
     RolledBack,
     SendControl,
@@ -92,6 +93,10 @@ class End:
         """Whom this node is linked to changed."""
         self._carry_out(self.session.linked(self.process.linked_to, self._now_ms))
 
+    def progress(self, frame: Progress) -> None:
+        """Send progress reports."""
+        self._carry_out(self.session.progress(frame))
+
     def ask(self) -> None:
         """Send what this node asks of the peer by now."""
         context, peer = self.process.context, self.peer.site
@@ -125,6 +130,8 @@ class End:
                     self._greeted(effect)
                 case Notice(kind, text):
                     self._note(kind, text)
+                case PeerProgress(frame):
+                    self.process.reports.gossip.receive_untrusted(self.peer.site, frame)
                 case PeerWatermarks() | PeerBye():
                     pass
                 case Introduced(records):
@@ -179,6 +186,8 @@ class End:
     def _greeted(self, hello: PeerHello) -> None:
         self.lane = Lane(self.process.context, self.peer.site, Filter(hello.scope, hello.features))
         self._submit("hello", lambda: self._keep(hello), lambda _: None)
+        if FEATURE_PROGRESS in hello.features:
+            self.process.reports.gossip.connected(self.peer.site)
         self.process.met.add(self.peer.site)
         self.process.unknown_to.discard(self.peer.site)
         self.process.tell_links()

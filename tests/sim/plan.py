@@ -55,6 +55,7 @@ class Plan:
     mixed: bool = False  # whether some devices are older ones, now and then, which list fewer features
     offer_wait_ms: int = OFFER_WAIT_MS  # that an event waits for its author before it is offered
     trouble: tuple[tuple[str, int], ...]  # what goes wrong, and how often (`trouble.Trouble`)
+    reports: bool = False  # whether nodes exchange progress reports, which never affect delivery
     accident: str = ""  # a module of `sim.accidents`
 
     @property

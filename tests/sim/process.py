@@ -30,6 +30,7 @@ from meshnode.sync.effects import Commit
 from meshnode.sync.greeting import Greeting
 from sim.end import End
 from sim.network import Side
+from sim.reports import Reports
 from sim.schedule import MS, SECOND, Timer
 from sim.writer import Failed, Writer
 
@@ -70,6 +71,7 @@ class Process:
         self.writer = Writer(
             node.world.schedule, node.chance.branch(f"writer {node.boots}"), job_us=node.job_us, sync_us=node.sync_us
         )
+        self.reports = Reports(self)
         self._boot = node.random_bytes(8)
         self._following = False
         self._rolled_back_by: set[bytes] = set()
@@ -90,6 +92,8 @@ class Process:
             self.context.transact(lambda tx: add_records(self.context, tx, self.node.shown, peer=None))
         take_policy(self.context, Policy(self.node.scope))
         self._introduce_as(self._shown())
+        if self.node.world.plan.reports:
+            self.reports.schedule_round()
 
     # --- time and jobs
 
@@ -192,6 +196,7 @@ class Process:
         """A link ended."""
         if self.ends.get(end.peer.site) is end:
             del self.ends[end.peer.site]
+            self.reports.gossip.disconnected(end.peer.site)
             self.tell_links()
         self._asked.discard(end.peer.site)
 

@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from meshnode.model.frames import FEATURE_COVERING, FEATURES
+from meshnode.model.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES
 from sim import accidents
 from sim.bundles import Bundles
 from sim.chance import Chance
@@ -122,7 +122,8 @@ class World:
     @property
     def features(self) -> tuple[str, ...]:
         """What honest members may list."""
-        return tuple(each for each in FEATURES if each != FEATURE_COVERING or not self.plan.keeps_history)
+        optional = {FEATURE_COVERING: not self.plan.keeps_history, FEATURE_PROGRESS: self.plan.reports}
+        return tuple(each for each in FEATURES if optional.get(each, True))
 
     def features_of(self, node: Node) -> tuple[str, ...]:
         """What one lists from its last start on: in some runs there are older versions, put in place and taken back."""
