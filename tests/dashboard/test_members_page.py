@@ -152,6 +152,20 @@ def test_a_member_is_retired_by_keys_alone_and_whom_it_let_in_only_by_a_further_
         assert node.signed == [("retirement", lap.site)]
 
 
+def test_acknowledgements_of_a_retirement_and_relays_are_shown(browser: Browser) -> None:
+    node = crowd(3)
+    lost = msgspec.structs.replace(
+        node.members_now[1], retired=True, acknowledged=("nas",), unacknowledged=("<b>shed",)
+    )
+    far = msgspec.structs.replace(node.members_now[2], linked=False, via="nas")
+    node.members_now[1:3] = [lost, far]
+    with Served(node) as served, visiting(browser, served) as (page, _):
+        page.goto(f"{served.origin}/members?device={lost.site}")
+        expect(page.locator(f"#member-{lost.site}")).to_contain_text("not yet acknowledged by <b>shed")
+        expect(page.locator(".device dt:text-is('Acknowledged by') + dd")).to_have_text("nas")
+        expect(page.locator(f"#member-{far.site}")).to_contain_text("through nas")
+
+
 def tab_to(page: Page, name: str) -> None:
     """As somebody without a mouse gets there."""
     said = "document.activeElement.getAttribute('aria-label') || document.activeElement.textContent.trim()"
