@@ -99,7 +99,7 @@ class Gossip:
             self._arrivals.setdefault((arrival.peer, arrival.site), arrival)
 
     def frame_for(self, peer: bytes, linked: Container[bytes]) -> Progress | None:
-        """Return the next frame for a peer, without the reports of members that it is `linked` to itself."""
+        """Return the next frame for a peer, without the reports of members that both sides are `linked` to."""
         state = self._peers.get(peer)
         if state is None:
             return None
@@ -109,7 +109,9 @@ class Gossip:
         reports, room = [], REPORT_BYTES
         for site, report in self._reports.items():
             wanted = site in state.announced and report.version > state.has.get(site, report.version)
-            if wanted and site not in linked and len(report.data) <= room:
+            # The peer's link alone is not enough: a report from before a restore must find its way back to its signer.
+            redundant = site in linked and site in self._peers
+            if wanted and not redundant and len(report.data) <= room:
                 have[site] = state.has[site] = report.version
                 reports.append(report.data)
                 room -= len(report.data)

@@ -70,9 +70,15 @@ def test_a_suspected_copy_signs_nothing(gossip):
 def test_a_report_is_relayed_once_to_a_peer_that_knows_its_member_and_is_not_linked_to_it(gossip):
     assert gossip.frame_for(B, ()) is None
     gossip.receive_untrusted(B, Progress({C: NO_VERSION}, ()))
+    gossip.connected(C)
     assert gossip.frame_for(B, {C}) is None
     assert gossip.frame_for(B, ()).reports == (OF_C.data,)
     assert gossip.frame_for(B, ()) is None
+
+
+def test_a_report_travels_back_towards_a_signer_that_may_have_lost_it(gossip):
+    gossip.receive_untrusted(B, Progress({C: NO_VERSION}, ()))
+    assert gossip.frame_for(B, {C}).reports == (OF_C.data,)
 
 
 def test_a_peer_cannot_fill_memory(gossip):
