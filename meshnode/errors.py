@@ -5,6 +5,9 @@ from __future__ import annotations
 from enum import IntEnum
 
 
+REPAIR_ADVICE = "run `meshnode check --repair`"
+
+
 class CloseCode(IntEnum):
     """Application close codes of a QUIC connection (profile §7)."""
 

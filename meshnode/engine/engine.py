@@ -15,7 +15,7 @@ from meshnode.engine.registry import TableSpec
 from meshnode.engine.together import commit_together
 from meshnode.engine.verify import Checked, verify_untrusted
 from meshnode.engine.write import LocalChange, write_changes
-from meshnode.errors import StoreError
+from meshnode.errors import REPAIR_ADVICE, StoreError
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, site_id_of
@@ -69,7 +69,7 @@ class Engine:
         if copy is not None:
             raise StoreError(f"the database {database.path} is an attached app's copy, and no node's own")
         if site is None:
-            raise StoreError(f"the database {database.path} holds no node: restore it from a backup")
+            raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
         if key is not None and site != site_id_of(key.public_key):
             raise StoreError(f"the database {database.path} belongs to another site than the key beside it")
         return cls._start(database, env, key, load)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING
 from meshnode import limits
 from meshnode.codec.cose import Envelope, check_signature
 from meshnode.codec.digest import blake3_256
-from meshnode.errors import CorruptStateError, EnvelopeError, MalformedError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError, MalformedError
 from meshnode.model.hlc import beyond_skew
 from meshnode.model.introduction import introduction, proof_of_end, walk_untrusted
 from meshnode.model.membership import Membership, walk
@@ -102,7 +102,9 @@ def stored_records(tx: Tx) -> list[Record]:
     try:
         return [parse_record_untrusted(split_record_untrusted(data), data) for _, data in rows.verified(tx)]
     except EnvelopeError as error:
-        raise CorruptStateError(f"a membership record in the database cannot be read: {error}") from error
+        raise CorruptStateError(
+            f"a membership record in the database cannot be read: {error}; {REPAIR_ADVICE}"
+        ) from error
 
 
 class _Batch:

@@ -27,7 +27,7 @@ if TYPE_CHECKING:  # libsodium is on no reading verb's start-up path
 
 
 SECTOR_BYTES = 512  # the least page of SQLite: every database, encrypted or not, is a multiple of it
-NO_DATABASE_HERE = "restore it and the keys from one backup, or join again in a new home"
+NO_DATABASE_HERE = "run `meshnode check --repair`, or `meshnode restore FILE`"
 
 
 @dataclass(frozen=True, slots=True)
@@ -86,7 +86,7 @@ def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
     try:
         sqlcipher()
     except UsageError as error:
-        raise StoreError(
+        raise DamagedError(
             f"{path} is an encrypted database, or none at all: {error} to open it, else {NO_DATABASE_HERE}"
         ) from error
     file = encrypted_file(path, home.site_key() if key is None else key)

@@ -32,7 +32,7 @@ def read_key(path: Path, passphrase: Passphrase) -> SiteKey:
             return SiteKey.from_seed(private_from_cose(data))
         return SiteKey.from_seed(passphrase.open(path, lambda said: pkcs8.open_seed(data, said), _entry(data)))
     except CodecError as error:
-        raise IdentityError(f"{path} is not a site key: restore it from a backup") from error
+        raise IdentityError(f"{path} is not a site key: restore it from a backup (`meshnode restore FILE`)") from error
 
 
 def write_key(path: Path, seed: bytes, passphrase: bytes | None, entry: str | None = None) -> None:
@@ -72,4 +72,6 @@ def _read(path: Path) -> bytes:
     try:
         return read_private(path, _KEY_FILE_BYTES)
     except NotFoundError as error:
-        raise IdentityError(f"the key file {path} is missing: restore it from a backup") from error
+        raise IdentityError(
+            f"the key file {path} is missing: restore it from a backup (`meshnode restore FILE`)"
+        ) from error

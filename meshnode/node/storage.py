@@ -76,8 +76,8 @@ class Storage:
         """The database of a node; without a site key it is only read. StoreError where it cannot be used."""
         if not file.path.exists():
             raise StoreError(
-                f"the database {file.path} is missing: restore it from a backup, set `database` of config.toml back "
-                "where that names another place, or join again in a new home"
+                f"the database {file.path} is missing: if it was moved, set `database` of config.toml to its path; "
+                "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )
         if key is None:
             storage = cls(file, None)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from meshnode.codec.digest import DIGEST_BYTES
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import BUNDLES_KEPT
 from meshnode.model.bundle import BUNDLE_PATH
 from meshnode.model.frames import EPOCH_BYTES, REQUEST_ID_BYTES
@@ -71,7 +71,7 @@ def bundled_to(tx: Tx) -> int:
     if known is None:
         return 0
     if type(known) is not int:
-        raise CorruptStateError("how far bundles reached cannot be read from the database")
+        raise CorruptStateError(f"how far bundles reached cannot be read from the database; {REPAIR_ADVICE}")
     return known
 
 
@@ -130,8 +130,6 @@ def _read(row: tuple[Any, ...]) -> Written:
         or len(answers) % REQUEST_ID_BYTES
         or any(type(number) is not int or number < 0 for number in (last_no, start, cursor, record_cursor))
     ):
-        raise CorruptStateError(
-            "what is kept of a bundle that this node wrote cannot be read: restore the database from a backup"
-        )
+        raise CorruptStateError(f"the stored state of an exported bundle cannot be read: {REPAIR_ADVICE}")
     ids = [answers[at : at + REQUEST_ID_BYTES] for at in range(0, len(answers), REQUEST_ID_BYTES)]
     return Written(site_no, epoch, last_no, digest, start, cursor, record_cursor, tuple(ids))

@@ -19,7 +19,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import KEY_COLUMNS
 from meshnode.store.affinity import Affinity
 from meshnode.store.database import Tx, UnreadableText
@@ -163,7 +163,9 @@ def unpack_place(place: bytes) -> list[Any]:
     try:
         return [UnreadableText(value) if text else value for text, value in _decode(place)]
     except msgspec.DecodeError as error:
-        raise CorruptStateError(f"how far an adopted table was read cannot be read: {error}") from error
+        raise CorruptStateError(
+            f"how far an adopted table was read cannot be read: {error}; {REPAIR_ADVICE}"
+        ) from error
 
 
 def has_keyless(tx: Tx, destination: Destination) -> bool:

@@ -13,7 +13,7 @@ from typing import Final, NamedTuple, TypeAlias
 import msgspec
 
 from meshnode.codec.digest import blake3_256
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store import meta
 from meshnode.store.database import Tx
 
@@ -58,7 +58,9 @@ def read_seen(tx: Tx) -> Catalog | None:
     try:
         return None if stored is None else _decode(stored)
     except msgspec.DecodeError as error:
-        raise CorruptStateError(f"the schema that was last seen cannot be read from the database: {error}") from error
+        raise CorruptStateError(
+            f"the schema that was last seen cannot be read from the database: {error}; {REPAIR_ADVICE}"
+        ) from error
 
 
 def write_seen(tx: Tx, catalog: Catalog) -> None:

@@ -11,7 +11,7 @@ from typing import Any, Final, NamedTuple, TypeAlias
 import msgspec
 
 from meshnode.codec import cbor
-from meshnode.errors import CodecError, CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.merge.rows import clock_groups
 from meshnode.model.comparison import ABSENT, MISSING, SHOWN, WITHHELD
 from meshnode.model.hlc import RANK_BYTES, Rank
@@ -120,7 +120,9 @@ class ComparedTable:
         try:
             clocks = clock_groups([state for _, state, _ in found])
         except (msgspec.DecodeError, TypeError) as error:
-            raise CorruptStateError(f"the clocks of rows in the database cannot be read: {error}") from error
+            raise CorruptStateError(
+                f"the clocks of rows in the database cannot be read: {error}; {REPAIR_ADVICE}"
+            ) from error
         if self._kept is not None:
             clocks = [(tombstone, _restricted(groups, self._kept)) for tombstone, groups in clocks]
         for _, groups in clocks:

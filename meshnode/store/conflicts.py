@@ -11,7 +11,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 
 from meshnode.codec import cbor
-from meshnode.errors import CodecError, CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import RANK_BYTES, Rank
@@ -242,7 +242,7 @@ def _conflict(row: Sequence[Any]) -> Conflict:
             change,
         )
     except (CodecError, ValueError) as error:
-        raise CorruptStateError(f"a conflict in the database cannot be read: {error}") from error
+        raise CorruptStateError(f"a conflict in the database cannot be read: {error}; {REPAIR_ADVICE}") from error
 
 
 def _side(rank: Rank, packed: bytes | None) -> Side:

@@ -14,7 +14,7 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any, Final
 
-from meshnode.errors import DamagedError, NoRoomError, NotAllowedError, StoreError
+from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
 from meshnode.store.trouble import trouble
 
 KEY_BYTES: Final = 32
@@ -135,7 +135,7 @@ def unreadable(path: Path, error: Exception, key: bytes | None) -> StoreError:
         return found
     return DamagedError(
         f"cannot open the database {path}: {error}; it is damaged, or encrypted under another key than the site key of "
-        "this home: restore both from the same backup"
+        f"this home: {REPAIR_ADVICE}, or `meshnode restore FILE`"
     )
 
 

@@ -13,7 +13,7 @@ from typing import Any, Final, NoReturn, Protocol
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
-from meshnode.errors import CodecError, CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.model.delivery import OutboundStream, Replaced, Staged, StagedFrame
 from meshnode.model.frames import EPOCH_BYTES, REQUEST_ID_BYTES
 from meshnode.model.site import short_text
@@ -56,7 +56,7 @@ class Stream:
         """Stop: what is stored of this stream cannot be read."""
         raise CorruptStateError(
             f"{what} for peer {short_text(self.peer)} over {self.path} cannot be read: nothing more moves on that "
-            "stream. Restore the database from a backup, or remove the peer's delivery state on purpose"
+            f"stream. To restart it, {REPAIR_ADVICE}"
         )
 
 

@@ -11,7 +11,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store import meta
 from meshnode.store.database import Tx
 
@@ -56,4 +56,6 @@ def _read(tx: Tx) -> list[Epoch]:
     try:
         return [] if stored is None else _decode(stored)
     except msgspec.DecodeError as error:
-        raise CorruptStateError(f"the epochs of the changes cannot be read from the database: {error}") from error
+        raise CorruptStateError(
+            f"the epochs of the changes cannot be read from the database: {error}; {REPAIR_ADVICE}"
+        ) from error

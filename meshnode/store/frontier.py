@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import COUNTER_MAX, FRONTIER_SITES
 from meshnode.store.database import Tx
 
@@ -16,7 +16,7 @@ def read(tx: Tx) -> dict[bytes, int]:
     """Every slot."""
     slots: dict[bytes, int] = dict(tx.execute("SELECT site, counter FROM meshnode_frontier").fetchall())
     if any(type(counter) is not int or counter < 0 for counter in slots.values()):
-        raise CorruptStateError("the causal frontier in the database cannot be read")
+        raise CorruptStateError(f"the causal frontier in the database cannot be read; {REPAIR_ADVICE}")
     return slots
 
 

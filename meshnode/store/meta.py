@@ -5,7 +5,7 @@ from __future__ import annotations
 import struct
 from typing import Any, Final
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.database import Tx
 
@@ -33,7 +33,7 @@ def read_bytes(tx: Tx, name: str) -> bytes:
     """A value that must be there as a byte string."""
     value = read(tx, name)
     if not isinstance(value, bytes):
-        raise CorruptStateError(f"the database holds no usable {name}: restore it from a backup or join the mesh again")
+        raise CorruptStateError(f"the database holds no usable {name}: {REPAIR_ADVICE}")
     return value
 
 
@@ -53,7 +53,7 @@ def read_counter(tx: Tx, name: str) -> int:
     if value is None:
         return 1
     if not isinstance(value, int):
-        raise CorruptStateError(f"the counter {name} in the database cannot be read")
+        raise CorruptStateError(f"the counter {name} in the database cannot be read; {REPAIR_ADVICE}")
     return value
 
 
@@ -63,7 +63,7 @@ def read_clock(tx: Tx) -> Hlc:
     if value is None:
         return ZERO
     if not isinstance(value, bytes) or len(value) != _PAIR.size:
-        raise CorruptStateError("the clock in the database cannot be read")
+        raise CorruptStateError(f"the clock in the database cannot be read; {REPAIR_ADVICE}")
     return Hlc(*_PAIR.unpack(value))
 
 

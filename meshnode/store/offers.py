@@ -8,7 +8,7 @@ from itertools import takewhile
 from typing import Final, NamedTuple
 
 from meshnode.codec.digest import blake3_256
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import BATCH_BYTES, BATCH_EVENTS, MIB
 from meshnode.model.hlc import Hlc
 from meshnode.store import log, removed
@@ -209,7 +209,7 @@ def _checked_record(position: int, record: object, record_id: object) -> bytes:
     if type(record) is not bytes or blake3_256(record) != record_id:
         raise CorruptStateError(
             f"the membership record at position {position} cannot be read: streams that have to carry it stop there. "
-            "Restore the database from a backup"
+            f"To continue, {REPAIR_ADVICE}"
         )
     return record
 

@@ -8,7 +8,7 @@ from __future__ import annotations
 from typing import Any, Final
 
 from meshnode.codec import cbor
-from meshnode.errors import CodecError, CorruptStateError, ProtocolError
+from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError, ProtocolError
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.store import meta
@@ -30,7 +30,7 @@ def read(tx: Reads) -> Policy:
         return Policy(Scope(tuple(scope)), bool(replicate), int(days))
     except (CodecError, ProtocolError, TypeError, ValueError) as error:
         raise CorruptStateError(
-            "the policy in the database cannot be read: nothing is staged or applied. Restore it from a backup"
+            f"the policy in the database cannot be read, so nothing is staged or applied: {REPAIR_ADVICE}"
         ) from error
 
 

@@ -7,7 +7,7 @@ from typing import Final, TypeAlias
 
 import msgspec
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import RowState
 from meshnode.store.database import Tx
 
@@ -35,7 +35,9 @@ def unpack_state(stored: bytes) -> RowState:
     try:
         return RowState.unpack(stored)
     except msgspec.DecodeError as error:
-        raise CorruptStateError(f"the clocks of a row in the database cannot be read: {error}") from error
+        raise CorruptStateError(
+            f"the clocks of a row in the database cannot be read: {error}; {REPAIR_ADVICE}"
+        ) from error
 
 
 def save(tx: Tx, rows: Iterable[StoredRow]) -> None:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from meshnode.errors import CorruptStateError
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store.database import Tx
 from meshnode.store.tables import Column, Destination
 
@@ -59,7 +59,9 @@ def read(tx: Tx, table_no: int) -> tuple[Shape | None, Progress | None]:
     try:
         return (None if shape is None else _shape(shape)), (None if progress is None else _progress(progress))
     except msgspec.DecodeError as error:
-        raise CorruptStateError(f"the shape of a table in the database cannot be read: {error}") from error
+        raise CorruptStateError(
+            f"the shape of a table in the database cannot be read: {error}; {REPAIR_ADVICE}"
+        ) from error
 
 
 def write_shape(tx: Tx, table_no: int, shape: Shape) -> None:

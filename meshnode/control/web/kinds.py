@@ -37,7 +37,8 @@ KINDS: Final[Mapping[str, Kind]] = {
     "quota": Kind("One device brings more than is kept for it", "Add the tables that its events wait for: see Tables."),
     "hlc-reuse": Kind(
         "One device wrote two events with one clock",
-        "Its home was copied, or restored from a backup: keep one of the two, and join the other anew.",
+        "Its home was copied, or restored from a backup: run `meshnode identity resume` on the copy to keep, and "
+        "`meshnode identity renew INVITE` on the other.",
     ),
     "malformed": Kind("Something that is no event was sent", _UPDATE),
     "unknown-signer": Kind("Events of a device that is no member", "If it should be one, let it in: see Members."),
