@@ -40,6 +40,7 @@ def begin(context: Context, tx: Tx, destination: Destination) -> None:
         capture.watch(tx, destination)
         catalog.write_seen(tx, catalog.read_now(tx))
     if destination.no not in context.adopted:
+        tx.manifest_touched = True
         _look_again(context, tx, destination.no)
 
 

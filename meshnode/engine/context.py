@@ -69,6 +69,7 @@ class Context:
         self.shared = SharedBatches()
         self.coverages: dict[tuple[str, str], Coverage] = {}  # by (schema, table), what backfills walk through
         self.commits = 0
+        self.after_commit: Callable[[Tx], None] = lambda _tx: None
         self.before_commit: Callable[[], None] | None = None  # does further jobs in the next transaction
         self._joined: Tx | None = None  # that transaction, while it does
         self._load_membership = load_membership
@@ -117,6 +118,7 @@ class Context:
             if not self._membership_saved and self._kept_membership is not None:
                 self.set_membership(self._kept_membership)  # whoever reads it meanwhile takes nobody for a member
             raise
+        self.after_commit(tx)
 
     def transact(self, work: Callable[[Tx], T]) -> T:
         """Run `work` in one transaction, again if a trigger of the application undid all of it by RAISE(ROLLBACK).

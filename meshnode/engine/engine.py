@@ -9,6 +9,7 @@ from meshnode.engine import capture, growth, registry, takeback, untried
 from meshnode.engine.adopt import adopt_rows
 from meshnode.engine.context import Context, LoadMembership
 from meshnode.engine.environment import Environment
+from meshnode.engine.manifest import ManifestKeeper
 from meshnode.engine.membership import load_membership
 from meshnode.engine.policy import NOBODY
 from meshnode.engine.registry import TableSpec
@@ -66,10 +67,10 @@ class Engine:
         with database.transaction() as tx:
             schema.migrate(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)
-        if copy is not None:
-            raise StoreError(f"the database {database.path} is an attached app's copy, and no node's own")
-        if site is None:
-            raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
+            if copy is not None:
+                raise StoreError(f"the database {database.path} is an attached app's copy, and no node's own")
+            if site is None:  # inside the transaction, so that no empty tables are left behind
+                raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
         if key is not None and site != site_id_of(key.public_key):
             raise StoreError(f"the database {database.path} belongs to another site than the key beside it")
         return cls._start(database, env, key, load)
@@ -79,6 +80,8 @@ class Engine:
         context = Context(database, env, key, load)
         context.settle = lambda tx, keys: capture.settle(context, tx, keys)
         context.on_schema_change = lambda tx: _follow(context, tx)
+        if key is not None and env.manifests is not None:
+            context.after_commit = ManifestKeeper(context, key, env.manifests).committed
         context.transact(lambda tx: _begin(context, tx))
         return cls(context)
 

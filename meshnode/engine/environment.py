@@ -5,8 +5,12 @@ from __future__ import annotations
 from collections.abc import Callable
 from dataclasses import dataclass
 from types import ModuleType
+from typing import TYPE_CHECKING
 
 from meshnode.store.database import Fault, no_fault
+
+if TYPE_CHECKING:
+    from meshnode.engine.manifest import ManifestStore
 
 
 @dataclass(frozen=True, slots=True)
@@ -21,3 +25,5 @@ class Environment:
     """The DB-API module: sqlite3, or one that encrypts."""
     fault: Fault = no_fault
     """Called with a statement or point name before it happens; a test stops the node there."""
+    manifests: ManifestStore | None = None
+    """Where the state needed to rebuild a lost database is kept."""

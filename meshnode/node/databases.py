@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import os
 import sqlite3
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from types import ModuleType
 from typing import TYPE_CHECKING, Any
@@ -37,6 +37,7 @@ class DatabaseFile:
     path: Path
     sqlite: ModuleType = sqlite3
     key: bytes | None = field(default=None, repr=False)
+    manifest: Path | None = None  # set for the live database of a home
 
     def writer(self, timing: Timing | None = None) -> Database:
         """The writing connection."""
@@ -73,7 +74,13 @@ def is_encrypted(path: Path) -> bool:
 
 def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
     """The home's database as it is; the site key is read where it is encrypted, unless the caller has it."""
+    return replace(_detect(home, key), manifest=home.manifest_path)
+
+
+def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
     path = home.database_path
+    if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
+        raise DamagedError(f"the database {path} is empty and holds no node: {NO_DATABASE_HERE}")
     if not is_encrypted(path):
         if home.encrypt and home.founded and path.exists():
             raise StoreError(

@@ -97,7 +97,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
             return await super().check()
         from meshnode.node.checking import repaired  # of no use to most verbs
 
-        report = await repaired(self.storage, self._membership)
+        report = await repaired(self.storage, self._membership, self._reconnect)
         await self._ask()
         return report
 
@@ -276,6 +276,9 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         await self._policy_changed(
             await self.storage.write(lambda engine: take_policy(engine.context, policy, linked=linked))
         )
+
+    async def _reconnect(self) -> None:
+        """Reopen peer connections; a stopped node has none."""
 
     async def _resumed(self) -> None:
         """Only a running node publishes."""

@@ -6,7 +6,8 @@ import asyncio
 import gc
 import os
 import platform
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from contextlib import asynccontextmanager
 from dataclasses import replace
 from types import TracebackType
 from typing import Self, TypeVar, Unpack
@@ -38,7 +39,7 @@ from meshnode.node.identity import finish_renewal
 from meshnode.node.interfaces import addresses_of, selection_of
 from meshnode.node.keeping import keep_house
 from meshnode.node.local import LocalNode
-from meshnode.node.lock import LOCK_WAIT_S, HomeLock, lock_alone
+from meshnode.node.lock import LOCK_WAIT_S, HomeLock, holder_of, lock_alone
 from meshnode.node.memberviews import LeaveView
 from meshnode.node.metrics import Now, kept, link_numbers, metrics_of
 from meshnode.node.metricviews import MetricView
@@ -55,7 +56,7 @@ from meshnode.node.storage import Storage, wall_ms
 from meshnode.node.surroundings import MDNS_OFF, TOLD_OFF, Surroundings
 from meshnode.node.verifying import Verification, named_peer
 from meshnode.node.verifyviews import VerifyProgress, VerifyReport
-from meshnode.node.views import HOW_TO_CHOOSE, Status, parse_table
+from meshnode.node.views import HOW_TO_CHOOSE, CheckReport, Status, parse_table
 from meshnode.store.database import Tx
 
 T = TypeVar("T")
@@ -93,6 +94,7 @@ class Node(Embedding, Reloading, LocalNode):
         self._last_heard: Mapping[bytes, Heard] = {}
         self._chores: list[asyncio.Task[None]] = []
         self._nearby: PairingMode | None = None
+        self._repairing = asyncio.Lock()
 
     # --- life
 
@@ -175,7 +177,7 @@ class Node(Embedding, Reloading, LocalNode):
         refuse_moved(self.home)
         return self.home.site_key()
 
-    async def _open(self) -> None:
+    async def _open(self, *, online: bool = True) -> None:
         if not self.home.founded:
             await self._found()
         key = self._ready() if self.home.passphrase.may_ask else await to_the_end(self._ready)
@@ -195,18 +197,25 @@ class Node(Embedding, Reloading, LocalNode):
         )
         await self._put_in_force(config)
         self._started_ms = wall_ms()
-        await self._connect()
+        if online:
+            await self._connect()
         engine.context.silent = self._recovering
         self._chores = [
             asyncio.create_task(keep_house(self.storage), name="meshnode-house"),
             asyncio.create_task(sign_captured(self.storage, self._log_grew), name="meshnode-capture"),
             asyncio.create_task(self.watch_settings(), name="meshnode-settings"),
         ]
-        if not self._settings.publishing:
+        if online and not self._settings.publishing:
             await self._warn_of_copy()
 
     async def _shut(self) -> None:
         self._closed.set()
+        async with self._repairing:
+            await self._stop()
+        if self._lock is not None:
+            self._lock.release()
+
+    async def _stop(self) -> None:
         for chore in self._chores:
             chore.cancel()
         await asyncio.gather(*self._chores, return_exceptions=True)
@@ -214,8 +223,27 @@ class Node(Embedding, Reloading, LocalNode):
         if self._storage is not None:
             self._storage.changed.ring()
             await self._storage.close()
-        if self._lock is not None:
-            self._lock.release()
+
+    @asynccontextmanager
+    async def _suspended(self) -> AsyncIterator[None]:
+        """Close the network and the database, keeping the home's lock. The node ends if they cannot be reopened."""
+        async with self._switching:
+            online = self._network is not None
+            await self._stop()
+            try:
+                yield
+            finally:
+                try:
+                    await self._open(online=online)
+                except BaseException:
+                    self._closed.set()
+                    raise
+
+    async def _reconnect(self) -> None:
+        async with self._switching:
+            if self._network is not None:
+                await self._disconnect()
+                await self._connect()
 
     async def _connect(self) -> None:
         self._settings = replace(self._settings, publishing=await self._may_publish())
@@ -257,6 +285,23 @@ class Node(Embedding, Reloading, LocalNode):
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
             restart_required=list((await self._in_force()).pending),
         )
+
+    async def check(self, *, repair: bool = False) -> CheckReport:
+        """Check the database against its log, and optionally repair it.
+
+        An embedded node raises DamagedError if the file must be rebuilt, because its program may have the file open.
+        """
+        check, holder = super().check, holder_of(self.home.lock_path)
+        if not repair or holder is None or holder.verb != "up":
+            return await check(repair=repair)
+        from meshnode.node.repair import repair_running
+
+        async def run() -> CheckReport:
+            async with self._repairing:
+                self.refuse_ended()
+                return await repair_running(self.home, self.storage, lambda: check(repair=True), self._suspended)
+
+        return await asyncio.shield(run())  # a client that hangs up must not leave the node half stopped
 
     async def metrics(self) -> list[MetricView]:
         """What is measured of the node; whoever scrapes keeps no other reader waiting."""

@@ -45,7 +45,10 @@ def wall_ms() -> int:
 
 def environment(file: DatabaseFile) -> Environment:
     """The world outside, as a node in production sees it."""
-    return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite)
+    from meshnode.node.manifestfile import ManifestFile  # readers do not load libsodium
+
+    manifests = ManifestFile(file.manifest, encrypted=file.key is not None) if file.manifest else None
+    return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite, manifests=manifests)
 
 
 def _verifiers() -> Verifiers:

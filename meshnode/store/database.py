@@ -56,13 +56,14 @@ def read_text(data: bytes) -> str | UnreadableText:
 class Tx:
     """An open write transaction; every statement of the node goes through it."""
 
-    __slots__ = ("_connection", "_fault", "adopted", "log_touched")
+    __slots__ = ("_connection", "_fault", "adopted", "log_touched", "manifest_touched")
 
     def __init__(self, connection: Any, fault: Fault) -> None:
         self._connection = connection
         self._fault = fault
         self.adopted = False  # whether there are adopted tables
         self.log_touched = False  # whether rows that the log had before are others by now, or gone
+        self.manifest_touched = False  # whether anything that store/manifest.py copies has changed
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
         """Run one statement and return its cursor."""

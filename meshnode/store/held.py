@@ -100,6 +100,7 @@ def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
 
 def forget(tx: Tx, table_no: int, key_bytes: bytes) -> None:
     """Note that events of this row are dropped from now on; the key itself is not kept."""
+    tx.manifest_touched = True
     tx.execute("INSERT OR IGNORE INTO meshnode_forgotten VALUES (?, ?)", (table_no, blake3_256(key_bytes)))
 
 
@@ -109,6 +110,7 @@ def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
     A receipt does not say whose row it is of, so all of them go: an offer (profile §14) that one declined would never
     bring the event. Those of rows that stay forgotten are made again when their events come once more.
     """
+    tx.manifest_touched = True
     sql = "DELETE FROM meshnode_forgotten WHERE table_no = ? AND key = ?"
     if not tx.execute(sql, (table_no, blake3_256(key_bytes))).rowcount:
         return False

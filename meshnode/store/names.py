@@ -128,6 +128,7 @@ class TableNumbers:
 
     def mark_registered(self, tx: Tx, entry: TableEntry, *, own_numbers: bool) -> None:
         """Make a table a destination."""
+        tx.manifest_touched = True
         number = self.number(tx, entry)
         tx.execute(
             "UPDATE meshnode_tables SET registered = 1, own_numbers = ? WHERE no = ?", (int(own_numbers), number)
@@ -144,6 +145,7 @@ class TableNumbers:
 
     def set_class(self, tx: Tx, entry: TableEntry, table_class: TableClass) -> None:
         """Say what a table is to the mesh (NEOTH, content and privacy)."""
+        tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET class = ? WHERE no = ?", (table_class.value, self.number(tx, entry)))
         entry.table_class = table_class
 

@@ -71,6 +71,7 @@ def scope_of(tx: Tx, site: bytes) -> Scope:
 
 def worked(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
     """An address led to this site: keep it, and only the latest of them (profile §11)."""
+    tx.manifest_touched = True
     tx.execute("INSERT OR REPLACE INTO meshnode_addresses VALUES (?, ?, ?)", (site, address, now_ms))
     tx.execute(
         "DELETE FROM meshnode_addresses WHERE site = ? AND address NOT IN "

@@ -33,6 +33,7 @@ def is_stored(tx: Tx, record_id: bytes) -> bool:
 
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
     """Keep one record at the next position; a position is never used again, not even after a removal."""
+    tx.manifest_touched = True
     position = meta.read_counter(tx, _POSITION)
     meta.write(tx, _POSITION, position + 1)
     tx.execute(
