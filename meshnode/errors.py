@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from enum import IntEnum
 
-
 REPAIR_ADVICE = "run `meshnode check --repair`"
 
 

@@ -1,7 +1,8 @@
 """Recompute rows, clocks and watermarks from the log, verify signatures, name what differs.
 
-`--repair` writes what differs as the log says: rows, clocks, watermarks and counters. Events that the log has lost are
-passed over from then on, and every member is asked for them; until they answered, what stands on them stays named.
+`--repair` corrects rows, clocks, watermarks and counters from the log, and restarts damaged streams. It rebuilds a
+corrupt or missing database as the same device, and keeps the damaged file. Lost events are requested from peers; rows
+that depend on them are listed until they arrive.
 """
 
 from __future__ import annotations
@@ -11,6 +12,8 @@ import sys
 
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, print_table, printable
+from meshnode.cli.progress import progress
+from meshnode.errors import UsageError
 from meshnode.model.wording import counted_text
 from meshnode.node.jsonvalues import to_json_builtins
 from meshnode.node.views import CheckReport
@@ -18,22 +21,30 @@ from meshnode.node.views import CheckReport
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--repair", action="store_true", help="write it as the log says, and ask for what is lost")
+    parser.add_argument("--repair", action="store_true", help="repair the damage, and fetch lost events from peers")
+    parser.add_argument(
+        "--rejoin", action="store_true", help="with --repair: read an invite from standard input to regain membership"
+    )
 
 
 def run(options: argparse.Namespace) -> int:
     """Print what was found."""
-    report = connect.run(_check(options))
+    if options.rejoin and not options.repair:
+        raise UsageError("--rejoin needs --repair")
+    report = connect.run(_repair(options, _invite(options)) if options.repair else _check(options))
     if options.output in ("json", "jsonl"):
         print_one(report, options.output)
     else:
-        _print(report)
+        _print(report, repaired=options.repair)
     return 1 if report.count else 0
 
 
-def _print(report: CheckReport) -> None:
+def _print(report: CheckReport, *, repaired: bool) -> None:
+    from meshnode.node.checking import NOT_SALVAGED
+
     for each in report.mendings:
-        print(printable(f"mended: {' '.join(filter(None, (each.table, each.where)))}: {each.what}"), file=sys.stderr)
+        line = f"{' '.join(filter(None, (each.table, each.where)))}: {each.what}"
+        print(printable(line if each.where == NOT_SALVAGED else f"mended: {line}"), file=sys.stderr)
     if report.mended > len(report.mendings):
         print(f"and {report.mended - len(report.mendings)} more", file=sys.stderr)
     if report.differences:
@@ -46,13 +57,32 @@ def _print(report: CheckReport) -> None:
     given = f"; taken as given of clocks, values and watermarks: {report.given:,}" if report.given else ""
     events, rows = counted_text(report.events, "event"), counted_text(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {counted_text(report.tables, 'table')}{given}"))
-    if report.mendable:
+    if report.mendable and repaired:
+        print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
+    elif report.mendable:
         print("`meshnode check --repair` mends what the log tells, and asks the members for the rest", file=sys.stderr)
 
 
+def _invite(options: argparse.Namespace) -> str:
+    if not options.rejoin:
+        return ""
+    from meshnode.cli.join import invite_text
+
+    return invite_text(argparse.Namespace(invite=["-"]))[0]
+
+
+async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
+    async with connect.configuring(options, "check --repair") as (_, running):
+        if running is not None:
+            return await running.check(repair=True)
+        from meshnode.node.repair import repair_home
+
+        home = connect.loaded_home(options)
+        home.site_key()  # any passphrase prompt comes before the progress bar
+        with progress("repairing", "events salvaged") as advance:
+            return await repair_home(home, invite=invite, progress=lambda events: advance(events, None, events))
+
+
 async def _check(options: argparse.Namespace) -> CheckReport:
-    if options.repair:
-        async with connect.writing(options, "check --repair") as node:
-            return await node.check(repair=True)
     async with connect.reading(options) as operations:
         return await operations.check()

@@ -16,6 +16,8 @@ from meshnode.codec import cbor
 from meshnode.engine.check_conflicts import check_conflicts
 from meshnode.engine.check_file import check_file
 from meshnode.engine.check_log import KeyOf, check_held, check_log
+from meshnode.engine.check_state import UNREADABLE, state_faults
+from meshnode.engine.check_streams import check_streams
 from meshnode.engine.check_values import Shadow
 from meshnode.engine.check_watermarks import Claims
 from meshnode.engine.findings import Findings, note
@@ -37,13 +39,27 @@ _NOT_OURS: Final = ": write them with `meshnode import`, or delete them"
 def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
     """Check everything in one snapshot; `key_of` gives the public keys that signatures are verified under."""
     findings = Findings()
-    check_file(tx, sqlite, findings)
+    try:
+        check_file(tx, sqlite, findings)
+        for fault in state_faults(tx, sqlite):
+            findings.damaged("internal state", fault)
+        _check_content(tx, sqlite, key_of, findings)
+    except UNREADABLE as error:
+        findings.damaged("internal state", f"the check stopped at an unreadable value: {error}")
+    except sqlite.Error:
+        if not findings.needs_rebuild:
+            raise
+    return findings
+
+
+def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyOf, findings: Findings) -> None:
+    check_streams(tx, findings)
     check_log(tx, findings, key_of)
     check_held(tx, findings)
     check_conflicts(tx, findings)
     if takebacks.pending(tx):
         findings.differ("", "membership", "what is no longer acceptable is not all taken back yet: run the node")
-        return findings
+        return
     claims = Claims(tx, findings)
     for entry, destination in queries.registered_tables(tx):
         if not isinstance(destination, Destination):
@@ -56,7 +72,6 @@ def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
             findings.tables += 1
             _Table(tx, sqlite, entry, destination, findings, claims).check()
     claims.check()
-    return findings
 
 
 class _Table:

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from meshnode.codec import cbor
 from meshnode.engine.findings import Findings
 from meshnode.errors import CodecError, CorruptStateError
@@ -11,7 +13,7 @@ from meshnode.model.wording import key_text
 from meshnode.store import conflicts, log, removed
 from meshnode.store.conflicts import Conflict
 from meshnode.store.database import Tx
-from meshnode.store.names import SiteNumbers, TableNumbers
+from meshnode.store.names import SiteNumbers, TableEntry, TableNumbers
 
 
 def check_conflicts(tx: Tx, findings: Findings) -> None:
@@ -20,17 +22,28 @@ def check_conflicts(tx: Tx, findings: Findings) -> None:
     try:
         for conflict in conflicts.all_of(tx):
             entry = tables.numbered(tx, conflict.table_no)
-            where = f"conflict {conflict.id.hex()} of row {_key_text(conflict)}"
-            ranks = conflict.ours.rank, conflict.theirs.rank
-            if conflict.id != conflict_id(entry.schema, entry.name, conflict.key_bytes, conflict.column, *ranks):
-                findings.differ(entry.text, where, "its id is not that of its two events")
-            for side, whose in ((conflict.ours, "ours"), (conflict.theirs, "theirs")):
-                if conflict.watched and not _is_here(tx, sites, conflict, side):
-                    findings.differ(
-                        entry.text, where, f"the event that is {whose} is not in the log, and was not removed"
-                    )
+            for fault in _faults(tx, sites, entry, conflict):
+                findings.differ(entry.text, f"conflict {conflict.id.hex()} of row {_key_text(conflict)}", fault)
+                findings.needs_rebuild |= not (findings.mendable.gaps or findings.mendable.damaged)
     except CorruptStateError as error:
-        findings.differ("", "conflicts", str(error))
+        findings.damaged("conflicts", str(error))
+
+
+def is_intact(tx: Tx, wanted: bytes) -> bool:
+    """Return whether the conflict with this id passes the check."""
+    conflict = conflicts.get(tx, wanted)
+    if conflict is None:
+        return False
+    return not any(_faults(tx, SiteNumbers(), TableNumbers().numbered(tx, conflict.table_no), conflict))
+
+
+def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
+    ranks = conflict.ours.rank, conflict.theirs.rank
+    if conflict.id != conflict_id(entry.schema, entry.name, conflict.key_bytes, conflict.column, *ranks):
+        yield "its id is not that of its two events"
+    for side, whose in ((conflict.ours, "ours"), (conflict.theirs, "theirs")):
+        if conflict.watched and not _is_here(tx, sites, conflict, side):
+            yield f"the event that is {whose} is not in the log, and was not removed"
 
 
 def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:

@@ -38,8 +38,15 @@ def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
             continue
         if _is_mistaken(tx, line):
             mistaken.add(line)
-        else:
+        elif _is_constraint(line):
             findings.differ("", "database file", line)
+        else:
+            findings.damaged("database file", line)
+
+
+def _is_constraint(line: str) -> bool:
+    """Return whether the line is about a value in an application's table, which a rebuild would not correct."""
+    return " in meshnode_" not in line and (line.startswith("CHECK constraint") or _CLAIM.match(line) is not None)
 
 
 def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:

@@ -46,7 +46,7 @@ class Claims:
         try:
             groups = watermarks.every(self._tx)
         except (struct.error, TypeError) as error:
-            self._findings.differ("", "watermarks", f"they cannot be read: {error}")
+            self._findings.damaged("watermarks", f"they cannot be read: {error}")
             return
         held = self._held()
         for group in groups:

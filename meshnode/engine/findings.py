@@ -33,11 +33,12 @@ class Mendable:
     clock: bool = False  # it is behind the log
     counted: bool = False  # what is counted of the log is not what a count finds
     metered: bool = False  # nor what is metered of held events
+    streams: int = 0  # damaged delivery streams and requests
 
     def __bool__(self) -> bool:
-        return any((self.rows, self.gaps, self.damaged, self.mislabelled, self.watermarks, self.last)) or (
-            self.clock or self.counted or self.metered
-        )
+        return any(
+            (self.rows, self.gaps, self.damaged, self.mislabelled, self.watermarks, self.last, self.streams)
+        ) or (self.clock or self.counted or self.metered)
 
     def text(self) -> str:
         """In words, for its owner."""
@@ -47,6 +48,7 @@ class Mendable:
             (lost, "lost events, which the other members are asked for"),
             (len(self.mislabelled), "rows of the log"),
             (len(self.watermarks), "watermarks"),
+            (self.streams, "streams"),
             (self.clock + bool(self.last) + self.counted + self.metered, "meters"),
         )
         return ", ".join(f"{count} {what}" for count, what in parts if count)
@@ -63,6 +65,12 @@ class Findings:
     count: int = 0  # differences, named or not
     differences: list[Difference] = field(default_factory=list)
     mendable: Mendable = field(default_factory=Mendable)
+    needs_rebuild: bool = False
+
+    def damaged(self, where: str, what: str) -> None:
+        """Note damage that only a rebuild of the database repairs."""
+        self.needs_rebuild = True
+        self.differ("", where, what)
 
     def differ(self, table: str, where: str, what: str) -> None:
         """Note a difference."""

@@ -12,6 +12,7 @@ from collections import defaultdict
 from typing import Final
 
 from meshnode.engine.asking import ask_history
+from meshnode.engine.check_streams import reset_streams
 from meshnode.engine.context import Context
 from meshnode.engine.findings import Mendable
 from meshnode.engine.rebuild import Rebuild, abandon, part
@@ -74,6 +75,8 @@ class Mending:
         context.next_position = max(context.next_position, found.last + 1)
         meta.write(tx, meta.NEXT_POSITION, context.next_position)
         meta.write_clock(tx, context.clock)
+        if found.streams:
+            reset_streams(context, tx)
         if found:
             context.surface(tx, MENDED, None, f"`check --repair` was asked for, and mended {found.text()}")
 

@@ -2,17 +2,20 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from types import ModuleType
 from typing import Final
 
 from meshnode.engine.check import check_store
 from meshnode.engine.findings import Difference, Findings
+from meshnode.errors import REPAIR_ADVICE, DamagedError
+from meshnode.limits import BATCH_EVENTS
 from meshnode.model.membership import Membership
 from meshnode.node.storage import Storage
 from meshnode.node.views import CheckReport, DifferenceView
 from meshnode.store.database import Tx
 
+NOT_SALVAGED: Final = "not salvaged"  # `where` of a mending that reports a loss
 ROUNDS: Final = 3  # of mending: what stood on damaged events is seen only once these are out of the log
 
 
@@ -21,14 +24,22 @@ def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckRep
     return view_of(check_store(tx, sqlite, membership.key_of))
 
 
-async def repaired(storage: Storage, membership: Callable[[Tx], Membership]) -> CheckReport:
-    """Check, mend what can be mended, and check again: what is left may be so only until other members answered."""
+async def repaired(
+    storage: Storage, membership: Callable[[Tx], Membership], reconnect: Callable[[], Awaitable[None]]
+) -> CheckReport:
+    """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
     from meshnode.engine.mending import Mending  # of no use to who only reads
+    from meshnode.engine.reconstruct import restore_own_events
 
     async def check() -> Findings:
         return await storage.read_apart(lambda tx: check_store(tx, storage.file.sqlite, membership(tx).key_of))
 
     first = found = await check()
+    if found.needs_rebuild:
+        raise DamagedError(
+            f"the database {storage.file.path} must be rebuilt ({found.differences[0].what}): stop the program that "
+            f"runs this node, then {REPAIR_ADVICE}"
+        )
     for _ in range(ROUNDS):
         if not found.mendable:
             break
@@ -36,6 +47,11 @@ async def repaired(storage: Storage, membership: Callable[[Tx], Membership]) -> 
         mending = await storage.write(lambda engine, mendable=mendable: Mending(engine.context, mendable))  # type: ignore[misc]
         while await storage.write(lambda _, mending=mending: mending.step()):  # type: ignore[misc]
             pass
+        for start in range(0, len(mendable.rows), BATCH_EVENTS):
+            keys = mendable.rows[start : start + BATCH_EVENTS]
+            await storage.write(lambda engine, keys=keys: restore_own_events(engine.context, keys))  # type: ignore[misc]
+        if mendable.streams or mendable.gaps or mendable.damaged:
+            await reconnect()
         found = await check()
     return view_of(found, first)
 
@@ -53,7 +69,7 @@ def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
         differences=_views(found.differences),
         mended=max(before.count - found.count, len(gone)) if before else 0,
         mendings=_views(gone),
-        mendable=bool(found.mendable),
+        mendable=bool(found.mendable) or found.needs_rebuild,
     )
 
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 
 from meshnode.engine.authority import found_mesh
 from meshnode.engine.engine import Engine
@@ -135,4 +135,4 @@ def _new_database(home: Home, key: SiteKey) -> DatabaseFile:
     if home.encrypt and path.exists() and not is_encrypted(path):
         raise UsageError(f"the database {path} is there already and not encrypted: encrypt it first, or take a new one")
     create_private(path)
-    return encrypted_file(path, key) if home.encrypt else database_of(home)
+    return replace(encrypted_file(path, key), manifest=home.manifest_path) if home.encrypt else database_of(home)

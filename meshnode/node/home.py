@@ -113,6 +113,11 @@ class Home:
         return self.path / "incarnation"
 
     @property
+    def manifest_path(self) -> Path:
+        """The state needed to rebuild a lost database (store/manifest.py)."""
+        return self.path / "manifest"
+
+    @property
     def database_path(self) -> Path:
         """The SQLite file: `meshnode.db` here, or what the settings name (relative to the home)."""
         if not self.config.database:
@@ -216,13 +221,14 @@ class Home:
         if IMPORT in (making, unfinished):
             self.site_key_path.unlink(missing_ok=True)
             self.recovery_key_path.unlink(missing_ok=True)
+        self.manifest_path.unlink(missing_ok=True)
         self.sweep()
         write_private(self.unfinished_path, making)
 
     def sweep(self) -> None:
         """Remove drafts of what was being written when a process was killed, which may hold a key; under the lock."""
         whole = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
-        for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path):
+        for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
             for draft in drafts_of(path):
                 draft.unlink(missing_ok=True)
 

@@ -50,6 +50,9 @@ async def renew(
     joined, address = await pair(asked, key, home.config, called, timeout_s, tell)
     _change_over(home, asked, joined, address)
     finish_renewal(home)
+    file = database_of(home, key)
+    with closing(file.writer()) as database:
+        Engine.open(database, environment(file), key)  # writes the manifest under the new key
     if name:
         home.change_setting("name", name)
     waited_for = "" if joined.membership.retired(former) is not None else site_text(former)

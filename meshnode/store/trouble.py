@@ -30,7 +30,7 @@ _KINDS: Final[tuple[tuple[type[StoreError], str, tuple[int, ...], tuple[str, ...
     ),
     (
         DamagedError,
-        "it is damaged: `meshnode doctor` says what can be done",
+        "it is damaged: `meshnode check --repair` rebuilds it (`meshnode doctor` gives details)",
         (11, 26),
         ("malformed", "not a database"),
     ),

@@ -42,7 +42,7 @@ def judge_database(facts: DatabaseFacts) -> list[FindingView]:
     """Whether it opens, is whole, and is of a format that this program knows."""
     check = "database"
     if not facts.there:
-        return [failed(check, f"the database {facts.path} is missing", _FROM_BACKUP)]
+        return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
     if facts.locked:
         todo = "run this at a terminal, or name a descriptor that the passphrase is read from: `--passphrase-fd N`"
         return [warned(check, f"{facts.path} is encrypted, its key under a passphrase: it was not opened", todo)]
@@ -56,26 +56,26 @@ def _todo(facts: DatabaseFacts) -> str:
         return "make room: the check `disk` says how much is free; the database is not what is wrong"
     if facts.denied and not facts.closed:
         return "the checks `home` and `disk` say who may write there; the database is not what is wrong"
-    return SEE_HOME if facts.closed else _FROM_BACKUP
+    return SEE_HOME if facts.closed else _REPAIR
 
 
 def judge_damage(error: str) -> FindingView:
     """What another check met in the file."""
-    return failed("database", error, _FROM_BACKUP)
+    return failed("database", error, _REPAIR)
 
 
-_FROM_BACKUP = "stop the node, keep a copy of the file, and restore database and keys from one backup, or join again"
+_REPAIR = "`meshnode check --repair` rebuilds it and keeps the damaged file; `meshnode restore FILE` uses a backup"
 
 
 def _contents(facts: DatabaseFacts) -> Iterator[FindingView]:
     check = "database"
     if facts.problems:
-        yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", _FROM_BACKUP)
+        yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", _REPAIR)
     if facts.format > facts.known_format:
         found = f"its format is {facts.format}, and this meshnode knows {facts.known_format}"
         yield failed(check, found, "upgrade meshnode on this device")
     elif facts.format == 0:
-        yield failed(check, f"{facts.path} holds no tables of a node", _FROM_BACKUP)
+        yield failed(check, f"{facts.path} holds no tables of a node", _REPAIR)
     elif facts.format < facts.known_format:
         found = f"its format is {facts.format}, older than {facts.known_format}"
         yield warned(check, found, "`meshnode up`, or any verb that writes, brings it up to date")

@@ -52,7 +52,7 @@ def judge_home(facts: HomeFacts) -> list[FindingView]:
     if facts.begun:
         found.append(failed("home", f"{facts.begun} was begun in {facts.path} and not finished", _GO_ON[facts.begun]))
     elif not facts.founded:
-        todo = "`meshnode init` or `meshnode join INVITE` makes one; where one was there, restore it from a backup"
+        todo = "`meshnode init` or `meshnode join INVITE` makes one; `meshnode restore FILE` restores a backup"
         found.append(failed("home", f"there is no node in {facts.path}", todo))
     return or_passed("home", found, f"{facts.path}, for its owner alone" if facts.modes else facts.path)
 
@@ -118,4 +118,4 @@ def judge_config(facts: ConfigFacts) -> list[FindingView]:
         return passed("config", f"{facts.path} can be read")
     now = "what the node was started with stays in force until its next start, and then" if facts.running else "so"
     found = f"{facts.path} is missing: {now} every setting is as by default, `port` and `name` too"
-    return [warned("config", found, "restore it from a backup, or say them again: `meshnode config set SETTING VALUE`")]
+    return [warned("config", found, "copy it from a backup, or set each again: `meshnode config set SETTING VALUE`")]

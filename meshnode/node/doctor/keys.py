@@ -10,7 +10,10 @@ from meshnode.node.doctor.home import SEE_HOME
 from meshnode.node.doctorviews import FindingView
 from meshnode.node.views import HOW_TO_CHOOSE
 
-FROM_BACKUP = "restore it from a backup, or join again in a new home and retire this device there"
+FROM_BACKUP = (
+    "restore it from a backup (`meshnode restore FILE`), or run `meshnode join INVITE` in a new home and "
+    "`meshnode retire SITE` for this device"
+)
 
 
 @dataclass(frozen=True, slots=True)
@@ -35,7 +38,7 @@ def judge_key(facts: KeyFacts) -> list[FindingView]:
         return [failed("key", facts.error, SEE_HOME if facts.modes else FROM_BACKUP)]
     if facts.stored_site and facts.stored_site != facts.site:
         found = f"{facts.path} is the key of site {facts.site[:8]}, and the database of site {facts.stored_site[:8]}"
-        return [failed("key", found, "put the key and the database of one device together, from one backup")]
+        return [failed("key", found, "`meshnode restore FILE` restores the key and the database from one backup")]
     kept = "under a passphrase" if facts.protected else "under no passphrase"
     whose = ", and the database is its own" if facts.stored_site else ""
     return passed("key", f"site {facts.site[:8]}, {kept}{whose}")
@@ -84,7 +87,7 @@ def _copies(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
         yield failed("identity", "this device was moved elsewhere: nothing is written or sent here", facts.moved)
     if facts.beside_error:
-        todo = SEE_HOME if facts.closed else f"restore it from a backup; or {HOW_TO_CHOOSE}"
+        todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {HOW_TO_CHOOSE}"
         yield failed("identity", facts.beside_error, todo)
     elif facts.stored is not None and facts.stored != facts.beside:
         why = "is missing beside the key" if facts.beside is None else "is another one than beside the key"

@@ -122,7 +122,7 @@ def judge_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
 def _stream(state: SyncStateView) -> Iterator[FindingView]:
     who = f"{state.name or 'a member'} ({state.short})"
     if state.stuck:
-        todo = "restore database and keys from one backup, or join again in a new home; see `meshnode sync-state`"
+        todo = "`meshnode check --repair` restarts the stream; see `meshnode sync-state`"
         if HOW_TO_GO_ON in f"{state.why} {state.last_error}":
             todo = "run that; it goes on by itself within a minute"
         yield failed("streams", f"delivery with {who} stands still: {state.why or state.last_error}", todo)

@@ -1,0 +1,111 @@
+"""A rebuild preserves an application's own tables, its unsigned writes, and encryption."""
+
+import shutil
+import sqlite3
+import subprocess
+import sys
+from contextlib import closing
+
+import pytest
+from support.damage import execute, overwrite, pages_of, query
+from support.verbs import call, done
+
+from meshnode import open_database
+
+APPLICATION = """
+PRAGMA user_version = 7; PRAGMA application_id = -5;
+CREATE TABLE items (id TEXT PRIMARY KEY, label TEXT);
+CREATE TABLE audit (no INTEGER PRIMARY KEY AUTOINCREMENT, label TEXT);
+CREATE TRIGGER audited AFTER INSERT ON items BEGIN INSERT INTO audit (label) VALUES (new.label); END;
+CREATE TABLE "odd ""one" (a REAL, b AS (a * 2), c AS (a + 1) STORED, d, k, PRIMARY KEY (k, d)) WITHOUT ROWID;
+CREATE TABLE plain (x);
+CREATE INDEX by_label ON audit (label);
+CREATE VIEW labels AS SELECT label FROM items;
+CREATE VIRTUAL TABLE search USING fts5(body);
+WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 150)
+INSERT INTO items SELECT i, printf('%d é %.60c', i, 'x') FROM n;
+INSERT INTO "odd ""one" VALUES (2, randomblob(9000), -1), (0.5, 'é', 9223372036854775807);
+INSERT INTO plain (rowid, x) VALUES (-9, NULL), (50, 1);
+ALTER TABLE plain ADD COLUMN later DEFAULT 'default';
+INSERT INTO search VALUES ('needle');
+DELETE FROM audit WHERE no > 145;
+"""
+CONTENT = (
+    *(f"SELECT * FROM {name} ORDER BY 1" for name in ("items", "audit", '"odd ""one"', "sqlite_sequence", "labels")),
+    "SELECT rowid, * FROM plain",
+    "SELECT * FROM search('needle')",
+    "SELECT name, sql FROM sqlite_master WHERE name NOT LIKE '%meshnode%' ORDER BY 1",
+    *(f"PRAGMA {name}" for name in ("user_version", "application_id", "auto_vacuum")),
+)
+
+
+def adopted(tmp_path, pragmas=""):
+    home, db = tmp_path / "home", tmp_path / "app.db"
+    execute(db, pragmas + APPLICATION)
+    done(home, "init")
+    done(home, "adopt", str(db), "--table", "items")
+    return home, db
+
+
+@pytest.mark.parametrize(("size", "vacuum"), [(4096, 0), (1024, 1)])
+@pytest.mark.parametrize(
+    ("name", "kind"),
+    [("sqlite_schema", "internal"), ("audit", "internal"), ("by_label", "leaf"), ("items", "leaf")],
+)
+def test_an_adopted_database_comes_back_whole(tmp_path, name, kind, size, vacuum):
+    home, db = adopted(tmp_path, f"PRAGMA page_size = {size}; PRAGMA auto_vacuum = {vacuum};")
+    execute(db, "UPDATE items SET label = 'unsigned' WHERE id = '150'; DELETE FROM items WHERE id = '149'")
+    before = [query(home, sql) for sql in CONTENT]
+    overwrite(db, pages_of(db, name, kind)[0], bytes(size))
+    done(home, "check", "--repair")
+    assert [query(home, sql) for sql in CONTENT] == before
+    assert query(home, "SELECT count(*) FROM meshnode_log") == [(152,)]
+    execute(db, "INSERT INTO items VALUES ('new', '')")
+    assert query(home, "SELECT k0 FROM meshnode_captured") == [("new",)]
+
+
+def test_lost_rows_of_an_unreplicated_table_are_reported(tmp_path):
+    home, db = adopted(tmp_path)
+    overwrite(db, pages_of(db, "audit", "leaf")[0])
+    assert "not salvaged: table 'audit'" in done(home, "check", "--repair").err
+    assert 50 < len(query(home, "SELECT * FROM audit")) < 145
+
+
+def test_a_table_with_the_applications_collation_is_never_dropped(tmp_path):
+    home, db = adopted(tmp_path)
+    with closing(sqlite3.connect(db)) as connection:
+        connection.create_collation("mine", lambda _a, _b: 0)
+        connection.execute("CREATE TABLE sorted (x COLLATE mine)")
+    overwrite(db, pages_of(db, "meshnode_log", "leaf")[0])
+    damaged = db.read_bytes()
+    assert "cannot recreate table 'sorted'" in call(home, "check", "--repair").err
+    assert db.read_bytes() == damaged
+
+
+def test_a_file_that_the_application_has_open_is_not_replaced(tmp_path):
+    home, db = adopted(tmp_path)
+    overwrite(db, pages_of(db, "meshnode_log", "leaf")[0])
+    script = "import sqlite3, sys; c = sqlite3.connect(sys.argv[1]); c.execute('PRAGMA user_version'); input('open')"
+    with subprocess.Popen([sys.executable, "-c", script, db], stdin=subprocess.PIPE, stdout=subprocess.PIPE) as app:
+        assert app.stdout.read(4) == b"open"
+        assert "another program has the database" in call(home, "check", "--repair").err
+        app.communicate(b"\n")
+    done(home, "check", "--repair")
+
+
+@pytest.mark.parametrize("page", [1, 2, 7, None])
+def test_an_encrypted_database_stays_encrypted(tmp_path, page, monkeypatch):
+    monkeypatch.setenv("MESHNODE_PASSPHRASE", "correct horse battery")
+    source, home = tmp_path / "source", tmp_path / "home"
+    done(source, "init", "--encrypt")
+    done(source, "table", "add", "confidential", "--key", "id:TEXT")
+    done(source, "put", "confidential", "id=confidential")
+    with closing(open_database(source)) as connection:
+        connection.executescript("CREATE TABLE own (x); PRAGMA wal_checkpoint(TRUNCATE); INSERT INTO own VALUES (1)")
+        shutil.copytree(source, home)  # the last row is only in the WAL
+    overwrite(home / "meshnode.db", page) if page else (home / "meshnode.db").unlink()
+    assert "rebuilt" in done(home, "check", "--repair").err
+    assert query(home, "SELECT id FROM confidential") == ([("confidential",)] if page else [])
+    if page:
+        assert query(home, "SELECT x FROM own") == [(1,)]
+    assert [each for each in home.rglob("*") if each.is_file() and b"confidential" in each.read_bytes()] == []

@@ -1,0 +1,68 @@
+"""A page of a node's database is destroyed, and the production code rebuilds the database."""
+
+import io
+import sqlite3
+from contextlib import closing
+from unittest.mock import patch
+
+from msgspec.structs import replace
+
+from meshnode.engine.environment import Environment
+from meshnode.engine.salvage import Rebuilder
+from meshnode.engine.salvage_log import LogSalvage
+from meshnode.store.database import Database
+from meshnode.store.manifest import read_manifest
+from meshnode.store.pages import Pages
+from meshnode.store.salvage import Salvage
+from sim.accidents import Accident, PlantedFault
+from sim.disk import Copy
+from sim.watch import Violation
+
+# Every page but those that hold events: a write that is lost with its page cannot be expected back.
+PAGES = "SELECT pageno, pgsize FROM dbstat WHERE name <> 'meshnode_log' OR pagetype = 'internal' ORDER BY 1"
+
+
+def schedule(world):
+    chance = world.chance.branch("corrupt page")
+    for _ in range(2):
+        world.schedule.after(chance.between(0, world.plan.trouble_us), lambda: strike(world, chance))
+
+
+def strike(world, chance):
+    node = chance.pick(world.nodes)
+    process = node.process
+    if world.is_peaceful or process is None or process.writer.unsure:
+        return
+    context = process.context
+    with process.database.snapshot() as tx:
+        manifest = replace(read_manifest(tx), clock_limit_ms=context.clock.physical + 1)
+    events = (world.watch.books.events[data] for _, data in node.log_after(0))
+    own = {each.data for each in events if each.site == node.site and not world.watch.books.may_lack(node, each)}
+    image = bytearray(process.database._connection.serialize())
+    page, size = chance.pick(node.query(PAGES))
+    image[(page - 1) * size : page * size] = chance.pick((bytes(size), chance.data(size)))
+    node.note(f"loses page {page}")
+    world.crash(node)
+
+    source = Salvage(Pages(io.BytesIO(image), io.BytesIO(), size, None), manifest.schema)
+    rebuilder = Rebuilder(source, manifest, Environment(process.wall_ms, node.random_bytes, sqlite3), node.key)
+    path = node.disk.path.with_name("rebuilt.db")
+    with closing(Database(path, sqlite=sqlite3)) as database:
+        rebuilder.build(database, context.incarnation)
+        with database.snapshot() as tx:
+            lost = own - {data for (data,) in tx.execute("SELECT event FROM meshnode_log")}
+    if lost:
+        raise Violation("OwnWritesSalvaged", f"node {node.number} lost {len(lost)} readable events of its own")
+    node.restore(Copy(path.read_bytes(), b""), node.dropped)
+    world.happened["rebuilt"] += 1
+
+
+def log_not_salvaged():
+    return patch.object(LogSalvage, "_read_events", lambda _self: None)
+
+
+ACCIDENT = Accident(
+    schedule=schedule,
+    expected=frozenset({"rebuilt"}),
+    faults={"log not salvaged": PlantedFault(patch=log_not_salvaged, checker="OwnWritesSalvaged", seed=1)},
+)
