@@ -11,7 +11,7 @@ from meshnode.engine.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
 from meshnode.engine.findings import Findings
 from meshnode.model.frames import EPOCH_BYTES
 from meshnode.model.site import short_text
-from meshnode.store import backfills, delivery, history, inbound, meta, notices, taken
+from meshnode.store import backfills, delivery, history, inbound, indirect, meta, notices, taken
 from meshnode.store.database import Tx
 from meshnode.store.delivery import Stream
 
@@ -45,6 +45,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
         taken.begin_again(tx, stream, context.next_position - 1, forget=True)
     for stream in _damaged(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)
+        indirect.note(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
     for request_id, peer_no in _damaged_requests(tx):
         history.remove_request(tx, request_id)
         ask_history(context, tx, peer_no)

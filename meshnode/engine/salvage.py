@@ -27,7 +27,20 @@ from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank
 from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.model.wording import counted_text
-from meshnode.store import bundles, capture, catalog, log, meta, policies, removed, repeats, schema, shapes, transplant
+from meshnode.store import (
+    bundles,
+    capture,
+    catalog,
+    indirect,
+    log,
+    meta,
+    policies,
+    removed,
+    repeats,
+    schema,
+    shapes,
+    transplant,
+)
 from meshnode.store.database import Database, Tx
 from meshnode.store.manifest import Manifest
 from meshnode.store.notices import NoticeBook
@@ -158,6 +171,7 @@ class Rebuilder:
         known = {entry.text for entry in context.tables.known(tx)}
         self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
         context.notices = NoticeBook()  # the replay only repeats old notices
+        indirect.note(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
         bundles.may_be_out(tx, context.next_position - 1)
         repeats.note(tx, context.sites.number(tx, context.site), context.clock)
         for entry in context.tables.known(tx):
@@ -256,7 +270,7 @@ class Rebuilder:
         catalog.write_seen(tx, catalog.read_now(tx))
         tx.execute("DELETE FROM meshnode_changes")
         losses = "".join(f". Not salvaged: {each}" for each in self._report.losses)
-        context.surface(tx, MENDED, None, f"the database was rebuilt: {self._report.summary}{losses}")
+        context.surface(tx, MENDED, context.site, f"the database was rebuilt: {self._report.summary}{losses}")
 
     def _is_lost(self, table: str) -> bool:
         return table in self._source.damaged and table not in self._manifest.rows

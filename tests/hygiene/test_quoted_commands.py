@@ -11,7 +11,7 @@ from meshnode.errors import UsageError
 
 PACKAGE = Path(meshnode.__file__).parent
 QUOTED = re.compile(r"(?:`|<code>)meshnode ([^`<]+)(?:`|</code>)")
-PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{\w*\}|\b[A-Z][A-Z_]*\b|…")
+PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{\w*\}|\b[A-Z][A-Z_]*\b")
 
 
 def strings(node):
@@ -32,14 +32,14 @@ def quoted_commands():
 
 def fault(command):
     """Return the parser's complaint. Arguments may be left out or be placeholders; commands and flags must exist."""
-    words = shlex.split(PLACEHOLDER.sub("1", re.split(r" [|>] ", command)[0]))
+    words = shlex.split(re.split(r" [|>&]", PLACEHOLDER.sub("1", command.replace("…", "")))[0])
     try:
         parsed(words)
     except SystemExit as end:  # --help and --version
         return end.code or None
     except UsageError as error:
-        if "are required" in str(error) and len(words) < 12:
-            return fault(f"{command} X")
+        if (missing := re.search(r"are required: (--[\w-]+)?", str(error))) and len(words) < 12:
+            return fault(f"{command} {missing[1] or ''} X")
         return None if "'1'" in str(error) else str(error)
     return None
 

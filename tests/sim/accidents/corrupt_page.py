@@ -61,8 +61,17 @@ def log_not_salvaged():
     return patch.object(LogSalvage, "_read_events", lambda _self: None)
 
 
+def peers_own_events_not_offered():
+    return patch("meshnode.engine.salvage.indirect")
+
+
 ACCIDENT = Accident(
     schedule=schedule,
     expected=frozenset({"rebuilt"}),
-    faults={"log not salvaged": PlantedFault(patch=log_not_salvaged, checker="OwnWritesSalvaged", seed=1)},
+    faults={
+        "log not salvaged": PlantedFault(patch=log_not_salvaged, checker="OwnWritesSalvaged", seed=1),
+        "peers' own events not offered": PlantedFault(
+            patch=peers_own_events_not_offered, checker="Convergence", seed=8
+        ),
+    },
 )
