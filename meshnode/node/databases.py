@@ -80,7 +80,7 @@ def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
     path = home.database_path
     if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
-        raise DamagedError(f"the database {path} is empty and holds no node: {NO_DATABASE_HERE}")
+        raise DamagedError(f"the database {path} is empty and holds no tables of a node: {NO_DATABASE_HERE}")
     if not is_encrypted(path):
         if home.encrypt and home.founded and path.exists():
             raise StoreError(
