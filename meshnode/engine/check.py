@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import ModuleType
 from typing import Any, Final
 
@@ -37,23 +38,38 @@ _NOT_OURS: Final = ": write them with `meshnode import`, or delete them"
 
 
 def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
-    """Check everything in one snapshot; `key_of` gives the public keys that signatures are verified under."""
+    """Check the file, the log and the rows; `key_of` gives the public keys that signatures are verified under."""
     findings = Findings()
-    try:
+    with _reporting_damage(sqlite, findings):
         check_file(tx, sqlite, findings)
-        for fault in state_faults(tx, sqlite):
-            findings.damaged("internal state", fault)
         _check_content(tx, sqlite, key_of, findings)
-    except UNREADABLE as error:
-        findings.damaged("internal state", f"the check stopped at an unreadable value: {error}")
-    except sqlite.Error:
-        if not findings.needs_rebuild:
-            raise
     return findings
 
 
+def check_node(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
+    """Check the store, and also the membership records, internal values and delivery state."""
+    findings = check_store(tx, sqlite, key_of)
+    with _reporting_damage(sqlite, findings):
+        for fault in state_faults(tx, sqlite):
+            findings.damaged("internal state", fault)
+        check_streams(tx, findings)
+    return findings
+
+
+@contextmanager
+def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
+    try:
+        yield
+    except UNREADABLE as error:
+        findings.damaged("internal state", f"the check stopped at an unreadable value: {error}")
+    except sqlite.Error as error:
+        if "no such table: meshnode_" in str(error):
+            findings.damaged("internal state", str(error))
+        elif not findings.needs_rebuild:
+            raise
+
+
 def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyOf, findings: Findings) -> None:
-    check_streams(tx, findings)
     check_log(tx, findings, key_of)
     check_held(tx, findings)
     check_conflicts(tx, findings)

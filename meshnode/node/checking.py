@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Iterable
 from types import ModuleType
 from typing import Final
 
-from meshnode.engine.check import check_store
+from meshnode.engine.check import check_node
 from meshnode.engine.findings import Difference, Findings
 from meshnode.errors import REPAIR_ADVICE, DamagedError
 from meshnode.limits import BATCH_EVENTS
@@ -21,7 +21,7 @@ ROUNDS: Final = 3  # of mending: what stood on damaged events is seen only once 
 
 def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckReport:
     """Recompute rows and clocks from the log; signatures are verified under the keys of `membership`."""
-    return view_of(check_store(tx, sqlite, membership.key_of))
+    return view_of(check_node(tx, sqlite, membership.key_of))
 
 
 async def repaired(
@@ -32,7 +32,7 @@ async def repaired(
     from meshnode.engine.reconstruct import restore_own_events
 
     async def check() -> Findings:
-        return await storage.read_apart(lambda tx: check_store(tx, storage.file.sqlite, membership(tx).key_of))
+        return await storage.read_apart(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
 
     first = found = await check()
     if found.needs_rebuild:

@@ -38,7 +38,7 @@ def judge_key(facts: KeyFacts) -> list[FindingView]:
         return [failed("key", facts.error, SEE_HOME if facts.modes else FROM_BACKUP)]
     if facts.stored_site and facts.stored_site != facts.site:
         found = f"{facts.path} is the key of site {facts.site[:8]}, and the database of site {facts.stored_site[:8]}"
-        return [failed("key", found, "`meshnode restore FILE` restores the key and the database from one backup")]
+        return [failed("key", found, "put the key and the database of one device together: `meshnode restore FILE`")]
     kept = "under a passphrase" if facts.protected else "under no passphrase"
     whose = ", and the database is its own" if facts.stored_site else ""
     return passed("key", f"site {facts.site[:8]}, {kept}{whose}")
