@@ -505,7 +505,7 @@ def test_unreadable_receiving_state_is_never_replaced(tmp_path: Path, damage: st
     right.crash()
     right.query(damage)
     before = right.query("SELECT * FROM meshnode_inbound")
-    with pytest.raises(CorruptStateError, match="Restore the database"):
+    with pytest.raises(CorruptStateError, match="meshnode check --repair"):
         open_link(right.context, left.site, PATH)
     assert right.query("SELECT * FROM meshnode_inbound") == before
     assert right.query("SELECT count(*) FROM meshnode_notices WHERE kind = 'unreadable-state'") == [(1,)]

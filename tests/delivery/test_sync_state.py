@@ -167,7 +167,7 @@ def test_what_cannot_be_read_of_our_stream_stops_it_alone_until_it_is_repaired(t
     before = left.query("SELECT cursor, record_cursor FROM meshnode_outbound")
     seen = state(left, right)
     assert len(seen.faults) == 1, seen.faults
-    assert ("check --repair" if "log row" in what else "Restore") in seen.faults[0]
+    assert "check --repair" in seen.faults[0]
     right.write("r", "x")
     wire = Wire(left, right)
     wire.settle()
@@ -265,7 +265,7 @@ def test_what_cannot_be_read_of_the_peers_stream_refuses_its_links_until_it_is_r
     before = right.query("SELECT * FROM meshnode_inbound"), right.query("SELECT * FROM meshnode_acks")
     assert len(state(right, left).faults) == 1
     left.write("n2", "x")
-    with pytest.raises(CorruptStateError, match="Restore the database"):
+    with pytest.raises(CorruptStateError, match="meshnode check --repair"):
         open_link(right.context, left.site, PATH)
     assert (right.query("SELECT * FROM meshnode_inbound"), right.query("SELECT * FROM meshnode_acks")) == before
     assert right.query("SELECT kind FROM meshnode_notices") == [("unreadable-state",)]
