@@ -11,7 +11,7 @@ from meshnode.errors import UsageError
 
 PACKAGE = Path(meshnode.__file__).parent
 QUOTED = re.compile(r"(?:`|<code>)meshnode ([^`<]+)(?:`|</code>)")
-PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{\w*\}|\b[A-Z][A-Z_]*\b")
+PLACEHOLDER = re.compile(r"\{\{.*?\}\}|\{\w*\}|\b[A-Z][A-Z_]*\b|…")
 
 
 def strings(node):
@@ -32,7 +32,7 @@ def quoted_commands():
 
 def fault(command):
     """Return the parser's complaint. Arguments may be left out or be placeholders; commands and flags must exist."""
-    words = shlex.split(re.split(r" [|>&]", PLACEHOLDER.sub("1", command.replace("…", "")))[0])
+    words = shlex.split(re.split(r" [|>&]", PLACEHOLDER.sub("1", command.removesuffix("…")))[0])
     try:
         parsed(words)
     except SystemExit as end:  # --help and --version
