@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import zlib
 from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from types import ModuleType
 from typing import Any, Final
 
@@ -16,6 +17,8 @@ from meshnode.codec import cbor
 from meshnode.engine.check_conflicts import check_conflicts
 from meshnode.engine.check_file import check_file
 from meshnode.engine.check_log import KeyOf, check_held, check_log
+from meshnode.engine.check_state import UNREADABLE, state_faults
+from meshnode.engine.check_streams import check_streams
 from meshnode.engine.check_values import Shadow
 from meshnode.engine.check_watermarks import Claims
 from meshnode.engine.findings import Findings, note
@@ -35,15 +38,44 @@ _NOT_OURS: Final = ": write them with `meshnode import`, or delete them"
 
 
 def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
-    """Check everything in one snapshot; `key_of` gives the public keys that signatures are verified under."""
+    """Check the file, the log and the rows; `key_of` gives the public keys that signatures are verified under."""
     findings = Findings()
-    check_file(tx, sqlite, findings)
+    with _reporting_damage(sqlite, findings):
+        check_file(tx, sqlite, findings)
+        _check_content(tx, sqlite, key_of, findings)
+    return findings
+
+
+def check_node(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
+    """Check the store, and also the membership records, internal values and delivery state."""
+    findings = check_store(tx, sqlite, key_of)
+    with _reporting_damage(sqlite, findings):
+        for fault in state_faults(tx, sqlite):
+            findings.damaged("internal state", fault)
+        check_streams(tx, findings)
+    return findings
+
+
+@contextmanager
+def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
+    try:
+        yield
+    except UNREADABLE as error:
+        findings.damaged("internal state", f"the check stopped at an unreadable value: {error}")
+    except sqlite.Error as error:
+        if "no such table: meshnode_" in str(error):
+            findings.damaged("internal state", str(error))
+        elif not findings.needs_rebuild:
+            raise
+
+
+def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyOf, findings: Findings) -> None:
     check_log(tx, findings, key_of)
     check_held(tx, findings)
     check_conflicts(tx, findings)
     if takebacks.pending(tx):
         findings.differ("", "membership", "what is no longer acceptable is not all taken back yet: run the node")
-        return findings
+        return
     claims = Claims(tx, findings)
     for entry, destination in queries.registered_tables(tx):
         if not isinstance(destination, Destination):
@@ -56,7 +88,6 @@ def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
             findings.tables += 1
             _Table(tx, sqlite, entry, destination, findings, claims).check()
     claims.check()
-    return findings
 
 
 class _Table:

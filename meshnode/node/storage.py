@@ -46,7 +46,10 @@ def wall_ms() -> int:
 
 def environment(file: DatabaseFile) -> Environment:
     """The world outside, as a node in production sees it."""
-    return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite)
+    from meshnode.node.manifestfile import ManifestFile  # readers do not load libsodium
+
+    manifests = ManifestFile(file.manifest, encrypted=file.key is not None) if file.manifest else None
+    return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite, manifests=manifests)
 
 
 def _verifiers() -> Verifiers:
@@ -77,8 +80,8 @@ class Storage:
         """The database of a node; without a site key it is only read. StoreError where it cannot be used."""
         if not file.path.exists():
             raise StoreError(
-                f"the database {file.path} is missing: restore it from a backup, set `database` of config.toml back "
-                "where that names another place, or join again in a new home"
+                f"the database {file.path} is missing: if it was moved, set `database` of config.toml to its path; "
+                "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )
         if key is None:
             storage = cls(in_current_format(file), None)
