@@ -15,13 +15,13 @@ from typing import BinaryIO, Final
 
 from meshnode.codec.digest import Digest, blake3_256
 from meshnode.codec.framing import FrameReader
-from meshnode.errors import BundleError, CloseCode, ProtocolError, UsageError, unreadable_file
+from meshnode.errors import BundleError, CloseCode, ProtocolError, unreadable_file
 from meshnode.limits import FRAME_BYTES, KIB
 from meshnode.model.bundle import MAGIC, Bundle
 from meshnode.model.bundle_untrusted import check_seal_untrusted, decode_head_untrusted
 from meshnode.model.site import mesh_tag
-from meshnode.node.drafts import Draft
-from meshnode.node.private import open_file, sync_folder
+from meshnode.node.outputfile import OutputFile
+from meshnode.node.private import open_file
 
 _CHUNK_BYTES: Final = 256 * KIB
 _PREFIX_BYTES: Final = 4
@@ -124,74 +124,34 @@ class BundleReader:
 
 
 class BundleWriter:
-    """A bundle that is written beside its place; `finish` puts it there, `close` takes back what is unfinished.
-
-    What a killed one left behind the next one in that folder takes away.
-    """
+    """An `OutputFile` that starts with the bundle magic and keeps a digest for the seal."""
 
     def __init__(self, path: Path, *, force: bool) -> None:
         self.path = path
-        self.size = 0
-        self._force = force
         self._digest = Digest()
-        if not force and os.path.lexists(path):
-            raise _there(path)
-        if os.path.isdir(path):
-            raise UsageError(f"{path} is a folder: name a file in it")
-        if os.path.exists(path) and not os.path.isfile(path):  # the file would take its place
-            raise UsageError(f"{path} is a pipe or a device: name a file, or `-` for standard output")
-        try:
-            self._draft = Draft(path.parent)
-        except OSError as error:
-            raise UsageError(f"cannot write {path}: {error.strerror}") from error
-        self._file = self._draft.file
+        self._file = OutputFile(path, force=force)
         self.write(MAGIC)
 
     @property
+    def size(self) -> int:
+        """The number of bytes written."""
+        return self._file.size
+
+    @property
     def digest(self) -> bytes:
-        """Of every byte so far."""
+        """The digest of the bytes written."""
         return self._digest.value()
 
     def write(self, data: bytes) -> None:
-        """Some more bytes; UsageError where the disk does not take them."""
-        try:
-            self._file.write(data)
-        except OSError as error:
-            raise UsageError(f"cannot write {self.path}: {error.strerror}") from error
+        """Append bytes. Raises UsageError if the disk refuses them."""
+        self._file.write(data)
         self._digest.update(data)
-        self.size += len(data)
 
     def finish(self, seal: bytes) -> None:
-        """The last bytes; the file has all of its content, on disk and in its place, when this returns."""
+        """Append the seal, sync the file and give it its final name."""
         self.write(seal)
-        try:
-            self._file.flush()
-            os.fsync(self._file.fileno())
-            if os.name != "posix":
-                self._file.close()  # elsewhere it stays open, so that nobody takes it for what somebody left behind
-            self._put_in_place()
-            sync_folder(self.path.parent)
-        except OSError as error:
-            raise UsageError(f"cannot write {self.path}: {error.strerror}") from error
+        self._file.commit()
 
     def close(self) -> None:
-        """Leave nothing unfinished behind."""
-        self._draft.discard()
-
-    def _put_in_place(self) -> None:
-        draft = self._draft.path
-        if self._force:
-            draft.replace(self.path)
-            return
-        try:
-            os.link(draft, self.path)  # unlike a rename it never takes another file's place
-        except FileExistsError:
-            raise _there(self.path) from None
-        except OSError:  # a stick's file system may have no links
-            if os.path.lexists(self.path):
-                raise _there(self.path) from None
-            draft.replace(self.path)
-
-
-def _there(path: Path) -> UsageError:
-    return UsageError(f"{path} is there already: choose another name, or say --force to put this one in its place")
+        """Discard the file unless it was finished."""
+        self._file.close()

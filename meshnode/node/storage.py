@@ -91,7 +91,12 @@ class Storage:
         from meshnode.engine.engine import Engine  # of no use to who only reads
 
         meter = Meter(time.monotonic)
-        return cls(file, Engine.open(file.writer(meter.timing), environment(file), key), meter)
+        database = file.writer(meter.timing)
+        try:
+            return cls(file, Engine.open(database, environment(file), key), meter)
+        except BaseException:
+            database.close()
+            raise
 
     @property
     def engine(self) -> Engine:

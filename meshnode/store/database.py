@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import closing, contextmanager, suppress
@@ -12,6 +13,7 @@ from typing import Any
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.store.connection import connect, rekey, unreadable
+from meshnode.store.fileguard import FileGuard
 from meshnode.store.trouble import trouble
 
 Fault = Callable[[str], None]
@@ -19,6 +21,7 @@ Fault = Callable[[str], None]
 
 STATEMENT_CACHE = 512  # prepared statements kept by the writing connection
 _SQLITE_BUSY = 5
+_BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the instant after BEGIN
 CACHE_KIB = 20 * 1024  # of pages in memory: a batch of scattered rows dirties more than SQLite's 2 MiB and spills
 CHECKPOINT_PAGES = 4000  # of the WAL: with SQLite's 1000 every full batch would write its pages, and fsync, twice
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # of the WAL file after a checkpoint; a long reader made it grow beyond that
@@ -135,8 +138,13 @@ class Database:
             self._connection.execute(f"PRAGMA wal_autocheckpoint = {CHECKPOINT_PAGES}")
             self._connection.execute(f"PRAGMA journal_size_limit = {WAL_KEPT_BYTES}")
             self._connection.execute("PRAGMA foreign_keys = OFF")  # profile §5: rows arrive in any order
+            self._guard = self._guard_files()
         except sqlite.DatabaseError as error:
             raise unreadable(path, error, key) from error
+
+    def _guard_files(self) -> FileGuard:
+        self._connection.execute("PRAGMA schema_version").fetchall()  # the first read creates the WAL
+        return FileGuard(os.fsdecode(self._connection.execute("PRAGMA database_list").fetchall()[0][2]))
 
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
@@ -148,11 +156,13 @@ class Database:
         if self.shared:
             self._give_way()
         try:
-            tx.execute("BEGIN IMMEDIATE")
+            self._begin(tx)
             begun = self._timing.now()
             yield tx
             done = self._timing.now()
+            self._check_files()
             tx.execute("COMMIT")
+            self._check_files()  # only a check after the commit proves that it can be found again
             self._ended = self._timing.now()
             self._held_s = self._ended - begun
             self._timing.committed(done - begun, self._ended - done)
@@ -163,6 +173,33 @@ class Database:
             if isinstance(error, self.sqlite.Error):
                 raise _store_error(self.path, error) from error
             raise
+        finally:
+            self._guard.unlock_writer()
+
+    def _begin(self, tx: Tx) -> None:
+        for _ in range(_BEGIN_ATTEMPTS):
+            tx.execute("BEGIN IMMEDIATE")
+            if self._guard.lock_writer():
+                return
+            self._connection.execute("ROLLBACK")
+            self._guard.unlock_writer()
+        raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
+
+    def _check_files(self) -> None:
+        """Roll back and raise StoreError if a file of the database was deleted, moved or replaced."""
+        displaced = self._guard.displaced()
+        if displaced is None:
+            return
+        with suppress(self.sqlite.Error):
+            self._connection.rollback()
+            self._guard.unlock_writer()
+            if self._guard.has_orphaned_wal():
+                # Save earlier commits, and leave no frames that could be replayed into a different database.
+                self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        raise StoreError(
+            f"{displaced} was deleted, moved or replaced while the database was open, so writes cannot be confirmed: "
+            "restart the node or application. To copy a running node, use `meshnode backup`"
+        )
 
     @contextmanager
     def snapshot(self) -> Iterator[Tx]:
@@ -216,9 +253,11 @@ class Database:
 
     def keep_journal(self, mode: str) -> None:
         """Keep the journal as the file's owner had it, where no other program has the file open."""
+        self._guard.close()  # leaving WAL mode needs an exclusive lock and deletes the WAL
         with suppress(self.sqlite.OperationalError):
             self._connection.execute("PRAGMA busy_timeout = 0")
             self._connection.execute(f"PRAGMA journal_mode = {'DELETE' if mode == 'delete' else 'WAL'}").fetchall()
+            self._guard = self._guard_files()
 
     def rewrite(self) -> None:
         """Write every page anew, so that nothing that was deleted is left in any.
@@ -227,6 +266,7 @@ class Database:
         free space. Takes the time and, meanwhile, the disk space of the whole database. The old pages are in the file
         until `empty_wal` has put the new ones over them. StoreError where it fails; nothing is lost then.
         """
+        self._check_files()
         try:
             self._fault("VACUUM")
             self._connection.execute("VACUUM")
@@ -238,6 +278,7 @@ class Database:
 
     def empty_wal(self, wait_ms: int | None = None) -> None:
         """Bring the WAL into the file and cut it to nothing. BusyError where another program reads on for `wait_ms`."""
+        self._check_files()
         usual = self._connection.execute("PRAGMA busy_timeout").fetchone()[0]
         try:
             self._fault("PRAGMA wal_checkpoint")
@@ -277,7 +318,12 @@ class Database:
 
     def close(self) -> None:
         """Close the writing connection."""
+        with suppress(StoreError):
+            self._check_files()
+            # Unlocking lets SQLite checkpoint and delete the WAL, which it must not do to another writer's files.
+            self._guard.close()
         self._connection.close()
+        self._guard.close()
 
 
 def _let_go(error: BaseException) -> None:

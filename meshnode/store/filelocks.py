@@ -1,0 +1,140 @@
+"""Locks on a database's files that survive when other code in this process opens and closes those files.
+
+SQLite uses POSIX locks, and closing any descriptor of a file drops all of the process's POSIX locks on it
+(sqlite.org/howtocorrupt.html §2.2). Linux's open file description (OFD) locks belong to one descriptor instead, and
+other processes see them as ordinary locks.
+"""
+
+from __future__ import annotations
+
+import os
+import struct
+import sys
+import weakref
+from collections import deque
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+if sys.platform == "linux":
+    import fcntl
+
+HAS_OFD_LOCKS: Final = sys.platform == "linux" and hasattr(fcntl, "F_OFD_SETLK")
+
+# SQLite's lock ranges as (offset, length): sqlite.org/walformat.html.
+_DATABASE_IN_USE: Final = (0x40000002, 510)  # keeps a closing connection from deleting the WAL
+_INDEX_IN_USE: Final = (128, 1)  # keeps an opening connection from resetting the WAL index
+_WRITER: Final = (120, 1)
+_WHOLE_FILE: Final = (0, 0)
+_INDEX_HEADER_BYTES: Final = 48  # every commit changes them
+_FLOCK: Final = struct.Struct("hhqqi0q")  # type, whence, start, length, pid
+
+# Descriptors that cannot be closed yet without dropping another connection's locks. Finalizers use this, so it relies
+# on atomic deque operations instead of a mutex.
+_idle: Final[deque[int]] = deque()
+
+
+class FileLocks:
+    """OFD copies of the locks of one WAL connection. Raises OSError if the file system does not support them."""
+
+    def __init__(self, database: Path) -> None:
+        held: list[int] = []
+        self.release = weakref.finalize(self, _release, held, os.getpid())
+        self.release.atexit = False  # exit handlers may still write
+        try:
+            for path, span in ((database, _DATABASE_IN_USE), (Path(f"{database}-shm"), _INDEX_IN_USE)):
+                held.append(_open(path))
+                _fcntl(held[-1], fcntl.F_OFD_SETLK, fcntl.F_RDLCK, span)
+        except OSError:
+            self.release()
+            raise
+        self._index = held[-1]
+        self._last_header = b""
+
+    def lock_writer(self) -> bool:
+        """Take over the lock that BEGIN IMMEDIATE just took. Return False if another writer may have got in first."""
+        previous, self._last_header = self._last_header, self._header()
+        if self._last_header != previous and _holder(self._index, _WRITER) != os.getpid():
+            return False
+        try:
+            # An OFD lock conflicts with SQLite's exclusive lock, so downgrade that. Shared still excludes writers.
+            _fcntl(self._index, fcntl.F_SETLK, fcntl.F_RDLCK, _WRITER)
+            _fcntl(self._index, fcntl.F_OFD_SETLK, fcntl.F_RDLCK, _WRITER)
+        except (BlockingIOError, PermissionError):
+            return False
+        return self._header() == self._last_header
+
+    def unlock_writer(self) -> None:
+        """Let other writers in after the transaction has ended."""
+        _fcntl(self._index, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, _WRITER)
+
+    def _header(self) -> bytes:
+        return os.pread(self._index, _INDEX_HEADER_BYTES, 0)
+
+
+def is_locked(path: Path) -> bool:
+    """Return whether a connection holds a lock on this file. Without OFD locks, only other processes are seen."""
+    if os.name != "posix" or not path.is_file():
+        return False  # Windows refuses to rename an open database anyway
+    if not HAS_OFD_LOCKS:
+        with path.open("rb") as file:
+            try:
+                os.lockf(file.fileno(), os.F_TEST, 0)
+            except (BlockingIOError, PermissionError):
+                return True
+            return False
+    descriptor = _open(path)
+    try:
+        return _holder(descriptor, _WHOLE_FILE) is not None
+    finally:
+        _idle.append(descriptor)
+        close_idle()
+
+
+def close_idle() -> None:
+    """Close the released descriptors of files that are no longer locked."""
+    for descriptor in _take_idle():
+        with suppress(OSError):
+            if _holder(descriptor, _WHOLE_FILE) is not None:
+                _idle.append(descriptor)
+                continue
+        os.close(descriptor)
+
+
+def _open(path: Path) -> int:
+    """Open a file, reusing an idle descriptor so that they do not pile up."""
+    status, idle = path.stat(), _take_idle()
+    found = next((each for each in idle if os.path.samestat(os.fstat(each), status)), None)
+    _idle.extend(each for each in idle if each != found)
+    return os.open(path, os.O_RDONLY) if found is None else found
+
+
+def _take_idle() -> list[int]:
+    taken = []
+    with suppress(IndexError):
+        while True:
+            taken.append(_idle.popleft())
+    return taken
+
+
+def _release(descriptors: list[int], owner_pid: int) -> None:
+    if os.getpid() != owner_pid:
+        return  # a forked child shares these locks with its parent
+    for descriptor in descriptors:
+        with suppress(OSError):
+            _fcntl(descriptor, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, _WHOLE_FILE)
+    _idle.extend(descriptors)
+
+
+def _holder(descriptor: int, span: tuple[int, int]) -> int | None:
+    """Return the pid of a process that locks this range (-1 for an OFD lock), or None."""
+    kind, *_, pid = _FLOCK.unpack(_fcntl(descriptor, fcntl.F_OFD_GETLK, fcntl.F_WRLCK, span))
+    return None if kind == fcntl.F_UNLCK else int(pid)
+
+
+def _fcntl(descriptor: int, command: int, kind: int, span: tuple[int, int]) -> bytes:
+    return fcntl.fcntl(descriptor, command, _FLOCK.pack(kind, os.SEEK_SET, *span, 0))
+
+
+if HAS_OFD_LOCKS:
+    os.register_at_fork(after_in_child=_idle.clear)  # reusing them would share locks with the parent
