@@ -17,6 +17,7 @@ from meshnode.model.site import site_text
 from meshnode.node.bundlefile import BundleReader, BundleWriter
 from meshnode.node.bundleviews import ExportView, IntakeView
 from meshnode.node.intake import Intake, Read
+from meshnode.node.outputfile import check_output_path
 from meshnode.node.overview import SOFTWARE
 from meshnode.node.storage import wall_ms
 from meshnode.node.stored import Stored
@@ -34,6 +35,7 @@ class Bundling(Stored):
     ) -> AsyncIterator[ExportView]:
         """Write a bundle for one member, or for any; the last view says that it is there."""
         to = await self._addressee(peer)
+        await asyncio.to_thread(check_output_path, self.home, Path(file))
         writer = await asyncio.to_thread(lambda: BundleWriter(Path(file).absolute(), force=force))
         try:
             name, site = self._own_name(), None if to is None else to.site
