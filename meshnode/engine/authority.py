@@ -9,7 +9,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
-from meshnode.model.hlc import Hlc, tick
+from meshnode.model.hlc import Hlc
 from meshnode.model.issuing import COMPANY_ENDS, RETIRED_HERE, Issued, named, objection, who_could
 from meshnode.model.member import Member
 from meshnode.model.membership import walk
@@ -109,7 +109,7 @@ def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
     """Tick the HLC above every `issued` of the counting records about the issuer and about the subject (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
-    issued = tick(last, context.env.wall_ms())
+    issued = context.stride.tick(last, context.env.wall_ms())
     context.clock = issued  # saved with this transaction
     return issued
 

@@ -176,6 +176,7 @@ class Context:
         self.taking_back = bool(takebacks.pending(tx))  # events that are no longer acceptable are still to be taken out
         self.next_position = meta.read_counter(tx, meta.NEXT_POSITION)
         self.next_change = meta.read_counter(tx, meta.NEXT_CHANGE)
+        self.stride = meta.read_stride(tx)
         self.policy = policies.read(tx)
         self.policy_generation = policies.generation(tx)
         saved = meta.read_clock(tx)

@@ -14,7 +14,6 @@ from meshnode.engine.registry import required
 from meshnode.engine.verify import Verified
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
-from meshnode.model.hlc import tick
 from meshnode.model.issuing import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
@@ -100,7 +99,7 @@ def _settle(context: Context, tx: Tx, changes: Sequence[LocalChange], destinatio
 
 
 def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) -> Event:
-    context.clock = tick(context.clock, now_ms)
+    context.clock = context.stride.tick(context.clock, now_ms)
     return author_event(
         key,
         context.mesh_id,

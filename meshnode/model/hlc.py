@@ -44,6 +44,24 @@ def tick(last: Hlc, now_ms: int) -> Hlc:
     return _carried(last.physical, last.logical + 1)
 
 
+class Stride(NamedTuple):
+    """Keeps a restored device from reusing an HLC that it issued after its backup and no longer knows.
+
+    That can happen up to `until_ms`, and whenever the HLC is ahead of the wall clock. In both cases the logical counter
+    advances by a large random `step`. The physical part is untouched, so these writes do not beat later edits.
+    """
+
+    step: int = 0
+    until_ms: int = 0
+
+    def tick(self, last: Hlc, now_ms: int) -> Hlc:
+        """Return the HLC for a local event."""
+        hlc = tick(last, now_ms)
+        if self.step and not self.until_ms < hlc.physical <= now_ms:
+            return _carried(hlc.physical, hlc.logical + self.step)
+        return hlc
+
+
 def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
     """The local clock after it saw `remote` (SSP/1 §5)."""
     physical = max(last.physical, remote.physical, now_ms)

@@ -6,7 +6,7 @@ import struct
 from typing import Any, Final
 
 from meshnode.errors import CorruptStateError
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import ZERO, Hlc, Stride
 from meshnode.store.database import Tx
 
 MESH_ID: Final = "mesh_id"
@@ -14,6 +14,7 @@ FOUNDER: Final = "founder"  # public key
 SITE: Final = "site"
 INCARNATION: Final = "incarnation"
 CLOCK: Final = "clock"
+STRIDE: Final = "clock_stride"
 NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"
@@ -65,6 +66,17 @@ def read_clock(tx: Tx) -> Hlc:
     if not isinstance(value, bytes) or len(value) != _PAIR.size:
         raise CorruptStateError("the clock in the database cannot be read")
     return Hlc(*_PAIR.unpack(value))
+
+
+def read_stride(tx: Tx) -> Stride:
+    """Return the clock stride set by the last restore, or the neutral one."""
+    value = read(tx, STRIDE)
+    return Stride(*_PAIR.unpack(value)) if isinstance(value, bytes) and len(value) == _PAIR.size else Stride()
+
+
+def write_stride(tx: Tx, stride: Stride) -> None:
+    """Save the clock stride."""
+    write(tx, STRIDE, _PAIR.pack(*stride))
 
 
 def write_clock(tx: Tx, clock: Hlc) -> None:
