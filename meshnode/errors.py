@@ -99,6 +99,10 @@ class BundleError(MeshError):
     """A bundle that cannot be taken in, or not to its end: damaged, cut short, of another mesh, for somebody else."""
 
 
+class BackupError(MeshError):
+    """A backup file is damaged, truncated or not a backup."""
+
+
 class CodecError(MeshError):
     """Bytes that are not the deterministic encoding, or a value that has none (profile §2)."""
 
