@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
@@ -119,7 +119,6 @@ class Database:
         self.path = path
         self._timing = timing
         self.sqlite = sqlite
-        self._key = key
         self._fault = fault
         try:
             self._connection = connect(
@@ -181,7 +180,8 @@ class Database:
             tx.execute("BEGIN IMMEDIATE")
             if self._guard.lock_writer():
                 return
-            self._connection.execute("ROLLBACK")
+            # Nothing was written. ROLLBACK would make SQLite treat its stale page cache as current.
+            self._connection.execute("COMMIT")
             self._guard.unlock_writer()
         raise BusyError(f"cannot keep the database {self.path} locked: stop copying its files, and try again")
 
@@ -297,24 +297,12 @@ class Database:
                 "keeps its old pages: close it, and the node will try again"
             )
 
-    def copy_into(self, path: Path) -> None:
-        """Copy the database as it stands, page by page, into a file that is there and empty. StoreError where it fails.
-
-        A statement that writes it anew would need every collation and function of the application.
-        """
-        try:
-            with closing(connect(self.sqlite, str(path), self._key, isolation_level=None)) as copy:
-                self._connection.backup(copy)
-        except (self.sqlite.Error, OSError) as error:
-            raise trouble(path, f"cannot copy the database {self.path} into {path}", error) from error
-
     def rekey(self, key: bytes) -> None:
         """Encrypt a file that is encrypted under another key. StoreError where it fails; then the old one opens it."""
         try:
             rekey(self._connection, key)
         except self.sqlite.Error as error:
             raise _store_error(self.path, error) from error
-        self._key = key
 
     def close(self) -> None:
         """Close the writing connection."""
