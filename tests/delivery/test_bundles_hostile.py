@@ -273,7 +273,7 @@ def test_a_stick_whose_file_system_has_no_links(tmp_path: Path, monkeypatch: pyt
     def link(*_: object) -> None:
         raise PermissionError(1, "Operation not permitted")
 
-    monkeypatch.setattr("meshnode.node.bundlefile.os.link", link)
+    monkeypatch.setattr("meshnode.node.outputfile.os.link", link)
     path = tmp_path / "x"
     writer = BundleWriter(path, force=False)
     path.write_text("somebody was faster")

@@ -240,10 +240,10 @@ DIES = """
 import os, sys
 from pathlib import Path
 from meshnode import Home
-from meshnode.node import home, moving
+from meshnode.node import archive, home, moving, unpacking
 place, count, what, folder, file = sys.argv[1:]
 owner, _, name = place.rpartition(".")
-owner = {"moving": moving, "Path": Path, "Home": home.Home}[owner]
+owner = {"archive": archive, "moving": moving, "unpacking": unpacking, "Path": Path, "Home": home.Home}[owner]
 wanted, left = getattr(owner, name), int(count)
 def dies(*arguments, **named):
     global left
@@ -268,7 +268,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
 @pytest.mark.parametrize(
     ("place", "count", "there"),
     [
-        ("moving.seal", 1, False),
+        ("archive.seal", 1, False),
         ("moving.mark_moved", 1, False),
         ("Path.rename", 1, False),  # marked, and the file has no name yet
         ("moving.sync_folder", 1, False),
@@ -319,10 +319,10 @@ async def test_and_killed_again_while_it_cleans_up(tmp_path: Path, monkeypatch: 
 @pytest.mark.parametrize(
     ("place", "count", "what"),
     [
-        ("moving._settle", 1, "import"),
-        ("moving.encrypt_into", 1, "encrypt"),
-        ("moving.write_key", 1, "import"),
-        ("moving.write_key", 2, "import"),
+        ("unpacking._prepare_database", 1, "import"),
+        ("unpacking.encrypt_into", 1, "encrypt"),
+        ("unpacking.write_key", 1, "import"),
+        ("unpacking.write_key", 2, "import"),
         ("Home.finish", 1, "import"),
     ],
 )
