@@ -3,6 +3,8 @@
 It has everything from where that device is known to stand, by a bundle of its that was imported here or by its
 acknowledgements on links, and so repeats what may have been lost on the way. `meshnode import-events` takes it in
 there; a bundle that comes back says so. What is in it is signed, and not encrypted.
+
+A bundle is not a backup: even with `--all` it leaves out what every member already has. Use `meshnode backup` for that.
 """
 
 from __future__ import annotations
@@ -31,7 +33,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
     whom.add_argument(
         "--for", dest="peer", metavar="PEER", help="for one member: its site id, long or short, or its name"
     )
-    whom.add_argument("--all", action="store_true", help="for any member (the default)")
+    whom.add_argument(
+        "--all", action="store_true", help="for all members: the events that any of them may lack (the default)"
+    )
     parser.add_argument("--force", action="store_true", help="put it in the place of a file that is there")
 
 
@@ -70,7 +74,10 @@ def _text(view: ExportView) -> str:
     whom = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
     since = f"since position {view.start}, up to which it has everything" if view.start else "from the beginning"
     answers = f", and the answer to {counted_text(view.answered, 'request')}" if view.answered else ""
+    omitted = (
+        "\nEvents already delivered are left out. For a complete copy, use `meshnode backup`." if view.start else ""
+    )
     return (
         f"{printable(view.file)}: {counted_text(view.events, 'event')} and {counted_text(view.records, 'record')} "
-        f"for {whom}, {since}{answers}; {counted_text(view.bytes, 'byte')}"
+        f"for {whom}, {since}{answers}; {counted_text(view.bytes, 'byte')}{omitted}"
     )
