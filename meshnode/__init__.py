@@ -13,6 +13,7 @@ if TYPE_CHECKING:
     from meshnode.control.attached.app import Attached, attach
     from meshnode.control.attached.blocking import BlockingAttached
     from meshnode.errors import (
+        BackupError,
         BehindError,
         BundleError,
         BusyError,
@@ -35,6 +36,8 @@ if TYPE_CHECKING:
         UsageError,
     )
     from meshnode.model.policy import TableClass
+    from meshnode.node.backup import backup
+    from meshnode.node.backupviews import BackupView, RestoreView
     from meshnode.node.blocking import BlockingNode
     from meshnode.node.blocking_table import BlockingTable
     from meshnode.node.bundleviews import ExportView, IntakeView
@@ -62,6 +65,7 @@ if TYPE_CHECKING:
     from meshnode.node.node import Node
     from meshnode.node.opening import Settings
     from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, JoinView, NearbyView, OpenInviteView
+    from meshnode.node.restore import restore
     from meshnode.node.syncviews import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
     from meshnode.node.table import Table
     from meshnode.node.threaded import BlockingIterator
@@ -109,6 +113,8 @@ __all__ = [
     "AnnouncementView",
     "AskedView",
     "Attached",
+    "BackupError",
+    "BackupView",
     "BeforeAfter",
     "BehindError",
     "BehindView",
@@ -186,6 +192,7 @@ __all__ = [
     "RegistrationError",
     "ReloadView",
     "RequestView",
+    "RestoreView",
     "RetentionReport",
     "RowChange",
     "RowError",
@@ -213,21 +220,25 @@ __all__ = [
     "WaitResult",
     "Where",
     "attach",
+    "backup",
     "join",
     "open_database",
+    "restore",
 ]
 
 __version__ = "0.1.0"
 
 _MODULES = {
     "errors": (
-        "BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
+        "BackupError BehindError BundleError BusyError ClosedError ConfigError DamagedError IdentityError InviteError "
         "LockedError MembershipError MeshError NoRoomError NotAllowedError NotFoundError PairingError "
         "RegistrationError RowError StoreError TransportError UsageError"
     ),
     "control.attached.app": "Attached attach",
     "control.attached.blocking": "BlockingAttached",
     "model.policy": "TableClass",
+    "node.backup": "backup",
+    "node.backupviews": "BackupView RestoreView",
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
     "node.bundleviews": "ExportView IntakeView",
@@ -249,6 +260,7 @@ _MODULES = {
     "node.node": "Node",
     "node.opening": "Settings",
     "node.pairing_views": "CandidateView InviteView InvitedView JoinView NearbyView OpenInviteView",
+    "node.restore": "restore",
     "node.table": "Table",
     "node.threaded": "BlockingIterator",
     "node.transaction": "Transaction",

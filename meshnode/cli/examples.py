@@ -58,6 +58,8 @@ EXAMPLES: Final[Mapping[str, str | tuple[str, ...]]] = {
     "watch": "meshnode watch notes --since 0",
     "events": "meshnode events --table notes --since 2026-11-30 --verify",
     "export-events": "meshnode export-events lap.bundle --for lap",
+    "backup": ("meshnode backup desk.backup", "meshnode backup desk.backup --passphrase --force"),
+    "restore": ("meshnode restore desk.backup --dry-run", "meshnode restore desk.backup"),
     "import-events": "meshnode import-events lap.bundle",
     "notices": ("meshnode notices --follow", "meshnode notices acknowledge 3 5"),
     "peers": "meshnode peers --output json",

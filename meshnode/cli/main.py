@@ -69,6 +69,8 @@ _VERBS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
     ("frontier", "frontier", "show the causal frontier: evidence of order"),
     ("request-sync", "request_sync", "ask peers for what may be missing, now"),
     ("verify", "verify", "compare events and rows with a linked member"),
+    ("backup", "backup", "write a verified backup of this device"),
+    ("restore", "restore", "restore this device from a backup"),
     ("identity", "identity", "protect the keys, move this device, tell copies of it apart"),
     ("wait", "wait", "wait until everybody has everything"),
     ("digest", "digest", "digest of tables, equal where rows are equal"),

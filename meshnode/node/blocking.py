@@ -11,6 +11,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import Self, TypeVar, Unpack
 
 from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
+from meshnode.node.backupviews import BackupView, Progress
 from meshnode.node.blocking_tables import BlockingTables
 from meshnode.node.callbacks import Deliver, Subscription
 from meshnode.node.config import PolicyName, PolicyValue
@@ -154,6 +155,17 @@ class BlockingNode(BlockingTables[Node]):
     def status(self) -> Status:
         """How the node is."""
         return self.run(lambda node: node.status())
+
+    def backup(
+        self,
+        file: str | os.PathLike[str],
+        *,
+        passphrase: str | None = None,
+        force: bool = False,
+        progress: Progress | None = None,
+    ) -> BackupView:
+        """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
+        return self.run(lambda node: node.backup(file, passphrase=passphrase, force=force, progress=progress))
 
     def peers(self) -> list[PeerView]:
         """The other members, linked or not."""

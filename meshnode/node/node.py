@@ -24,6 +24,8 @@ from meshnode.model.site import SiteKey, site_text
 from meshnode.node import admitting, members
 from meshnode.node.api import LEAVE_S
 from meshnode.node.background import to_the_end
+from meshnode.node.backup import backup
+from meshnode.node.backupviews import BackupView, Progress
 from meshnode.node.bell import Bell
 from meshnode.node.capturing import sign_captured
 from meshnode.node.config import Config
@@ -265,6 +267,19 @@ class Node(Embedding, Reloading, LocalNode):
         now = Now(links, network.handshaking if network is not None else 0, self.storage.jobs_waiting())
         stored = await self.storage.read_apart(lambda tx: kept(self._mesh(tx, heard)))
         return metrics_of(stored, self.home.database_path, self.storage.meter, now)
+
+    async def backup(
+        self,
+        file: str | os.PathLike[str],
+        *,
+        passphrase: str | None = None,
+        force: bool = False,
+        progress: Progress | None = None,
+    ) -> BackupView:
+        """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
+        self.refuse_ended()
+        home = self.home
+        return await to_the_end(lambda: backup(file, home, passphrase=passphrase, force=force, progress=progress))
 
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
         """Open an invite and answer whoever comes with it."""

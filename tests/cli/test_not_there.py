@@ -37,6 +37,8 @@ LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names somethin
     "invite": ("approve nope", f"withdraw {'00' * 8}"),
     "config": ("apply absent", "check absent"),
     "identity": ("import absent --home new",),
+    "backup": ("out --home absent",),
+    "restore": ("absent", "absent --dry-run"),
     "conform": ("absent",),
 }
 NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members", "vouch", "leave", "status")) | {
