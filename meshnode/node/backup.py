@@ -11,6 +11,8 @@ from dataclasses import replace
 from itertools import chain
 from pathlib import Path
 
+from meshnode.engine.check_file import check_file
+from meshnode.engine.findings import Findings
 from meshnode.errors import BackupError, CodecError, DamagedError, IdentityError, UsageError, reason_of
 from meshnode.model.site import short_text, site_text
 from meshnode.node import archive
@@ -28,7 +30,6 @@ from meshnode.node.private import open_file
 from meshnode.node.scratch import scratch_folder
 from meshnode.node.storage import wall_ms
 from meshnode.store import meta
-from meshnode.store.integrity import first_defect
 
 
 def backup(
@@ -71,8 +72,11 @@ def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> 
     size = snapshot.path.stat().st_size
     progress("checking", 0, size)
     with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:
-        if defect := first_defect(tx, snapshot.sqlite):
-            raise DamagedError(f"the database is damaged: {defect!r}")
+        findings = Findings()
+        tx.execute("PRAGMA ignore_check_constraints = ON")  # an application's invalid row is not damage
+        check_file(tx, snapshot.sqlite, findings)
+        if any(not each.table for each in findings.differences):  # the others name tables that cannot be checked
+            raise DamagedError(f"the database {snapshot.path} is damaged")
         found = meta.read_bytes(tx, meta.SITE), int(tx.execute("SELECT count(*) FROM meshnode_log").fetchone()[0])
     progress("checking", size, size)
     return found

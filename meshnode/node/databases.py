@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any
 
 from meshnode.errors import DamagedError, StoreError, UsageError
 from meshnode.node.cipher import sqlcipher
+from meshnode.node.filelocks import lock_files
 from meshnode.node.home import Home
 from meshnode.node.homepath import default_home
 from meshnode.store import connection
@@ -40,7 +41,7 @@ class DatabaseFile:
 
     def writer(self, timing: Timing | None = None) -> Database:
         """The writing connection."""
-        return Database(self.path, sqlite=self.sqlite, key=self.key, timing=timing or Timing())
+        return Database(self.path, sqlite=self.sqlite, key=self.key, timing=timing or Timing(), lock_files=lock_files)
 
     def reader(self, *, immutable: bool = False) -> Reader:
         """A reading connection."""

@@ -16,13 +16,13 @@ from pathlib import Path
 
 from meshnode.errors import BusyError, ConfigError, UsageError
 from meshnode.node.configfile import change_settings
+from meshnode.node.filelocks import is_locked
 from meshnode.node.home import Home
 from meshnode.node.homepath import DATABASE
 from meshnode.node.lock import busy_text, try_lock
 from meshnode.node.outputfile import database_files, state_files
 from meshnode.node.private import sync_folder
 from meshnode.node.scratch import scratch_folder
-from meshnode.store.filelocks import is_locked
 
 
 def files_in_the_way(home: Home, database: Path) -> list[Path]:

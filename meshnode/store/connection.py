@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import weakref
 from collections import Counter
+from collections.abc import Callable
 from contextlib import closing
 from functools import lru_cache
 from pathlib import Path
@@ -19,6 +20,7 @@ from meshnode.store.trouble import trouble
 
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
+_COPY_PAGES: Final = 1024  # between two progress reports
 
 _Inode = tuple[int, int]
 
@@ -109,6 +111,33 @@ def _noted(sqlite: ModuleType) -> type[Any]:
 def rekey(connection: Any, key: bytes) -> None:
     """Write every page anew under another key: one transaction, all of them or none."""
     connection.execute(f"PRAGMA rekey = {_literal(key)}")
+
+
+def copy_pages(
+    sqlite: ModuleType,
+    source: Any,
+    path: Path,
+    key: bytes | None,
+    progress: Callable[[int, int], object] = lambda _done, _total: None,
+) -> None:
+    """Copy one snapshot of the connection `source` into an empty file. Raises StoreError.
+
+    Pages are copied as they are: VACUUM INTO would need the application's collations and functions.
+    """
+    try:
+        source.execute("BEGIN")
+        source.execute("PRAGMA schema_version").fetchall()  # pin the snapshot, or every commit restarts the copy
+        size = int(source.execute("PRAGMA page_size").fetchone()[0])
+
+        def report(_status: int, left: int, total: int) -> None:
+            progress((total - left) * size, total * size)
+
+        with closing(connect(sqlite, str(path), key, isolation_level=None)) as copy:
+            source.backup(copy, pages=_COPY_PAGES, progress=report)
+    except (sqlite.Error, OSError) as error:
+        raise trouble(path, f"cannot copy the database into {path}", error) from error
+    finally:
+        source.rollback()
 
 
 def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> None:

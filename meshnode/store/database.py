@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import traceback
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
@@ -12,8 +11,8 @@ from types import ModuleType
 from typing import Any
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.store.connection import connect, rekey, unreadable
-from meshnode.store.fileguard import FileGuard
+from meshnode.store.connection import connect, copy_pages, rekey, unreadable
+from meshnode.store.fileguard import FileGuard, LockFiles, no_locks
 from meshnode.store.trouble import trouble
 
 Fault = Callable[[str], None]
@@ -115,10 +114,13 @@ class Database:
         key: bytes | None = None,
         fault: Fault = no_fault,
         timing: Timing = Timing(),  # frozen
+        lock_files: LockFiles = no_locks,
     ) -> None:
         self.path = path
         self._timing = timing
+        self._lock_files = lock_files
         self.sqlite = sqlite
+        self._key = key
         self._fault = fault
         try:
             self._connection = connect(
@@ -143,7 +145,7 @@ class Database:
 
     def _guard_files(self) -> FileGuard:
         self._connection.execute("PRAGMA schema_version").fetchall()  # the first read creates the WAL
-        return FileGuard(os.fsdecode(self._connection.execute("PRAGMA database_list").fetchall()[0][2]))
+        return FileGuard(self.path, self._lock_files)
 
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
@@ -297,12 +299,17 @@ class Database:
                 "keeps its old pages: close it, and the node will try again"
             )
 
+    def copy_into(self, path: Path) -> None:
+        """Copy the database into an empty file. Raises StoreError."""
+        copy_pages(self.sqlite, self._connection, path, self._key)
+
     def rekey(self, key: bytes) -> None:
         """Encrypt a file that is encrypted under another key. StoreError where it fails; then the old one opens it."""
         try:
             rekey(self._connection, key)
         except self.sqlite.Error as error:
             raise _store_error(self.path, error) from error
+        self._key = key
 
     def close(self) -> None:
         """Close the writing connection."""

@@ -3,13 +3,13 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import closing, contextmanager
+from contextlib import contextmanager
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
-from meshnode.store.connection import connect, unreadable
+from meshnode.store.connection import connect, copy_pages, unreadable
 from meshnode.store.database import BUSY_MS, Tx, no_fault, read_text
 from meshnode.store.trouble import trouble
 
@@ -18,7 +18,6 @@ STATEMENT_CACHE = 64
 _OK, _DENY = 0, 1
 _READ = 20
 _READING = frozenset({_READ, 21, 31, 33})  # and SELECT, a function, a recursive part
-_COPY_PAGES = 1024  # between two progress reports
 _LOOK_STEPS = 20_000  # of SQLite's virtual machine between two looks at the clock: some milliseconds
 
 
@@ -64,23 +63,9 @@ class Reader:
         except self._sqlite.Error as error:
             raise trouble(self._path, f"the database {self._path} cannot be read", error) from error
 
-    def copy_into(self, path: Path, progress: Callable[[int, int], object] = lambda _done, _total: None) -> None:
-        """Copy one snapshot into an empty file, reporting progress in bytes. Raises StoreError.
-
-        Pages are copied as they are: VACUUM INTO would need the application's collations and functions.
-        """
-        with self.snapshot() as tx:
-            tx.execute("PRAGMA schema_version").fetchall()  # pin the snapshot, or every commit restarts the copy
-            page_bytes = int(tx.execute("PRAGMA page_size").fetchone()[0])
-
-            def report(_status: int, left: int, total: int) -> None:
-                progress((total - left) * page_bytes, total * page_bytes)
-
-            try:
-                with closing(connect(self._sqlite, str(path), self._key, isolation_level=None)) as copy:
-                    self._connection.backup(copy, pages=_COPY_PAGES, progress=report)
-            except (self._sqlite.Error, OSError) as error:
-                raise trouble(path, f"cannot copy the database {self._path} into {path}", error) from error
+    def copy_into(self, path: Path, progress: Callable[[int, int], object]) -> None:
+        """Copy the database into an empty file, reporting progress in bytes. Raises StoreError."""
+        copy_pages(self._sqlite, self._connection, path, self._key, progress)
 
     def quick_check(self, most: int, late: Callable[[], bool]) -> tuple[list[str], bool]:
         """At most so many things that are wrong with the file, and whether all of it was looked at before `late`.

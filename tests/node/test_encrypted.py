@@ -21,7 +21,6 @@ from meshnode.node import identity
 from meshnode.node.databases import database_of, is_encrypted
 from meshnode.node.moving import export_device, import_device
 from meshnode.store.database import Database
-from meshnode.store.reader import Reader
 
 WORD = "correct horse"
 pytestmark = pytest.mark.usefixtures("cheap_passphrases")
@@ -83,9 +82,9 @@ async def test_no_file_has_a_byte_of_an_event_or_a_row(tmp_path: Path, encrypt: 
             assert bool(leaks(home, pieces)) != encrypt, "after the file was written anew"
             assert (await node.check()).count == 0
             assert (await node.digest())[0].digest == (await peer.digest())[0].digest
-    with closing(database_of(home).reader()) as reader:
+    with closing(database_of(home).writer()) as database:
         (home.path / ".copy").touch()
-        reader.copy_into(home.path / ".copy")
+        database.copy_into(home.path / ".copy")
     assert bool(leaks(home, pieces)) != encrypt, "in a backup, and at rest"
     assert is_encrypted(home.database_path) == encrypt
     again = await meshnode("check", home=home.path)
@@ -323,8 +322,7 @@ def test_a_backup_is_opened_by_the_key_and_by_nothing_else(tmp_path: Path) -> No
         with database.transaction() as tx:
             tx.execute("CREATE TABLE t (a)")
         (tmp_path / "copy").touch()
-        with closing(Reader(tmp_path / "e.db", sqlite=sqlcipher, key=key)) as reader:
-            reader.copy_into(tmp_path / "copy")
+        database.copy_into(tmp_path / "copy")
     Database(tmp_path / "copy", sqlite=sqlcipher, key=key).close()
     for other in (bytes(32), None):
         with pytest.raises(StoreError, match="cannot open"):

@@ -218,6 +218,12 @@ def test_a_file_that_reads_back_wrong_is_not_kept(home, file, monkeypatch, passp
     assert not list(home.parent.rglob(".*"))
 
 
+def test_a_false_alarm_of_sqlites_integrity_check_does_not_block_a_backup(home, file):
+    sql(home / "meshnode.db", "CREATE TABLE own (a TEXT, b TEXT, id INTEGER NOT NULL PRIMARY KEY) WITHOUT ROWID")
+    sql(home / "meshnode.db", "INSERT INTO own VALUES ('x', NULL, 1)")
+    assert backup(file, home, force=True).events == 2
+
+
 def test_a_home_is_replaced_only_by_force_and_is_kept(home, file):
     before = tree(home.parent)
     for command in ("backup", "restore"):

@@ -13,10 +13,10 @@ from support.embedded import in_a_fork
 from support.nodes import loopback
 
 from meshnode import Node, StoreError, UsageError
+from meshnode.node import filelocks
 from meshnode.node.cipher import sqlcipher
 from meshnode.node.databases import DatabaseFile
 from meshnode.node.lock import try_lock
-from meshnode.store import filelocks
 
 OUTSIDER = """
 import sys

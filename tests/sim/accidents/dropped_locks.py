@@ -10,7 +10,7 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
-from meshnode.store import filelocks
+from meshnode.node import filelocks
 from meshnode.store.fileguard import FileGuard
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of

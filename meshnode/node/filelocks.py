@@ -39,8 +39,8 @@ class FileLocks:
 
     def __init__(self, database: Path) -> None:
         held: list[int] = []
-        self.release = weakref.finalize(self, _release, held, os.getpid())
-        self.release.atexit = False  # exit handlers may still write
+        self._unlock = weakref.finalize(self, _release, held, os.getpid())
+        self._unlock.atexit = False  # exit handlers may still write
         try:
             for path, span in ((database, _DATABASE_IN_USE), (Path(f"{database}-shm"), _INDEX_IN_USE)):
                 held.append(_open(path))
@@ -68,8 +68,21 @@ class FileLocks:
         """Let other writers in after the transaction has ended."""
         _fcntl(self._index, fcntl.F_OFD_SETLK, fcntl.F_UNLCK, _WRITER)
 
+    def release(self) -> None:
+        """Unlock. Call it again after closing the connection: only then can the descriptors be closed."""
+        self._unlock()
+        _close_idle()
+
     def _header(self) -> bytes:
         return os.pread(self._index, _INDEX_HEADER_BYTES, 0)
+
+
+def lock_files(database: Path) -> FileLocks | None:
+    """Lock an open database's files, or return None if the platform or file system cannot."""
+    try:
+        return FileLocks(database) if HAS_OFD_LOCKS else None
+    except OSError:
+        return None
 
 
 def is_locked(path: Path) -> bool:
@@ -88,10 +101,10 @@ def is_locked(path: Path) -> bool:
         return _holder(descriptor, _WHOLE_FILE) is not None
     finally:
         _idle.append(descriptor)
-        close_idle()
+        _close_idle()
 
 
-def close_idle() -> None:
+def _close_idle() -> None:
     """Close the released descriptors of files that are no longer locked."""
     for descriptor in _take_idle():
         with suppress(OSError):
