@@ -24,6 +24,7 @@ from meshnode.model.delivery import Committed
 from meshnode.model.event import Event
 from meshnode.model.frames import Batch, Live
 from meshnode.model.policy import Policy
+from meshnode.node.filelocks import lock_files
 from meshnode.store.database import Database
 from meshnode.store.delivery import Stream
 from meshnode.sync.effects import Commit
@@ -77,7 +78,7 @@ class Process:
         self._waits_until_us = 0
         self._introduction: tuple[bytes, ...] = ()
         self._generation = -1
-        self.database = Database(node.disk.path, sqlite=sqlite3, fault=self._fault)
+        self.database = Database(node.disk.path, sqlite=sqlite3, fault=self._fault, lock_files=lock_files)
         self.database._connection.execute("PRAGMA synchronous = OFF")  # `Disk` keeps account of what would be synced
         node.disk.opened()
 

@@ -22,6 +22,7 @@ from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import Judgement
 from meshnode.store.database import Database, Fault, Timing, Tx, no_fault
+from meshnode.store.fileguard import FileGuard
 from meshnode.store.notices import Notice, latest
 from meshnode.store.queries import Change, Row, Table, changes_since
 from meshnode.store.reader import Reader
@@ -187,7 +188,7 @@ class _OneConnection(Database):
 
     def __init__(self, connection: sqlite3.Connection, fault: Fault) -> None:
         self.path, self.sqlite, self._fault, self._connection = Path(":memory:"), sqlite3, fault, connection
-        self._timing = Timing()
+        self._timing, self._guard = Timing(), FileGuard(self.path)
 
     def close(self) -> None:
         """The node ends, the database stays."""
