@@ -11,17 +11,17 @@ import os
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import BinaryIO, Final
+from typing import Final
 
 from meshnode.codec.digest import Digest, blake3_256
 from meshnode.codec.framing import FrameReader
-from meshnode.errors import BundleError, CloseCode, ProtocolError, unreadable_file
+from meshnode.errors import BundleError, CloseCode, ProtocolError
 from meshnode.limits import FRAME_BYTES, KIB
 from meshnode.model.bundle import MAGIC, Bundle
 from meshnode.model.bundle_untrusted import check_seal_untrusted, decode_head_untrusted
 from meshnode.model.site import mesh_tag
+from meshnode.node.databases import open_input
 from meshnode.node.outputfile import OutputFile
-from meshnode.node.private import open_file
 
 _CHUNK_BYTES: Final = 256 * KIB
 _PREFIX_BYTES: Final = 4
@@ -43,11 +43,8 @@ class BundleReader:
     def __init__(self, path: Path) -> None:
         self.path = path
         self._pieces: list[bytes] = []  # digests of what `check` read
-        try:
-            self._file: BinaryIO = open_file(path)
-            self.size = os.fstat(self._file.fileno()).st_size
-        except OSError as error:
-            raise unreadable_file(path, error) from error
+        self._file = open_input(path)
+        self.size = os.fstat(self._file.fileno()).st_size
 
     def check(self, mesh_id: bytes) -> Sealed:
         """Read all of it and check its seal: BundleError where anything of it is not what its writer sealed."""

@@ -11,16 +11,18 @@ import sqlite3
 from dataclasses import dataclass, field
 from pathlib import Path
 from types import ModuleType
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, BinaryIO
 
-from meshnode.errors import DamagedError, StoreError, UsageError
+from meshnode.errors import DamagedError, StoreError, UsageError, unreadable_file
 from meshnode.node.cipher import sqlcipher
 from meshnode.node.filelocks import lock_files
 from meshnode.node.home import Home
 from meshnode.node.homepath import default_home
+from meshnode.node.private import open_file
 from meshnode.store import connection
 from meshnode.store.connection import connect, unreadable
 from meshnode.store.database import BUSY_MS, Database, Timing
+from meshnode.store.fileguard import is_open_database
 from meshnode.store.reader import Reader
 
 if TYPE_CHECKING:  # libsodium is on no reading verb's start-up path
@@ -114,6 +116,16 @@ def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_onl
     except file.sqlite.DatabaseError as error:
         raise unreadable(file.path, error, file.key) from error
     return opened
+
+
+def open_input(path: Path) -> BinaryIO:
+    """Open a file that a user named, unless closing it would drop SQLite's locks. Raises NotFoundError, UsageError."""
+    if is_open_database(path):
+        raise UsageError(f"cannot read {path}: it is part of the node's open database")
+    try:
+        return open_file(path)
+    except OSError as error:
+        raise unreadable_file(path, error) from error
 
 
 def create_private(path: Path) -> None:

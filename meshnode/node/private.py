@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
-from meshnode.store.fileguard import is_open_database
 
 _OTHERS = 0o077  # what a mode allows to group and others
 
@@ -47,8 +46,6 @@ def drafts_of(path: Path) -> list[Path]:
 
 def open_file(path: Path) -> BinaryIO:
     """A file to read; OSError also where it is something else: a pipe would keep whoever opens it waiting for ever."""
-    if is_open_database(path):  # closing it again would drop SQLite's locks
-        raise OSError(errno.EBUSY, "it is part of the node's open database", str(path))
     descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0))
     kind = os.fstat(descriptor).st_mode
     if stat.S_ISREG(kind):

@@ -8,6 +8,8 @@ import tempfile
 from contextlib import closing
 from pathlib import Path
 
+from msgspec.structs import asdict
+
 from meshnode.engine.restored import resume_from_backup
 from meshnode.errors import (
     BackupError,
@@ -17,21 +19,19 @@ from meshnode.errors import (
     LockedError,
     UsageError,
     reason_of,
-    unreadable_file,
 )
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.node.archive import BACKUP, EXPORT, RECOVERY_KEY, ArchiveReader
 from meshnode.node.backup import check_snapshot
-from meshnode.node.backupviews import Progress, RestoreView, no_progress
+from meshnode.node.backupviews import BackupView, Progress, RestoreView, no_progress
 from meshnode.node.config import Config
-from meshnode.node.databases import database_of
+from meshnode.node.databases import database_of, open_input
 from meshnode.node.home import INCARNATION_BYTES, Home
 from meshnode.node.homepath import DATABASE, default_home
 from meshnode.node.homeswap import files_in_the_way, require_empty, swap_in
 from meshnode.node.opening import database_path, path_of
 from meshnode.node.outputfile import state_files
 from meshnode.node.passphrase import Passphrase, Unseal
-from meshnode.node.private import open_file
 from meshnode.node.scratch import scratch_folder
 from meshnode.node.storage import environment
 from meshnode.node.unpacking import unpack
@@ -61,11 +61,7 @@ def restore(
         home = Home(default_home() if home is None else path_of(home, "home"), Config(), passphrase=passphrase)
     secret = home.passphrase if passphrase is None else Passphrase(passphrase)
     try:
-        stream = open_file(path)
-    except OSError as error:
-        raise unreadable_file(path, error) from error
-    try:
-        with stream, scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch:
+        with open_input(path) as stream, scratch_folder(_staging_folder(home.path, dry_run=dry_run)) as scratch:
             if not (force or dry_run):
                 require_empty(home, home.path / DATABASE)  # before the long work
             archive = ArchiveReader(stream, lambda unseal: _unlock(path, secret, unseal))
@@ -77,16 +73,7 @@ def restore(
             replaced = files_in_the_way(home, target)
             kept = [] if dry_run else swap_in(staged, home, target, force=force)
             return RestoreView(
-                file=str(path),
-                bytes=stream.tell(),
-                created_ms=archive.manifest.created_ms,
-                site=site_text(key.site),
-                short=short_text(key.site),
-                name=staged.config.name,
-                events=events,
-                encrypted=archive.kind != BACKUP,
-                keys_protected=archive.manifest.protected,
-                recovery_key=RECOVERY_KEY in archive.files,
+                **asdict(_describe(path, stream.tell(), archive, key, staged.config.name, events)),
                 home=str(home.path),
                 database=str(target),
                 dry_run=dry_run,
@@ -98,6 +85,21 @@ def restore(
         raise BackupError(f"{path} is not a usable backup, and nothing was changed: {reason}") from error
     except OSError as error:
         raise UsageError(f"cannot restore {path} to {home.path}: {reason_of(error)}") from error
+
+
+def _describe(path: Path, size: int, archive: ArchiveReader, key: SiteKey, name: str, events: int) -> BackupView:
+    return BackupView(
+        file=str(path),
+        bytes=size,
+        created_ms=archive.manifest.created_ms,
+        site=site_text(key.site),
+        short=short_text(key.site),
+        name=name,
+        events=events,
+        encrypted=archive.kind != BACKUP,
+        keys_protected=archive.manifest.protected,
+        recovery_key=RECOVERY_KEY in archive.files,
+    )
 
 
 def _unlock(path: Path, secret: Passphrase, unseal: Unseal) -> bytes:
