@@ -9,10 +9,13 @@ from meshnode.model.site import SiteKey
 from meshnode.node.keyfile import read_key, text_in
 from meshnode.node.passphrase import Passphrase
 from meshnode.node.words import seed_of_words
+from meshnode.store.fileguard import is_open_database
 
 
 def read_recovery(path: Path, passphrase: Passphrase) -> SiteKey:
     """Read it; IdentityError says what is wrong with the file or with the words, and shows none of them."""
+    if is_open_database(path):  # reading it would drop SQLite's locks
+        raise IdentityError(f"{path} is part of the node's open database, not a recovery key")
     text = text_in(path)
     if text is None:
         return read_key(path, passphrase)

@@ -12,11 +12,12 @@ import pytest
 from support.embedded import in_a_fork
 from support.nodes import loopback
 
-from meshnode import Node, StoreError, UsageError
+from meshnode import IdentityError, Node, StoreError, UsageError
 from meshnode.node import filelocks
 from meshnode.node.cipher import sqlcipher
 from meshnode.node.databases import DatabaseFile
 from meshnode.node.lock import try_lock
+from meshnode.node.members import recovery_signer
 
 OUTSIDER = """
 import sys
@@ -201,6 +202,8 @@ async def test_a_nodes_own_files_are_neither_imported_nor_overwritten(tmp_path):
         for path in live:
             with pytest.raises(UsageError, match="open database"):
                 await anext(node.import_events(path))
+            with pytest.raises(IdentityError, match="open database"):
+                await recovery_signer(str(path), None)
         for path in (*live, home.site_key_path, home.lock_path):
             with pytest.raises(UsageError, match="own files"):
                 await anext(node.export_events(path, force=True))
