@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING, TypeVar
 from meshnode.engine.environment import Environment
 from meshnode.engine.known import Known
 from meshnode.engine.shared import SharedBatches
-from meshnode.model.hlc import Hlc, tick
+from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Judgement
@@ -178,6 +178,7 @@ class Context:
         self.taking_back = bool(takebacks.pending(tx))  # events that are no longer acceptable are still to be taken out
         self.next_position = meta.read_counter(tx, meta.NEXT_POSITION)
         self.next_change = meta.read_counter(tx, meta.NEXT_CHANGE)
+        self.stride = meta.read_stride(tx)
         self.policy = policies.read(tx)
         self.policy_generation = policies.generation(tx)
         saved = meta.read_clock(tx)
@@ -293,7 +294,7 @@ class Context:
 
     def next_hlc(self, now_ms: int) -> Hlc:
         """Return the reading that the next local event would get."""
-        return self.membership.skip_voids(self.site, tick(self.clock, now_ms))
+        return self.membership.skip_voids(self.site, self.stride.tick(self.clock, now_ms))
 
     def tick(self, now_ms: int) -> Hlc:
         """Advance the clock and return its reading."""

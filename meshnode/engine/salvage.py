@@ -52,6 +52,7 @@ from meshnode.store.u64 import from_sql
 _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     meta.CLOCK: meta.read_clock,
     meta.INCARNATION: lambda tx: meta.read_bytes(tx, meta.INCARNATION),
+    meta.STRIDE: meta.read_stride,
     "policy": policies.read,
     TWIN: lambda _tx: None,
     transplant.JOURNAL: lambda _tx: None,

@@ -9,7 +9,7 @@ from types import ModuleType
 from typing import Any
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
-from meshnode.store.connection import connect, unreadable
+from meshnode.store.connection import connect, copy_pages, unreadable
 from meshnode.store.database import BUSY_MS, Tx, no_fault, read_text
 from meshnode.store.trouble import trouble
 
@@ -32,6 +32,7 @@ class Reader:
             raise NotFoundError(f"there is no database {path}")
         self._sqlite = sqlite
         self._path = path
+        self._key = key
         try:
             self._connection = connect(
                 sqlite,
@@ -61,6 +62,10 @@ class Reader:
                     tx.execute("ROLLBACK")
         except self._sqlite.Error as error:
             raise trouble(self._path, f"the database {self._path} cannot be read", error) from error
+
+    def copy_into(self, path: Path, progress: Callable[[int, int], object]) -> None:
+        """Copy the database into an empty file, reporting progress in bytes. Raises StoreError."""
+        copy_pages(self._sqlite, self._connection, path, self._key, progress)
 
     def quick_check(self, most: int, late: Callable[[], bool]) -> tuple[list[str], bool]:
         """At most so many things that are wrong with the file, and whether all of it was looked at before `late`.
