@@ -9,6 +9,7 @@ from typing import Any, Final
 
 _FIRST_MS: Final = -62_135_596_800_000  # of the year 1
 _LAST_MS: Final = 253_402_300_799_999  # of the year 9999
+_MONTHS: Final = ("Jan", "Feb", "Mar", "Apr", "May", "Jun", "Jul", "Aug", "Sep", "Oct", "Nov", "Dec")
 KEY_CHARACTERS: Final = 100  # of a key or a name in a message: a peer or a caller chooses it
 
 
@@ -51,6 +52,16 @@ def time_text(ms: int) -> str:
     year = 400 * era + years + (month <= 2)
     hour, minute, second = rest // 3_600_000, rest // 60_000 % 60, rest // 1_000 % 60
     return f"{year:04}-{month:02}-{date:02}T{hour:02}:{minute:02}:{second:02}.{rest % 1000:03}Z"
+
+
+def date_text(ms: int, now_ms: int) -> str:
+    """Format a time for a sentence: `1 May 14:05 UTC`, or `1 May 2031 14:05 UTC` outside the current year."""
+    if not _FIRST_MS <= ms <= _LAST_MS:
+        return "a day beyond the calendar"
+    date, time = time_text(ms).split("T")
+    year, month, day = date.split("-")
+    shown_year = "" if time_text(now_ms).startswith(f"{year}-") else f" {year}"
+    return f"{int(day)} {_MONTHS[int(month) - 1]}{shown_year} {time[:5]} UTC"
 
 
 def counted_text(number: int, noun: str) -> str:

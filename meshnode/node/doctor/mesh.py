@@ -6,8 +6,8 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
-from meshnode.model.wording import counted_text
-from meshnode.node.doctor.findings import failed, listed, or_passed, passed, time_of_day, warned
+from meshnode.model.wording import counted_text, date_text
+from meshnode.node.doctor.findings import failed, listed, or_passed, passed, warned
 from meshnode.node.doctorviews import FindingView
 from meshnode.node.memberviews import MemberView, only_authority
 from meshnode.node.views import PeerView
@@ -64,7 +64,8 @@ def _own_clock(facts: ClockFacts, told: Sequence[PeerView]) -> Iterator[FindingV
             found = f"this device's clock agrees with its peers', and what it wrote is dated {ahead / 1000:.0f} s ahead"
             todo = (
                 "nothing is to be set: what it writes goes on from that date, and others take it from "
-                f"{time_of_day(facts.hlc_ms - SKEW_MS)} on; until then they refuse it, and it is offered again"
+                f"{date_text(facts.hlc_ms - SKEW_MS, facts.now_ms)} on; until then they refuse it, "
+                "and it is offered again"
             )
             yield warned("clock", found, todo)
     elif ahead >= CLOCK_OFFSET_NOTICE_MS:

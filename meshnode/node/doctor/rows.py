@@ -7,8 +7,8 @@ from dataclasses import dataclass, field
 
 from meshnode.limits import SKEW_MS
 from meshnode.model.verdict import key_differs
-from meshnode.model.wording import counted_text
-from meshnode.node.doctor.findings import failed, listed, or_passed, passed, time_of_day, warned
+from meshnode.model.wording import counted_text, date_text
+from meshnode.node.doctor.findings import failed, listed, or_passed, passed, warned
 from meshnode.node.doctorviews import FindingView
 from meshnode.node.syncviews import SyncStateView
 from meshnode.node.views import ConflictCounts, LaggingView, NoticeView, TableView
@@ -74,7 +74,7 @@ def _refused(each: LaggingView, now_ms: int) -> FindingView:
     whose = f"events of {each.name or each.site[:8]} for table {each.table} are refused, and offered again"
     taken_ms = each.known[0] - SKEW_MS
     if taken_ms > now_ms:
-        todo = f"they are dated ahead, and taken from {time_of_day(taken_ms)} on where this device's clock is right"
+        todo = f"they are dated ahead, and taken from {date_text(taken_ms, now_ms)} on if this device's clock is right"
         return warned("held", whose, f"{todo}: nothing else helps")
     return warned("held", whose, "`meshnode notices` says which bound they are beyond; asking for them does not help")
 
