@@ -1,14 +1,17 @@
-"""Drop events that no row's present or future state can need, of one table or of all; no row changes anywhere.
+"""Drop superseded events from one table or all, and shrink the database file. No row changes.
 
-It costs the history of rows, and what a device that is retired later had superseded cannot be restored from here.
+This costs the history of rows. If a device's writes are later reverted (`retire --at`), the values they replaced return
+only if another member has kept them.
 """
 
 from __future__ import annotations
 
 import argparse
 
+from msgspec.structs import asdict
+
 from meshnode.cli import connect
-from meshnode.cli.output import print_one
+from meshnode.cli.output import print_one, print_warnings
 from meshnode.node.views import RetentionReport, parse_table
 
 
@@ -21,8 +24,17 @@ def run(options: argparse.Namespace) -> int:
     """Compact."""
     if options.table is not None:
         parse_table(options.table)
-    print_one(connect.run(_compact(options)), options.output)
+    print_report(connect.run(_compact(options)), options.output)
     return 0
+
+
+def print_report(report: RetentionReport, output: str | None) -> None:
+    """Print the report, and its warnings on standard error."""
+    fields = asdict(report)
+    if output not in ("json", "jsonl"):
+        del fields["warnings"], fields["lacking"]
+    print_one(fields, output)
+    print_warnings(report.warnings)
 
 
 async def _compact(options: argparse.Namespace) -> RetentionReport:

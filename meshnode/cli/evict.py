@@ -3,6 +3,7 @@
 Events that arrive later and are older than that count as applied and change nothing. Each row's winning events stay, so
 that a device which joins later gets today's rows, unless --all takes them too: then the values are in the table alone,
 and a row that its table's constraints take out of it for a while comes back without them. `rehydrate` undoes it.
+With --all, a warning names the members that have not confirmed the dropped events: run `wait --all` first.
 """
 
 from __future__ import annotations
@@ -11,7 +12,7 @@ import argparse
 from datetime import UTC, datetime
 
 from meshnode.cli import connect
-from meshnode.cli.output import print_one
+from meshnode.cli.compact import print_report
 from meshnode.errors import UsageError
 from meshnode.node.views import RetentionReport, parse_table
 
@@ -32,7 +33,7 @@ def run(options: argparse.Namespace) -> int:
     """Evict."""
     parse_table(options.table)
     before_ms = time_ms(options.before)
-    print_one(connect.run(_evict(options, before_ms)), options.output)
+    print_report(connect.run(_evict(options, before_ms)), options.output)
     return 0
 
 

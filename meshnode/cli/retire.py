@@ -13,9 +13,10 @@ import argparse
 
 from meshnode.cli import connect
 from meshnode.cli.evict import time_ms
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_one, print_warnings, printable
 from meshnode.cli.questions import LAST, add_yes, require_yes
 from meshnode.cli.recovery import add_recovery, recovery_of
+from meshnode.errors import MeshError
 from meshnode.node.memberviews import MemberView, RecordView, only_authority
 from meshnode.node.naming import view_called
 
@@ -43,6 +44,7 @@ def run(options: argparse.Namespace) -> int:
     at_ms = None if options.at is None else time_ms(options.at)
     member, last = connect.run(_member(options))
     own = " It is this very device: `meshnode leave` waits until the others have what it wrote." if member.own else ""
+    print_warnings(connect.run(_warnings(options, member, at_ms)))
     require_yes(
         options,
         f"Retire {printable(member.name)!r} ({member.short}) from {options.at or 'now'} on? What it writes after that "
@@ -66,6 +68,17 @@ async def _member(options: argparse.Namespace) -> tuple[MemberView, str]:
         views = await operations.members()
     member = view_called(options.site, views)
     return member, f" {LAST}" if only_authority(views) == member else ""
+
+
+async def _warnings(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> list[str]:
+    async with connect.reading(options) as operations:
+        try:
+            preview = await operations.preview_retirement(
+                member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in
+            )
+        except MeshError as error:  # an older running node has no preview; a lost device must still be retired
+            return [f"could not check whether this retirement loses data: {error}"]
+    return preview.warnings
 
 
 async def _retire(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> RecordView:

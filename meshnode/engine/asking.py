@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
@@ -19,14 +19,15 @@ if TYPE_CHECKING:  # of no use to who only reads
 
 
 def ask_anew(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
-    """Ask whoever ever sent anything for these tables, whatever was asked before; returns how many are asked.
+    """Request these tables from every unretired peer that ever sent anything. Return the number of peers asked.
 
     `covering`: what the rows' states need is enough, their history is not wanted; what was rejected before comes only
     if it is needed, so it is not waited for any more. An earlier request for the same table may be half answered with
     what was passed over here, so it is replaced. A peer that never sent anything starts at genesis anyway. For more
     tables than one peer need remember, one for everything.
     """
-    peers = history.peers_that_sent(tx) if tables else []
+    senders = history.peers_that_sent(tx) if tables else []
+    peers = [no for no in senders if context.membership.retired(context.sites.site_of(tx, no)) is None]
     if len(tables) > REQUESTS_PER_PEER // 2:
         tables = [(WILDCARD, WILDCARD)]
     for schema, table in tables:
@@ -83,15 +84,22 @@ def _ask_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) 
 
 def withdraw(tx: Tx, schema: str, table: str) -> None:
     """Ask nobody for exactly this table any more."""
-    withdraw_from(tx, None, schema, table)
+    for request_id, _, _ in _table_requests(tx, schema, table):
+        history.remove_request(tx, request_id)
 
 
-def withdraw_from(tx: Tx, peer_no: int | None, schema: str, table: str) -> None:
-    """Ask one peer, by number, for exactly this table no more; None is every peer."""
-    for request_id, number, body in history.requests(tx):
-        request = read_request(body) if peer_no in (None, number) else None
-        if request is not None and (request.what, request.schema, request.table) == (WHAT_TABLE, schema, table):
+def withdraw_from(tx: Tx, peer_no: int, schema: str, table: str) -> None:
+    """Withdraw a covering request to one peer. A request for the full history stays, because it asks for more."""
+    for request_id, number, request in _table_requests(tx, schema, table):
+        if number == peer_no and request.covering:
             history.remove_request(tx, request_id)
+
+
+def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, int, Request]]:
+    for request_id, peer_no, body in history.requests(tx):
+        request = read_request(body)
+        if request is not None and (request.what, request.schema, request.table) == (WHAT_TABLE, schema, table):
+            yield request_id, peer_no, request
 
 
 def covers(request: Request | None, site: bytes, schema: str, table: str) -> bool:

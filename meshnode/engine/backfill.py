@@ -17,7 +17,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.needed import Needed
 from meshnode.model.event import Event
 from meshnode.model.scope import WILDCARD
-from meshnode.store import backfills, log, offers, reoffers
+from meshnode.store import backfills, gaps, log, offers, reoffers
 from meshnode.store.affinity import acceptance
 from meshnode.store.backfills import Backfill
 from meshnode.store.database import Tx
@@ -110,6 +110,7 @@ class _Walk:
         self.stored = stored
         self.place = _unpack(stored)
         self.needed: dict[tuple[int, bytes], Needed] = {}  # of the rows at `place`
+        self.thinned: set[int] = set()  # tables of which an event was left out
 
 
 class _Tables:
@@ -160,7 +161,7 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
         return backfill.place
     places = coverage.after(tx, walk.place)
     own_no = context.sites.number(tx, context.site)
-    found = [place.position for place in places if _is_needed(tx, stream, backfill, walk, place, own_no)]
+    found = [place.position for place in places if _is_needed(context, tx, stream, backfill, walk, place, own_no)]
     reoffers.add(tx, stream, reoffers.EVENT, found, waiting=False)
     if len(places) == BATCH_EVENTS:
         walk.stored = _pack(walk.place)
@@ -171,7 +172,9 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
     return None
 
 
-def _is_needed(tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: Placed, own_no: int) -> bool:
+def _is_needed(
+    context: Context, tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: Placed, own_no: int
+) -> bool:
     if place.row != walk.place.row:
         walk.needed.clear()
     walk.place = place
@@ -181,10 +184,17 @@ def _is_needed(tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: P
     _, table_no, site_no, _ = outline[0]
     event = log.read_row(tx, place.position)
     assert event is not None
+    if context.membership.judge(event.site, event.hlc) is not None:
+        return False  # revoked and about to be purged, so it supersedes nothing
     key = (table_no, event.key_bytes)
     if key not in walk.needed:
         walk.needed[key] = Needed(acceptance)
-    return walk.needed[key].needs(event.columns) and _comes_again(backfill, stream, own_no, place.position, site_no)
+    if not walk.needed[key].needs(event.columns):
+        if table_no not in walk.thinned:
+            walk.thinned.add(table_no)
+            gaps.note_sent_covering(tx, table_no)
+        return False
+    return _comes_again(backfill, stream, own_no, place.position, site_no)
 
 
 def _comes_again(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:

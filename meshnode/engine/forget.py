@@ -23,6 +23,7 @@ from meshnode.engine.outbox import reopen
 from meshnode.engine.rebuild import abandon
 from meshnode.engine.registry import required
 from meshnode.engine.retention import ask_again
+from meshnode.engine.vacuum import vacuum
 from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
@@ -60,7 +61,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
         return
     try:
         if due == traces.REWRITE:
-            context.db.rewrite()
+            vacuum(context)
             context.transact(lambda tx: traces.note_erasure(tx, traces.EMPTY_WAL))
         context.db.empty_wal(wait_ms)
     except StoreError as error:

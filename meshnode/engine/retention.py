@@ -11,8 +11,9 @@ lacks it, and a peer that offers it again offers a duplicate.
 
 **Compaction** takes out what no row can need any more; `merge/needed.py` has the proof that no state anywhere changes.
 It is off unless somebody asks for it, because of what it costs: the history of a row and whoever audits it, the duty of
-SSP/1 §2 to keep the bytes that were published, and that events which are taken back later (profile §9) do not bring
-back what they had superseded. A peer that offers its whole log again brings compacted events back, to no effect.
+SSP/1 §2 to keep the bytes that were published, and that a later purge of revoked events (profile §9) depends on
+peers for what they had superseded (`refetch`).
+A peer that offers its whole log again brings compacted events back, to no effect.
 """
 
 from __future__ import annotations
@@ -23,13 +24,18 @@ from meshnode.engine.sweep import Row, Sweep
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.store import reclaims, removed, shapes
+from meshnode.store import gaps, reclaims, removed, shapes
 from meshnode.store.database import Tx
 from meshnode.store.names import TableEntry
 
 
-def evict(context: Context, schema: str, name: str, horizon: Hlc, *, everything: bool = False) -> Sweep:
-    """Freeze the table below `horizon`; the sweep that is returned then takes the events below it out."""
+def evict(
+    context: Context, schema: str, name: str, horizon: Hlc, *, everything: bool = False, warning: str = ""
+) -> Sweep:
+    """Freeze the table below `horizon`; the sweep that is returned then takes the events below it out.
+
+    `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it.
+    """
     with context.transaction() as tx:
         entry = _registered(context, tx, schema, name)
         if horizon < entry.horizon:
@@ -41,6 +47,8 @@ def evict(context: Context, schema: str, name: str, horizon: Hlc, *, everything:
             raise UsageError(f"a horizon lies in the past: this one would refuse what table {entry.text!r} gets now")
         context.tables.set_horizon(tx, entry, horizon)
         reclaims.start(tx, context.tables.number(tx, entry), everything=everything)
+        if warning:
+            context.surface(tx, "evicted-unconfirmed", None, warning, table=entry.text)
         return _eviction(context, entry, everything=everything)
 
 
@@ -72,19 +80,24 @@ def rehydrate(context: Context, schema: str, name: str) -> int:
     """Drop the table's horizon to zero and ask for its history; returns how many peers are asked."""
     with context.transaction() as tx:
         entry = _registered(context, tx, schema, name)
-        context.tables.set_horizon(tx, entry, ZERO)
-        number = context.tables.number(tx, entry)
-        reclaims.finish(tx, number)
-        shapes.refold_later(tx, number, context.next_position)
-        context.behind_schema = True
+        drop_horizon(context, tx, entry)
         return ask_again(context, tx, entry)
 
 
-def ask_again(context: Context, tx: Tx, entry: TableEntry) -> int:
-    """Ask whoever sent anything for the whole table; returns how many are asked, nobody where it is not taken."""
-    if not context.policy.takes(entry.schema, entry.name, entry.table_class):
-        return 0
-    return ask_anew(context, tx, [(entry.schema, entry.name)], covering=False)
+def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
+    """Set the table's horizon to zero, and schedule the retained events below it to be applied again."""
+    number = context.tables.number(tx, entry)
+    gaps.note_former_horizon(tx, number, entry.horizon)
+    context.tables.set_horizon(tx, entry, ZERO)
+    reclaims.finish(tx, number)
+    shapes.refold_later(tx, number, context.next_position)
+    context.behind_schema = True
+
+
+def ask_again(context: Context, tx: Tx, *entries: TableEntry) -> int:
+    """Request the full history of the tables that the policy accepts. Return the number of peers asked."""
+    taken = [each for each in entries if context.policy.takes(each.schema, each.name, each.table_class)]
+    return ask_anew(context, tx, [(each.schema, each.name) for each in taken], covering=False)
 
 
 def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep:

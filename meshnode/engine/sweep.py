@@ -17,7 +17,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.needed import Needed
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
-from meshnode.store import log, removed, reoffers, repeats, rows
+from meshnode.store import delivery, log, removed, reoffers, repeats, rows
 from meshnode.store.affinity import acceptance
 from meshnode.store.database import Tx
 from meshnode.store.gathered import FIRST, Gathered
@@ -53,6 +53,7 @@ class Sweep:
         self._scanned: int | None = 0  # None: everything is gathered
         self._place = FIRST
         self._needed: dict[bytes, Needed] = {}  # by key, of the rows at `_place`
+        self._generation = context.generation
 
     def step(self) -> bool:
         """One small transaction; whether there is more to do."""
@@ -89,6 +90,9 @@ class Sweep:
         return after if seen == SCAN_ROWS else None
 
     def _remove(self, tx: Tx) -> tuple[bool, int, int]:
+        if self._generation != self._context.generation:  # the events seen so far may have been revoked
+            self._generation = self._context.generation
+            self._needed.clear()
         places = self._gathered.after(tx, self._place, BATCH_EVENTS)
         withheld: dict[bytes, bool] = {}
         chosen: dict[int, int] = {}  # position to size
@@ -116,6 +120,9 @@ class Sweep:
         log.remove(tx, gone)
         removed.record(tx, gone, self._why)
         repeats.note_removed(tx, self._context.site, [clocks[position] for position in gone])
+        for stream in delivery.streams(tx) if gone else ():
+            # If these events are fetched again, a peer that once offered them may have dropped them too.
+            self._context.forget_known(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
 
 

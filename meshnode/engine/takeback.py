@@ -7,7 +7,8 @@ A process that ends in the middle goes on at its next start with what is still t
 
 A row's clocks name the events that it stands on, so no row is missed: not one below a horizon either, which may stand
 on an event whose bytes are not in the log any more. What a row keeps from below the horizon stays as given unless it is
-the signer's own; a row that the horizon cut is surfaced as partial.
+the signer's own; a row that the horizon cut is surfaced as partial. `refetch` then recovers the superseded events
+that this node lacks.
 """
 
 from __future__ import annotations
@@ -16,14 +17,15 @@ from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from typing import Final
 
+from meshnode.engine import refetch
 from meshnode.engine.context import Context
 from meshnode.engine.rebuild import Rebuild, abandon
 from meshnode.engine.settling import withdraw_taken_back
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
-from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.wording import counted_text
-from meshnode.store import held, history, log, notices, removed, repeats, shapes, takebacks, watermarks
+from meshnode.store import gaps, held, history, log, logranges, notices, removed, repeats, shapes, takebacks, watermarks
 from meshnode.store.database import Tx
 from meshnode.store.names import TableEntry
 
@@ -69,6 +71,7 @@ class _TakeBack:
         self._sites: frozenset[bytes] = frozenset()
         self._left: list[TableEntry] | None = None  # tables whose rows are to be looked at; None: the log comes first
         self._rebuild: Rebuild | None = None
+        self._reverted_ms: list[int] = []  # times of the revoked writes that the current step found in rows
 
     def step(self, tx: Tx) -> bool:
         """One bounded step; whether there is more."""
@@ -112,19 +115,30 @@ class _TakeBack:
             shapes.recompute_later(tx, entry.no, self._context.next_position)
             return False
         if self._rebuild is None or not self._rebuild.fits(entry, destination):
+            evicted_below = max(entry.horizon, gaps.former_horizon(tx, destination.no))
 
             def choice(_key_bytes: bytes, state: RowState) -> bool:
-                return any(rank[16:32] in self._sites and self._went(tx, entry, rank) for rank in _ranks(state))
+                gone = [
+                    rank for rank in _ranks(state) if rank[16:32] in self._sites and self._went(tx, evicted_below, rank)
+                ]
+                self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in gone)
+                return bool(gone)
 
-            self._rebuild = Rebuild(self._context, tx, entry, destination, choice)
-        return self._rebuild.step(tx)
+            self._rebuild = Rebuild(self._context, tx, entry, destination, choice, given_below=evicted_below)
+        more = self._rebuild.step(tx)
+        if self._reverted_ms:
+            gaps.note_purged(tx, destination.no, min(self._reverted_ms))
+            if entry.horizon != ZERO:
+                gaps.note_rehydration_due(tx, destination.no)
+            self._reverted_ms.clear()
+        return more
 
-    def _went(self, tx: Tx, entry: TableEntry, rank: Rank) -> bool:
+    def _went(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
         """Whether an event is gone: its standing may have come back after it was taken out (profile §9)."""
         site, hlc = rank[16:32], hlc_of_rank(rank)
         if self._context.membership.judge(site, hlc) is not None:
             return True
-        if hlc < entry.horizon:
+        if hlc < evicted_below:
             return False  # stays as given
         number = self._context.sites.find(tx, site)
         return number is None or not log.holds(tx, number, hlc, rank[32:])
@@ -144,6 +158,7 @@ class _TakeBack:
             notices.end(tx, TAKING_BACK, site)
         withdraw_taken_back(self._context, tx, list(takebacks.pending(tx)))
         takebacks.finish(tx)
+        refetch.after_purge(self._context, tx)
 
     def _release(self, tx: Tx, site: bytes, site_no: int) -> None:
         """An interval of rejected events ends where they would not be accepted any more (profile §6)."""
@@ -163,6 +178,8 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history.Found]) -> None:
     for table_no, sizes in held_sizes.items():
         held.remove_held(tx, site_no, table_no, len(sizes), sum(sizes))
     positions = [each[0] for each in found]
+    for table_no, position in {each[1]: each[0] for each in reversed(found)}.items():  # the earliest of each table
+        gaps.note_purged(tx, table_no, logranges.time_at(tx, position))
     log.remove(tx, positions)
     removed.record(tx, positions, removed.TAKEN_BACK)
 

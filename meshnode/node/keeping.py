@@ -7,8 +7,11 @@ from __future__ import annotations
 
 import asyncio
 import logging
+from collections.abc import Awaitable, Callable, Sequence
 
-from meshnode.engine import retention
+from msgspec.structs import replace
+
+from meshnode.engine import refetch, retention
 from meshnode.engine.engine import Engine
 from meshnode.engine.forget import go_on_erasing
 from meshnode.engine.sweep import Sweep
@@ -16,12 +19,15 @@ from meshnode.errors import MeshError
 from meshnode.limits import ERASURE_AGAIN_S, ERASURE_WAIT_MS, SCHEMA_LOOK_S
 from meshnode.model.hlc import Hlc
 from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node import reading
+from meshnode.node import diskspace, reading, retention_risks
+from meshnode.node.peering import Mesh
 from meshnode.node.storage import Storage
 from meshnode.node.views import RetentionReport, parse_table, table_text
+from meshnode.store.database import Tx
 from meshnode.store.traces import EMPTY_WAL, erasure_due
 
 LOG = logging.getLogger("meshnode.node")
+RETRY_S = 5.0
 
 
 async def keep_house(storage: Storage) -> None:
@@ -54,17 +60,46 @@ async def finish_erasure(storage: Storage) -> None:
         _waits("removing the traces of a forgotten row", error)
 
 
-async def evict(storage: Storage, table: str, before_ms: int, *, everything: bool) -> RetentionReport:
-    """Set a table's horizon and reclaim what is below it."""
+async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
+    """After each purge of revoked events, start recovering the history that it needs. Runs until cancelled."""
+    context, followed = storage.engine.context, 0
+    while True:
+        changed, generation = storage.changed.listen(), context.generation
+        if generation != followed and not context.taking_back:
+            try:
+                if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
+                    await ask()
+                    offer()
+                    followed = generation
+            except MeshError as error:
+                _waits("requesting history after a purge", error)
+                await asyncio.sleep(RETRY_S)
+                continue
+        await changed.wait()
+
+
+async def evict(
+    storage: Storage, read_mesh: Callable[[Tx], Mesh], table: str, before_ms: int, *, everything: bool
+) -> RetentionReport:
+    """Set a table's horizon, remove the events below it, and shrink the file."""
     schema, name = parse_table(table)
     horizon = Hlc(before_ms, 0)
+
+    def assess(tx: Tx) -> tuple[list[str], str]:
+        mesh = read_mesh(tx)
+        sites = retention_risks.members_lacking(mesh, schema, name, horizon)
+        warning = retention_risks.eviction_warning(mesh, table_text(schema, name), sites) if sites else ""
+        return [mesh.name_of(site) for site in sites], warning
+
+    lacking, warning = await storage.read(assess) if everything else ([], "")
+    size_before = await asyncio.to_thread(diskspace.size_on_disk, storage.file.path)
     sweep = await storage.write(
-        lambda engine: retention.evict(engine.context, schema, name, horizon, everything=everything)
+        lambda engine: retention.evict(engine.context, schema, name, horizon, everything=everything, warning=warning)
     )
     await _reclaim(storage, schema, name, sweep)
-    return RetentionReport(
-        tables=[table_text(schema, name)], events=sweep.events, bytes=sweep.bytes, horizon=(before_ms, 0)
-    )
+    report = await _shrink(storage, [(schema, name)], [sweep], size_before)
+    warnings = [warning, *report.warnings] if warning else report.warnings
+    return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
 
 
 async def finish_evictions(storage: Storage) -> None:
@@ -72,6 +107,7 @@ async def finish_evictions(storage: Storage) -> None:
     try:
         for entry, sweep in await storage.write(lambda engine: retention.pending(engine.context)):
             await _reclaim(storage, entry.schema, entry.name, sweep)
+            await _shrink(storage, [(entry.schema, entry.name)], [sweep])
     except MeshError as error:
         _waits("evicting, until the next start", error)
 
@@ -79,14 +115,30 @@ async def finish_evictions(storage: Storage) -> None:
 async def compact(storage: Storage, table: str | None) -> RetentionReport:
     """Take out of one table's log, or of every one's, what no row can need any more."""
     names = await storage.read(reading.table_names) if table is None else [parse_table(table)]
-    events = size = 0
+    size_before = await asyncio.to_thread(diskspace.size_on_disk, storage.file.path)
+    sweeps = []
     for schema, name in names:
         sweep = await storage.write(
             lambda engine, schema=schema, name=name: retention.compaction(engine.context, schema, name)  # type: ignore[misc]
         )
         await _run(storage, sweep)
-        events, size = events + sweep.events, size + sweep.bytes
-    return RetentionReport(tables=[table_text(*each) for each in names], events=events, bytes=size)
+        sweeps.append(sweep)
+    return await _shrink(storage, names, sweeps, size_before)
+
+
+async def _shrink(
+    storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
+) -> RetentionReport:
+    removed, encrypted = sum(each.bytes for each in sweeps), storage.file.key is not None
+    warnings = await storage.write(lambda engine: diskspace.shrink(engine.context, names, removed, encrypted=encrypted))
+    size = await asyncio.to_thread(diskspace.size_on_disk, storage.file.path)
+    return RetentionReport(
+        tables=[table_text(*each) for each in names],
+        events=sum(each.events for each in sweeps),
+        bytes=removed,
+        freed_bytes=max(size_before - size, 0),
+        warnings=warnings,
+    )
 
 
 async def _reclaim(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:
