@@ -38,6 +38,12 @@ def print_one(value: Any, output: str | None) -> None:
         print(f"{printable(name):{width}}  {cell(item)}")
 
 
+def print_warnings(warnings: Sequence[str]) -> None:
+    """Print warnings on standard error, where they do not disturb a script that reads the result."""
+    for warning in warnings:
+        print(f"Warning: {printable(warning)}.", file=sys.stderr)
+
+
 def print_many(values: Sequence[Any], output: str | None, columns: Sequence[str] = ()) -> None:
     """A list: a table with these columns, a JSON array, or a line of JSON each."""
     if output == "json":

@@ -47,6 +47,7 @@ from meshnode.node.views import (
     PolicyView,
     Receipt,
     RetentionReport,
+    RetirementPreview,
     RowChange,
     RowExplanation,
     RowView,
@@ -319,6 +320,13 @@ class ControlClient:
     ) -> RecordView:
         return await self._call(
             members.SET_ROLE, asked.SetRole(subject=subject, role=role, recovery=recovery, passphrase=passphrase)
+        )
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        return await self._call(
+            members.PREVIEW_RETIREMENT, asked.PreviewRetirement(subject=subject, at_ms=at_ms, alone=alone)
         )
 
     async def retire(

@@ -325,6 +325,14 @@ class SetRole(Arguments, frozen=True, kw_only=True):
     passphrase: str | None = None
 
 
+class PreviewRetirement(Arguments, frozen=True, kw_only=True):
+    """Of `preview-retirement`."""
+
+    subject: str
+    at_ms: Whole | None = None
+    alone: bool = True
+
+
 class Retire(Arguments, frozen=True, kw_only=True):
     """Of `retire`."""
 

@@ -53,6 +53,7 @@ class Rebuild:
         after: bytes = b"",
         *,
         keys: Collection[bytes] | None = None,
+        given_below: Hlc = ZERO,
     ) -> None:
         self.after = after  # the rows up to these key bytes are done
         self.rewritten = 0  # rows of SQL that changed
@@ -61,6 +62,7 @@ class Rebuild:
         self._destination = destination
         self._horizon, self._generation = entry.horizon, context.generation
         self._choice = choice
+        self._given_below = given_below  # a former horizon: the log may lack the events of cells below it
         self._all = choice is None and keys is None
         self._folds = Folds("whole" if self._all else "chosen" if keys is None else "named")
         self._folds.create(tx)
@@ -142,7 +144,7 @@ class Rebuild:
 
     def _given(self, _tx: Tx, state: RowState) -> RowState:
         """What stays of a state that no event of the log explains."""
-        return given(state, self._entry.horizon, self._context.membership)
+        return given(state, max(self._entry.horizon, self._given_below), self._context.membership)
 
     def _folded(self, tx: Tx, state: RowState | None, evidence: RowFold) -> RowFold:
         """What the log says of a row, on top of what is given."""

@@ -26,6 +26,8 @@ _EVENTS: Final = {
 _ROWS: Final = {
     "conflicts-dropped",
     "erasure-due",
+    "evicted-unconfirmed",
+    "history-incomplete",
     "mended",
     "partial",
     "resurrected",

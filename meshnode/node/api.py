@@ -37,6 +37,7 @@ from meshnode.node.views import (
     PolicyView,
     Receipt,
     RetentionReport,
+    RetirementPreview,
     RowChange,
     RowExplanation,
     RowView,
@@ -367,6 +368,12 @@ class Operations(Protocol):
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         """Make a member an `authority`, a `member` or a `reader` from now on."""
+        ...
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        """Return what `retire` would revert here, with a warning if the replaced values may be lost."""
         ...
 
     async def retire(

@@ -181,7 +181,10 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         """Set the table's horizon, then reclaim what is below it."""
-        return await keeping.evict(self.storage, table, before_ms, everything=everything)
+        heard = self._heard()
+        return await keeping.evict(
+            self.storage, lambda tx: self._mesh(tx, heard), table, before_ms, everything=everything
+        )
 
     async def rehydrate(self, table: str) -> HistoryRequest:
         """Drop the horizon and ask for the history."""
@@ -244,7 +247,9 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     ) -> RecordView:
         """End a member."""
         key = await members.recovery_signer(recovery, passphrase)
-        return await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        preview = await self.preview_retirement(subject, at_ms=at_ms, alone=alone)
+        record = await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        return msgspec.structs.replace(record, warnings=tuple(preview.warnings))
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         """Retire this very device; without a running node nobody hears of it yet."""

@@ -39,6 +39,7 @@ class RecordView(View, frozen=True, kw_only=True):
     by: str
     by_site: str
     issued: tuple[int, int]
+    warnings: tuple[str, ...] = ()  # of a retirement: data that it may have cost
     role: str = ""  # of a role
     cutoff: tuple[int, int] | None = None  # of a retirement
     lost: tuple[str, ...] = ()  # no members any more because of it: only the retired device had let them in

@@ -36,7 +36,7 @@ from meshnode.node.home import Home
 from meshnode.node.homepath import default_home
 from meshnode.node.identity import finish_renewal
 from meshnode.node.interfaces import addresses_of, selection_of
-from meshnode.node.keeping import keep_house
+from meshnode.node.keeping import follow_purges, keep_house
 from meshnode.node.local import LocalNode
 from meshnode.node.lock import LOCK_WAIT_S, HomeLock, lock_alone
 from meshnode.node.memberviews import LeaveView
@@ -199,6 +199,7 @@ class Node(Embedding, Reloading, LocalNode):
         engine.context.silent = self._recovering
         self._chores = [
             asyncio.create_task(keep_house(self.storage), name="meshnode-house"),
+            asyncio.create_task(follow_purges(self.storage, self._ask, self._log_grew), name="meshnode-purges"),
             asyncio.create_task(sign_captured(self.storage, self._log_grew), name="meshnode-capture"),
             asyncio.create_task(self.watch_settings(), name="meshnode-settings"),
         ]

@@ -9,7 +9,7 @@ import asyncio
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from meshnode.node import reading, roster
+from meshnode.node import reading, retention_risks, roster
 from meshnode.node.config import POLICY, Config
 from meshnode.node.contested import Contested
 from meshnode.node.databases import database_of
@@ -19,7 +19,7 @@ from meshnode.node.memberviews import MemberView
 from meshnode.node.peering import wait_result
 from meshnode.node.storage import Storage
 from meshnode.node.telling import Telling
-from meshnode.node.views import PolicyView, WaitResult
+from meshnode.node.views import PolicyView, RetirementPreview, WaitResult
 
 
 class Reading(Telling, Contested, Logbook):
@@ -34,6 +34,15 @@ class Reading(Telling, Contested, Logbook):
         """Every device that is or was a member."""
         heard = self._heard()
         return await self.storage.read(lambda tx: roster.member_views(self._mesh(tx, heard)))
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        """Return what `retire` would revert here, with a warning if the replaced values may be lost."""
+        heard = self._heard()
+        return await self.storage.read(
+            lambda tx: retention_risks.preview_retirement(self._mesh(tx, heard), subject, at_ms, alone=alone)
+        )
 
     async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
         """What is open now: without a running node nothing moves, so there is nothing to wait for."""

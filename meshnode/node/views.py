@@ -289,6 +289,18 @@ class RetentionReport(View, frozen=True, kw_only=True):
     events: int
     bytes: int
     horizon: tuple[int, int] | None = None  # of the table that was evicted
+    freed_bytes: int = 0  # by which the database and its WAL shrank
+    lacking: list[str] = []  # names of the members that had not confirmed the events that `everything` dropped
+    warnings: list[str] = []
+
+
+class RetirementPreview(View, frozen=True, kw_only=True):
+    """The effect that retiring a member would have on this node's data."""
+
+    events: int  # logged events that would be reverted
+    tables: list[str]
+    incomplete_history: str = ""  # why this node may lack superseded events; empty if it knows no reason
+    warnings: list[str] = []
 
 
 class HistoryRequest(View, frozen=True, kw_only=True):

@@ -180,6 +180,7 @@ async def _pairing(ask: Asker) -> None:
 async def _members(ask: Asker) -> None:
     await ask("vouch", subject=KEY, name="c")
     await ask("set-role", subject="c", role="reader")
+    await ask("preview-retirement", subject="c")
     await ask("retire", subject="c")
     await ask("set-role", subject="b", role="authority")
     await ask("leave", timeout_s=1)
@@ -211,6 +212,7 @@ async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:
         "acknowledge-conflict": {"id": "00" * 16}, "acknowledge": {"ids": [99]},
         "decide": {"named": "nobody", "approve": True}, "nearby-answer": {"code": "000000", "yes": True},
         "set-role": {"subject": "nobody", "role": "reader"}, "retire": {"subject": "nobody"},
+        "preview-retirement": {"subject": "nobody"},
         "vouch": {"subject": "nobody"}, "withdraw-invite": {"id": "00" * 8},
     }  # fmt: skip
     wrong = {

@@ -55,6 +55,7 @@ class Plan:
     mixed: bool = False  # whether some devices are older ones, now and then, which list fewer features
     offer_wait_ms: int = OFFER_WAIT_MS  # that an event waits for its author before it is offered
     trouble: tuple[tuple[str, int], ...]  # what goes wrong, and how often (`trouble.Trouble`)
+    always_covering: bool = False  # keep the feature `covering` even in runs that revoke events
     accident: str = ""  # a module of `sim.accidents`
 
     @property
@@ -66,7 +67,7 @@ class Plan:
     def keeps_history(self) -> bool:
         """Whether somebody who left a table out asks for its history, not only for what its rows need."""
         names = {name for name, _ in self.trouble}
-        return "change a scope" in names and not TAKES_BACK.isdisjoint(names)
+        return "change a scope" in names and not TAKES_BACK.isdisjoint(names) and not self.always_covering
 
 
 def plan_of(seed: int, accident: str = "") -> Plan:

@@ -289,9 +289,11 @@ class Process:
     def _follow_schema(self) -> None:
         """Bring rows up to a changed schema, one step between the other jobs."""
         if self.alive and self.context.is_behind and not self._following:
-            self._following = True
+            self._following, purging = True, self.context.taking_back
 
             def followed(_: Any) -> None:
                 self._following = False
+                if purging and not self.context.taking_back:
+                    self.took_in()  # the end of a purge may request and resend history
 
             self.submit("follow schema", self.engine.follow_schema, followed, lambda _: followed(None))

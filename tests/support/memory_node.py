@@ -50,6 +50,7 @@ from meshnode.node.views import (
     PolicyView,
     Receipt,
     RetentionReport,
+    RetirementPreview,
     RowChange,
     RowExplanation,
     RowView,
@@ -432,6 +433,11 @@ class MemoryNode:
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         return msgspec.structs.replace(self._record("role", subject, recovery), role=role)
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        return RetirementPreview(events=0, tables=[], incomplete_history="its log was compacted")
 
     async def retire(
         self,

@@ -9,6 +9,7 @@ from meshnode.control.operation import Call
 from meshnode.errors import ClockExhaustedError, IdentityError, LockedError, MembershipError, NotFoundError
 from meshnode.node.api import LEAVE_S, Operations
 from meshnode.node.memberviews import LeaveView, MemberView, RecordView
+from meshnode.node.views import RetirementPreview
 
 _SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
 
@@ -31,6 +32,14 @@ SET_ROLE: Final = Call(
     RecordView,
     lambda node, a: node.set_role(a.subject, a.role, recovery=a.recovery, passphrase=a.passphrase),
     raises=_SIGNING,
+)
+PREVIEW_RETIREMENT: Final = Call(
+    "preview-retirement",
+    asked.PreviewRetirement,
+    RetirementPreview,
+    lambda node, a: node.preview_retirement(a.subject, at_ms=a.at_ms, alone=a.alone),
+    raises=(NotFoundError,),
+    reads=True,
 )
 RETIRE: Final = Call(
     "retire",

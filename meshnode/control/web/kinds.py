@@ -62,6 +62,10 @@ KINDS: Final[Mapping[str, Kind]] = {
         "Rows that the table here does not take", "Loosen what refuses them: a CHECK, a NOT NULL, a trigger."
     ),
     "partial": Kind("Rows of which earlier writes are not here", "`meshnode rehydrate` asks the others for the past."),
+    "history-incomplete": Kind(
+        "Reverted rows may be missing older values", "Bring the other members online, then check the table."
+    ),
+    "evicted-unconfirmed": Kind("A member may lack evicted events"),
     "resurrected": Kind("A deleted row exists again", "Delete it again if it is to stay away."),
     "joined": Kind("A device joined", "If you do not know it, retire it: see Members."),
     "pairing-refused": Kind("Somebody tried to join and was refused", "Make another invite if it was you."),

@@ -47,6 +47,7 @@ async def _device(web: Web, query: Query) -> Context:
     device = roster.called(members, query.get("device", ""))
     return {
         "device": device,
+        "retirement": None if device is None else await web.operations.preview_retirement(device.site),
         "device_standing": None if device is None else roster.standing_of(device),
         "device_by_own": device is not None and roster.own_site(members) == device.by_site,
         "device_rank": "" if device is None else roster.rank_of(device),

@@ -96,7 +96,8 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}
         return HTMLResponse(web.render(template, context))
     lost = f" With it went {', '.join(shown(each, 40) for each in record.lost)}." if record.lost else ""
-    return said(web, request, f"{_named(record)} is retired.{lost}", back=_back(form))
+    warnings = "".join(f" Warning: {shown(each, 500)}." for each in record.warnings)
+    return said(web, request, f"{_named(record)} is retired.{lost}{warnings}", back=_back(form))
 
 
 def _named(record: RecordView) -> str:
