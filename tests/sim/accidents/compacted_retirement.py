@@ -56,10 +56,10 @@ ACCIDENT = Accident(
     checkers=(PurgesAreNoticed,),
     faults={
         "history is not requested": PlantedFault(
-            patch=lambda: patch.object(refetch.retention, "ask_again", return_value=0), checker="Convergence", seed=1
+            patch=lambda: patch.object(refetch.retention, "ask_again", return_value=0), checker="Convergence", seed=19
         ),
         "no notice is recorded": PlantedFault(
-            patch=lambda: patch.object(refetch, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=2
+            patch=lambda: patch.object(refetch, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3
         ),
     },
 )
