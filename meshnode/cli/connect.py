@@ -5,13 +5,12 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
-import sys
 from collections.abc import AsyncIterator, Coroutine, Iterator
 from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from meshnode.cli.output import printable
+from meshnode.cli.output import print_warnings
 from meshnode.cli.passphrase import passphrase_of
 from meshnode.control.address import control_address
 from meshnode.errors import MeshError, UsageError
@@ -120,7 +119,7 @@ async def writing(options: argparse.Namespace, verb: str, *, taking_back: bool =
 async def _warn_about_clock(operations: Operations) -> None:
     with suppress(MeshError):  # the command has succeeded, and a running older release has no such operation
         if warning := (await operations.clock()).warning:
-            print(f"meshnode: warning: {printable(warning)}", file=sys.stderr)
+            print_warnings([warning])
 
 
 async def _running(home: Home) -> ControlClient | None:

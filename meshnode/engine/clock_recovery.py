@@ -89,6 +89,7 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     for entry in context.tables.registered(tx):
         if entry.horizon > limit:
             retention.drop_horizon(context, tx, entry)
+            retention.ask_again(context, tx, entry)
     for stream in delivery.streams(tx, "meshnode_staged"):
         reopen(context, tx, stream)  # staged frames may carry the originals
 

@@ -38,6 +38,7 @@ from meshnode.node.views import (
     PolicyView,
     Receipt,
     RetentionReport,
+    RetirementPreview,
     RowChange,
     RowExplanation,
     RowView,
@@ -368,6 +369,12 @@ class Operations(Protocol):
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         """Make a member an `authority`, a `member` or a `reader` from now on."""
+        ...
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        """Return what `retire` would revert here, with a warning if the replaced values may be lost."""
         ...
 
     async def retire(

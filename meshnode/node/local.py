@@ -182,7 +182,10 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         """Set the table's horizon, then reclaim what is below it."""
-        return await keeping.evict(self.storage, table, before_ms, everything=everything)
+        heard = self._heard()
+        return await keeping.evict(
+            self.storage, lambda tx: self._mesh(tx, heard), table, before_ms, everything=everything
+        )
 
     async def rehydrate(self, table: str) -> HistoryRequest:
         """Drop the horizon and ask for the history."""
@@ -245,7 +248,9 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     ) -> RecordView:
         """End a member."""
         key = await members.recovery_signer(recovery, passphrase)
+        preview = await self.preview_retirement(subject, at_ms=at_ms, alone=alone)
         record = await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        record = msgspec.structs.replace(record, warnings=tuple(preview.warnings))
         return await await_acknowledgements(record, self.members, self.storage.changed)
 
     async def clock(self) -> ClockStatus:

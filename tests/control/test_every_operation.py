@@ -182,6 +182,7 @@ async def _members(ask: Asker) -> None:
     await ask("set-role", subject="c", role="reader")
     await ask("clock")
     await ask("repair-clock")
+    await ask("preview-retirement", subject="c")
     await ask("retire", subject="c")
     await ask("set-role", subject="b", role="authority")
     await ask("leave", timeout_s=1)
@@ -213,6 +214,7 @@ async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:
         "acknowledge-conflict": {"id": "00" * 16}, "acknowledge": {"ids": [99]},
         "decide": {"named": "nobody", "approve": True}, "nearby-answer": {"code": "000000", "yes": True},
         "set-role": {"subject": "nobody", "role": "reader"}, "retire": {"subject": "nobody"},
+        "preview-retirement": {"subject": "nobody"},
         "vouch": {"subject": "nobody"}, "withdraw-invite": {"id": "00" * 8},
     }  # fmt: skip
     wrong = {

@@ -56,6 +56,7 @@ class Plan:
     offer_wait_ms: int = OFFER_WAIT_MS  # that an event waits for its author before it is offered
     trouble: tuple[tuple[str, int], ...]  # what goes wrong, and how often (`trouble.Trouble`)
     reports: bool = False  # whether nodes exchange progress reports, which never affect delivery
+    always_covering: bool = False  # keep the feature `covering` even in runs that revoke events
     accident: str = ""  # a module of `sim.accidents`
 
     @property
@@ -67,7 +68,7 @@ class Plan:
     def keeps_history(self) -> bool:
         """Whether somebody who left a table out asks for its history, not only for what its rows need."""
         names = {name for name, _ in self.trouble}
-        return "change a scope" in names and not TAKES_BACK.isdisjoint(names)
+        return "change a scope" in names and not TAKES_BACK.isdisjoint(names) and not self.always_covering
 
 
 def plan_of(seed: int, accident: str = "") -> Plan:

@@ -51,6 +51,7 @@ from meshnode.node.views import (
     PolicyView,
     Receipt,
     RetentionReport,
+    RetirementPreview,
     RowChange,
     RowExplanation,
     RowView,
@@ -436,6 +437,11 @@ class MemoryNode:
 
     async def clock(self) -> ClockStatus:
         return ClockStatus(wall_ms=0, hlc=(0, 0))
+
+    async def preview_retirement(
+        self, subject: str, *, at_ms: int | None = None, alone: bool = True
+    ) -> RetirementPreview:
+        return RetirementPreview(events=0, tables=[], incomplete_history="its log was compacted")
 
     async def retire(
         self,

@@ -10,6 +10,7 @@ from meshnode.errors import ClockExhaustedError, IdentityError, LockedError, Mem
 from meshnode.node.api import LEAVE_S, Operations
 from meshnode.node.clockviews import ClockRepair, ClockStatus
 from meshnode.node.memberviews import LeaveView, MemberView, RecordView
+from meshnode.node.views import RetirementPreview
 
 _SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
 
@@ -32,6 +33,14 @@ SET_ROLE: Final = Call(
     RecordView,
     lambda node, a: node.set_role(a.subject, a.role, recovery=a.recovery, passphrase=a.passphrase),
     raises=_SIGNING,
+)
+PREVIEW_RETIREMENT: Final = Call(
+    "preview-retirement",
+    asked.PreviewRetirement,
+    RetirementPreview,
+    lambda node, a: node.preview_retirement(a.subject, at_ms=a.at_ms, alone=a.alone),
+    raises=(NotFoundError,),
+    reads=True,
 )
 RETIRE: Final = Call(
     "retire",
