@@ -79,7 +79,7 @@ def test_the_project_speaks_of_itself_alone(folder: str) -> None:
         for file in files
         if file.is_file()
         and file.suffix in TEXT_SUFFIXES
-        and file != Path(__file__)
+        and file not in (Path(__file__), ROOT / ".git")  # in a git worktree, .git is a file
         and FOREIGN.search(file.read_text(encoding="utf-8", errors="replace"))
     ]
     assert foreign == []
