@@ -342,7 +342,7 @@ class Sender:
         self._stage = self._retry = True
         if self._stopped or self._held:
             return []
-        if self._epoch is not None and (self._opened or self._same_stream()):
+        if self._epoch is not None and (self._opened or self._same_stream() or self._just_rewound(now_ms)):
             if not self._live and any(each.live for each in self._unsettled):
                 self._reopen("settled", now_ms, forced=False)  # the peer does not know such frames any more
                 return []
@@ -350,6 +350,12 @@ class Sender:
             return [self._open_frame()]
         self._reopen("genesis", now_ms)
         return []
+
+    def _just_rewound(self, now_ms: int) -> bool:
+        """Return whether a link that ended early left an unused epoch at genesis. Another rewind would have to wait."""
+        unknown_to_peer = self._peer_holds is None or self._peer_holds.epoch != self._epoch
+        unused = self._settled_no == 0 and not self._replaces
+        return unknown_to_peer and unused and rewind_wait_ms(self._rewound_ms, now_ms) > 0
 
     def _same_stream(self) -> bool:
         assert self._epoch is not None

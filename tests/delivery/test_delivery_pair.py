@@ -562,3 +562,17 @@ def test_hello_names_the_newest_event_of_every_site(tmp_path: Path) -> None:
     event = left.write("n1", "Milk")
     Wire(left, right).settle()
     assert dict(open_link(right.context, left.site, PATH).max_hlc)[left.site] == event.hlc
+
+
+def test_a_link_that_ends_right_after_a_rewind_does_not_delay_catching_up(tmp_path: Path) -> None:
+    a, b = mesh(tmp_path, 2)
+    empty = b.backup()
+    a.write("row", "title")
+    Wire(a, b).settle()
+    b.lose(empty)
+    duplicate = Wire(a, b)
+    while steps := duplicate.left.steps():
+        steps[0]()
+    duplicate.cut()
+    Wire(a, b).settle()
+    assert b.rows() == {"row": "title"}

@@ -102,8 +102,7 @@ async def test_peers_supply_what_came_after_the_backup(tmp_path, file):
         async with Node(home_a, config=loopback()) as a:  # a write before any peer is reached
             await a.put(TABLE, {"id": "4"}, {})
         await b.set_online(True)
-        # A new port, so that only `a` connects. A duplicate connection can use up b's one rewind per minute.
-        async with Node(home_a, config=loopback(ports[1])) as a:
+        async with Node(home_a, config=config) as a:
             await until(a, lambda: has(a, 4))
             await until(b, lambda: has(b, 4))
             status = await a.status()
