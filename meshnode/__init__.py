@@ -10,75 +10,10 @@ from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 if TYPE_CHECKING:
-    from meshnode.control.attached.app import Attached, attach
-    from meshnode.control.attached.blocking import BlockingAttached
-    from meshnode.errors import (
-        BackupError,
-        BehindError,
-        BundleError,
-        BusyError,
-        ClosedError,
-        ConfigError,
-        DamagedError,
-        IdentityError,
-        InviteError,
-        LockedError,
-        MembershipError,
-        MeshError,
-        NoRoomError,
-        NotAllowedError,
-        NotFoundError,
-        PairingError,
-        RegistrationError,
-        RowError,
-        StoreError,
-        TransportError,
-        UsageError,
-    )
-    from meshnode.model.policy import TableClass
-    from meshnode.node.backup import backup
-    from meshnode.node.backupviews import BackupView, RestoreView
-    from meshnode.node.blocking import BlockingNode
-    from meshnode.node.blocking_table import BlockingTable
-    from meshnode.node.bundleviews import ExportView, IntakeView
-    from meshnode.node.callbacks import CallQueue, Subscription
-    from meshnode.node.change import Change
-    from meshnode.node.clockviews import ClockRepair, ClockStatus
-    from meshnode.node.config import Config
-    from meshnode.node.configviews import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
-    from meshnode.node.conflict_views import ConflictReceipt, ConflictView, SideView
-    from meshnode.node.databases import open_database
-    from meshnode.node.discoverviews import (
-        AnnouncementView,
-        DialView,
-        DiscoverView,
-        FoundMemberView,
-        InterfaceView,
-        PassedOverView,
-        PeerAddressView,
-    )
-    from meshnode.node.doctorviews import DoctorView, FindingView
-    from meshnode.node.eventviews import EventPage, EventQuery, EventView
-    from meshnode.node.home import Home
-    from meshnode.node.joining import join
-    from meshnode.node.memberviews import LeaveView, MemberView, RecordView
-    from meshnode.node.metricviews import MetricView, Sample
-    from meshnode.node.node import Node
-    from meshnode.node.opening import Settings
-    from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, JoinView, NearbyView, OpenInviteView
-    from meshnode.node.restore import restore
-    from meshnode.node.syncviews import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
-    from meshnode.node.table import Table
-    from meshnode.node.threaded import BlockingIterator
-    from meshnode.node.transaction import Transaction
-    from meshnode.node.verifyviews import (
-        ComparedEvent,
-        ComparedRowView,
-        ComparedTableView,
-        VerifyProgress,
-        VerifyReport,
-    )
-    from meshnode.node.views import (
+    from meshnode.api.views.backup import BackupView, RestoreView
+    from meshnode.api.views.bundles import ExportView, IntakeView
+    from meshnode.api.views.clock import ClockRepair, ClockStatus
+    from meshnode.api.views.common import (
         AcknowledgedView,
         BehindView,
         CellView,
@@ -108,7 +43,79 @@ if TYPE_CHECKING:
         TableView,
         WaitResult,
     )
-    from meshnode.node.where import Where
+    from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
+    from meshnode.api.views.discovery import (
+        AnnouncementView,
+        DialView,
+        DiscoverView,
+        FoundMemberView,
+        InterfaceView,
+        PassedOverView,
+        PeerAddressView,
+    )
+    from meshnode.api.views.doctor import DoctorView, FindingView
+    from meshnode.api.views.events import EventPage, EventQuery, EventView
+    from meshnode.api.views.members import LeaveView, MemberView, RecordView
+    from meshnode.api.views.metrics import MetricView, Sample
+    from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, JoinView, NearbyView, OpenInviteView
+    from meshnode.api.views.reconcile import (
+        ComparedEvent,
+        ComparedRowView,
+        ComparedTableView,
+        VerifyProgress,
+        VerifyReport,
+    )
+    from meshnode.api.views.replication import (
+        AskedView,
+        FrontierView,
+        RequestView,
+        StagedView,
+        SyncRequest,
+        SyncStateView,
+    )
+    from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView, SettingView
+    from meshnode.control.attached.app import Attached, attach
+    from meshnode.control.attached.blocking import BlockingAttached
+    from meshnode.errors import (
+        BackupError,
+        BehindError,
+        BundleError,
+        BusyError,
+        ClosedError,
+        ConfigError,
+        DamagedError,
+        IdentityError,
+        InviteError,
+        LockedError,
+        MembershipError,
+        MeshError,
+        NoRoomError,
+        NotAllowedError,
+        NotFoundError,
+        PairingError,
+        RegistrationError,
+        RowError,
+        StoreError,
+        TransportError,
+        UsageError,
+    )
+    from meshnode.features.backup.backup import backup
+    from meshnode.features.backup.restore import restore
+    from meshnode.features.pairing.invite_join import join
+    from meshnode.features.tables.change import Change
+    from meshnode.features.tables.table import Table
+    from meshnode.features.tables.transaction import Transaction
+    from meshnode.features.tables.where import Where
+    from meshnode.home.config import Config
+    from meshnode.home.database_file import open_database
+    from meshnode.home.directory import Home
+    from meshnode.model.policy import TableClass
+    from meshnode.node.blocking import BlockingNode
+    from meshnode.node.blocking_table import BlockingTable
+    from meshnode.node.callbacks import CallQueue, Subscription
+    from meshnode.node.node import Node
+    from meshnode.node.open_options import Settings
+    from meshnode.node.threaded import BlockingIterator
 
 __all__ = [
     "AcknowledgedView",
@@ -242,43 +249,43 @@ _MODULES = {
     "control.attached.app": "Attached attach",
     "control.attached.blocking": "BlockingAttached",
     "model.policy": "TableClass",
-    "node.backup": "backup",
-    "node.backupviews": "BackupView RestoreView",
+    "features.backup.backup": "backup",
+    "api.views.backup": "BackupView RestoreView",
     "node.blocking": "BlockingNode",
     "node.blocking_table": "BlockingTable",
-    "node.bundleviews": "ExportView IntakeView",
+    "api.views.bundles": "ExportView IntakeView",
     "node.callbacks": "CallQueue Subscription",
-    "node.change": "Change",
-    "node.config": "Config",
-    "node.configviews": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
-    "node.conflict_views": "ConflictReceipt ConflictView SideView",
-    "node.databases": "open_database",
-    "node.discoverviews": (
+    "features.tables.change": "Change",
+    "home.config": "Config",
+    "api.views.settings": "BeforeAfter ConfigReceipt ConfigView ReloadView SettingView",
+    "api.views.conflicts": "ConflictReceipt ConflictView SideView",
+    "home.database_file": "open_database",
+    "api.views.discovery": (
         "AnnouncementView DialView DiscoverView FoundMemberView InterfaceView PassedOverView PeerAddressView"
     ),
-    "node.doctorviews": "DoctorView FindingView",
-    "node.eventviews": "EventPage EventQuery EventView",
-    "node.home": "Home",
-    "node.joining": "join",
-    "node.clockviews": "ClockRepair ClockStatus",
-    "node.memberviews": "LeaveView MemberView RecordView",
-    "node.metricviews": "MetricView Sample",
+    "api.views.doctor": "DoctorView FindingView",
+    "api.views.events": "EventPage EventQuery EventView",
+    "home.directory": "Home",
+    "features.pairing.invite_join": "join",
+    "api.views.clock": "ClockRepair ClockStatus",
+    "api.views.members": "LeaveView MemberView RecordView",
+    "api.views.metrics": "MetricView Sample",
     "node.node": "Node",
-    "node.opening": "Settings",
-    "node.pairing_views": "CandidateView InviteView InvitedView JoinView NearbyView OpenInviteView",
-    "node.restore": "restore",
-    "node.table": "Table",
+    "node.open_options": "Settings",
+    "api.views.pairing": "CandidateView InviteView InvitedView JoinView NearbyView OpenInviteView",
+    "features.backup.restore": "restore",
+    "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",
-    "node.transaction": "Transaction",
-    "node.syncviews": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView",
-    "node.verifyviews": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
-    "node.where": "Where",
+    "features.tables.transaction": "Transaction",
+    "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView",
+    "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
+    "features.tables.where": "Where",
 }
-"""Where each name is, but for those of `node.views`."""
+"""Where each name is, but for those of `api.views.common`."""
 
 
 def __getattr__(name: str) -> Any:
     if name not in __all__:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
-    module = next((module for module, names in _MODULES.items() if name in names.split()), "node.views")
+    module = next((module for module, names in _MODULES.items() if name in names.split()), "api.views.common")
     return getattr(import_module(f"meshnode.{module}"), name)

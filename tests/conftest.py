@@ -14,9 +14,9 @@ import pytest
 from hypothesis import HealthCheck, settings
 
 from meshnode.codec import pkcs8
-from meshnode.model.noticekinds import NOTICE_KINDS
-from meshnode.node import dialing
-from meshnode.store.notices import NoticeBook
+from meshnode.features.discovery import dial_plan
+from meshnode.model.notice_kinds import NOTICE_KINDS
+from meshnode.store.log.notices import NoticeBook
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -49,7 +49,7 @@ def known_kinds_of_notices() -> Iterator[None]:
     add = NoticeBook.add
 
     def checked(book: NoticeBook, kind: str, *rest: Any, **named: Any) -> None:
-        assert kind in NOTICE_KINDS, f"model/noticekinds.py does not have {kind}"
+        assert kind in NOTICE_KINDS, f"model/notice_kinds.py does not have {kind}"
         add(book, kind, *rest, **named)
 
     with pytest.MonkeyPatch.context() as patch:
@@ -70,4 +70,4 @@ def cheap_passphrases(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.fixture
 def soon_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """Who was refused for a reason that lasts dials again after a second, not after half a minute."""
-    monkeypatch.setattr(dialing, "DialPolicy", partial(dialing.DialPolicy, lasting_s=1.0))
+    monkeypatch.setattr(dial_plan, "DialPolicy", partial(dial_plan.DialPolicy, lasting_s=1.0))

@@ -4,7 +4,7 @@ from PyInstaller.utils.hooks import can_import_module, collect_submodules
 
 from meshnode import _MODULES
 
-hiddenimports = [f"meshnode.{module}" for module in (*_MODULES, "node.views")]  # of the public names
+hiddenimports = [f"meshnode.{module}" for module in (*_MODULES, "api.views.common")]  # of the public names
 hiddenimports += collect_submodules("zeroconf")  # compiled, and they import each other
 hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # cbor2, compiled, at its first value
 hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # msgspec, compiled

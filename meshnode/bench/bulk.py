@@ -23,9 +23,9 @@ from aioquic.quic.events import QuicEvent, StreamDataReceived
 from cryptography.hazmat.primitives.asymmetric import ed25519
 
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import Admission, Endpoint, EndpointIdentity, Link
-from meshnode.net.identity import self_signed
-from meshnode.node.storage import wall_ms
+from meshnode.net.quic.certificates import self_signed
+from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
+from meshnode.runtime.storage import wall_ms
 
 HOST: Final = "127.0.0.1"
 CHUNK: Final = os.urandom(64 * 1024)

@@ -15,13 +15,13 @@ import nacl.bindings
 from blake3 import blake3
 
 from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.figures import Ceilings
+from meshnode.bench.results import Ceilings
 from meshnode.bench.workload import COLUMNS, KEY, TABLE, key, signed, values
 from meshnode.codec.cose import signature_input
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import split_event_untrusted
 from meshnode.model.site import SiteKey
-from meshnode.store.database import Database
+from meshnode.store.sqlite.database import Database
 
 _EVENTS = 2 * BATCH_EVENTS
 _PAGE = 4096

@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from meshnode.bench.figures import Live, live_of
 from meshnode.bench.homes import founded, joined
 from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, embedded, free_port, patience, program
+from meshnode.bench.results import Live, live_of
 from meshnode.bench.workload import TABLE, values
 
 GAP_S: Final = 0.02  # between two writes, as the alternatives are measured: each finds both programs asleep

@@ -6,8 +6,8 @@ import asyncio
 import sys
 from typing import Final
 
-from meshnode.bench.figures import Goodput
 from meshnode.bench.nodes import PATIENCE_S, environment, free_port, patience
+from meshnode.bench.results import Goodput
 from meshnode.errors import StoreError
 
 _PROGRAM: Final = "meshnode.bench.bulk"

@@ -10,12 +10,12 @@ from pathlib import Path
 
 from meshnode.bench.workload import add_table
 from meshnode.errors import CloseCode, StoreError
+from meshnode.features.replication.store_jobs import StoreJobs
+from meshnode.home.config import Config
+from meshnode.home.directory import JOINING, Home
 from meshnode.model.site import SiteKey
-from meshnode.node.config import Config
-from meshnode.node.founding import SEED_BYTES, Found, found, settle_joined
-from meshnode.node.home import JOINING, Home
-from meshnode.node.jobs import StoreJobs
 from meshnode.node.local import LocalNode, open_local
+from meshnode.runtime.bootstrap import SEED_BYTES, Found, found, settle_joined
 
 
 async def founded(folder: Path) -> Home:

@@ -18,8 +18,8 @@ from meshnode.bench.homes import looking_at
 from meshnode.bench.process import cpu_s, family, memory_mb
 from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 from meshnode.node.node import Node
 
 PATIENCE_S: Final = 60.0  # until what a scenario waits for has failed

@@ -7,7 +7,7 @@ from html import escape
 from math import ceil, floor, log10
 from typing import Final
 
-from meshnode.bench.figures import Figures, Window
+from meshnode.bench.results import Figures, Window
 
 WIDTH: Final = 720
 HEIGHT: Final = 360

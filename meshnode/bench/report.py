@@ -7,7 +7,7 @@ from typing import Any, Final, NamedTuple
 
 import msgspec
 
-from meshnode.bench.figures import Apply, Author, CatchUp, Ceilings, Figures, Idle, Live, ratios
+from meshnode.bench.results import Apply, Author, CatchUp, Ceilings, Figures, Idle, Live, ratios
 from meshnode.limits import CHANGES_KEPT
 
 

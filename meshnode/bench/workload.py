@@ -6,11 +6,11 @@ from collections.abc import Iterator, Sequence
 from random import Random
 from typing import Final
 
+from meshnode.api.interface import Operations
+from meshnode.api.views.common import RowChange
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey
-from meshnode.node.api import Operations
-from meshnode.node.views import RowChange
 
 TABLE: Final = "notes"
 KEY: Final = {"id": "TEXT"}

@@ -1,1 +1,1 @@
-"""The command line: one module per verb, imported only when it is called."""
+"""The command line. Each command is a module under `commands`, imported only when it runs."""

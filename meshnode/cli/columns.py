@@ -8,13 +8,13 @@ import re
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from meshnode.api.interface import Operations
+from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW, checked_value, parse_value
+from meshnode.api.views.common import ColumnView, TableView, Values, parse_table, table_text
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.node.api import Operations
-from meshnode.node.jsonvalues import INTEGER_HIGH, INTEGER_LOW, checked_value, parse_value
-from meshnode.node.views import ColumnView, TableView, Values, parse_table, table_text
 
 if TYPE_CHECKING:
-    from meshnode.node.reads import Reading
+    from meshnode.node.read_only import Reading
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 _REAL = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", re.ASCII)

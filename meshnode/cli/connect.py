@@ -10,19 +10,19 @@ from contextlib import asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from meshnode.api.interface import Operations
 from meshnode.cli.output import print_warnings
 from meshnode.cli.passphrase import passphrase_of
 from meshnode.control.address import control_address
 from meshnode.errors import MeshError, UsageError
-from meshnode.node.api import Operations
-from meshnode.node.config import Config
-from meshnode.node.home import Home
-from meshnode.node.homepath import default_home
-from meshnode.node.lock import lock_alone, lock_or
+from meshnode.home.config import Config
+from meshnode.home.default_path import default_home
+from meshnode.home.directory import Home
+from meshnode.home.lock import lock_alone, lock_or
 
 if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
-    from meshnode.node.reads import Reading
+    from meshnode.node.read_only import Reading
 
 T = TypeVar("T")
 
@@ -78,7 +78,7 @@ async def reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | 
     if running is not None:
         yield running
         return
-    from meshnode.node.reads import open_reading
+    from meshnode.node.read_only import open_reading
 
     async with open_reading(loaded_home(options)) as operations:
         yield operations

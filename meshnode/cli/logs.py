@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from meshnode.cli.output import printable
-from meshnode.model.logevent import Line, LogEvent, clean, without_invites
+from meshnode.util.log_events import Line, LogEvent, clean, without_invites
 
 FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")

@@ -19,7 +19,7 @@ from types import ModuleType
 from typing import NoReturn
 
 from meshnode import __version__
-from meshnode.cli.globals import add_globals
+from meshnode.cli.global_options import add_globals
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
 FAILED, MISUSED, INTERRUPTED = 1, 2, 130
@@ -27,60 +27,60 @@ DEBUG_VARIABLE = "MESHNODE_DEBUG"
 _WITH_VALUE = ("--home", "--output", "--passphrase-fd")
 
 _VERBS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
-    ("init", "init", "found a mesh on this device"),
-    ("up", "up", "run the node in the foreground"),
-    ("service", "service.verb", "have the system run the node"),
-    ("invite", "invite", "let another device in"),
-    ("join", "join", "become a member of a mesh by an invite"),
-    ("nearby", "nearby", "show devices close by that can be paired with, or be one"),
-    ("pair", "pair", "become a member by a device close by, without an invite"),
-    ("discover", "discover", "show who is around, and why each was dialed or not"),
-    ("table", "table", "add a table to the mesh, say its class, or list them"),
-    ("adopt", "adopt", "make the tables of an existing database sync, whoever writes them"),
-    ("release", "release", "give an adopted database back"),
-    ("policy", "policy", "show or change what may cross the mesh"),
-    ("config", "config", "show, check and change the settings"),
-    ("put", "put", "write one row"),
-    ("get", "get", "show one row"),
-    ("rm", "rm", "delete one row"),
-    ("rows", "rows", "show the rows of a table"),
-    ("evict", "evict", "freeze a table below a time, and drop its older events"),
-    ("clock", "clock", "show the clock, or repair future-dated changes"),
-    ("rehydrate", "rehydrate", "ask for the history of a table again"),
-    ("compact", "compact", "drop events that no row can need any more"),
-    ("forget", "forget", "erase one row on this device, and keep nothing of it"),
-    ("import", "import_rows", "write rows from a CSV, TSV or JSONL file"),
-    ("conflicts", "conflicts", "show concurrent writes of one cell, and decide them"),
-    ("watch", "watch", "show changes as they happen"),
-    ("events", "events", "show the retained log, and check it"),
-    ("export-events", "export_events", "write what another device may not have into a file"),
-    ("import-events", "import_events", "take in such a file"),
-    ("notices", "notices", "show what came up, or acknowledge it"),
-    ("peers", "peers", "show the other members"),
-    ("members", "members", "show who belongs to the mesh, in which role, and by whom"),
-    ("vouch", "vouch", "let a device in by its public key, or in again"),
-    ("role", "role", "say what a member may do"),
-    ("retire", "retire", "end a device for good: lost, stolen, given away"),
-    ("leave", "leave", "retire this very device"),
-    ("status", "status", "show how this node is"),
-    ("dashboard", "dashboard", "open the running node's dashboard in the browser"),
-    ("doctor", "doctor", "find out what is wrong, and what to do"),
-    ("metrics", "metrics", "show what is measured, as Prometheus reads it"),
-    ("sync-state", "sync_state", "show how far the delivery to and from each peer is"),
-    ("frontier", "frontier", "show the causal frontier: evidence of order"),
-    ("request-sync", "request_sync", "ask peers for what may be missing, now"),
-    ("verify", "verify", "compare events and rows with a linked member"),
-    ("backup", "backup", "write a verified backup of this device"),
-    ("restore", "restore", "restore this device from a backup"),
-    ("identity", "identity", "protect the keys, move this device, tell copies of it apart"),
-    ("wait", "wait", "wait until everybody has everything"),
-    ("digest", "digest", "digest of tables, equal where rows are equal"),
-    ("check", "check", "recompute rows and clocks from the log"),
-    ("bench", "bench", "measure this machine and this node on it"),
-    ("conform", "conform.verb", "run test vectors through this program"),
-    ("help", "help", "explain a verb, or write the manual pages"),
-    ("completion", "completion.verb", "print the script by which a shell completes words"),
-    ("demo", "demo", "three nodes on this device, from nothing to equal"),
+    ("init", "start.init", "found a mesh on this device"),
+    ("up", "start.up", "run the node in the foreground"),
+    ("service", "start.service", "have the system run the node"),
+    ("invite", "members.invite", "let another device in"),
+    ("join", "start.join", "become a member of a mesh by an invite"),
+    ("nearby", "members.nearby", "show devices close by that can be paired with, or be one"),
+    ("pair", "members.pair", "become a member by a device close by, without an invite"),
+    ("discover", "monitor.discover", "show who is around, and why each was dialed or not"),
+    ("table", "tables.table", "add a table to the mesh, say its class, or list them"),
+    ("adopt", "tables.adopt", "make the tables of an existing database sync, whoever writes them"),
+    ("release", "tables.release", "give an adopted database back"),
+    ("policy", "sync.policy", "show or change what may cross the mesh"),
+    ("config", "sync.config", "show, check and change the settings"),
+    ("put", "tables.put", "write one row"),
+    ("get", "tables.get", "show one row"),
+    ("rm", "tables.rm", "delete one row"),
+    ("rows", "tables.rows", "show the rows of a table"),
+    ("evict", "device.evict", "freeze a table below a time, and drop its older events"),
+    ("clock", "device.clock", "show the clock, or repair future-dated changes"),
+    ("rehydrate", "device.rehydrate", "ask for the history of a table again"),
+    ("compact", "device.compact", "drop events that no row can need any more"),
+    ("forget", "device.forget", "erase one row on this device, and keep nothing of it"),
+    ("import", "tables.import_rows", "write rows from a CSV, TSV or JSONL file"),
+    ("conflicts", "tables.conflicts", "show concurrent writes of one cell, and decide them"),
+    ("watch", "tables.watch", "show changes as they happen"),
+    ("events", "diagnose.events", "show the retained log, and check it"),
+    ("export-events", "sync.export_events", "write what another device may not have into a file"),
+    ("import-events", "sync.import_events", "take in such a file"),
+    ("notices", "monitor.notices", "show what came up, or acknowledge it"),
+    ("peers", "monitor.peers", "show the other members"),
+    ("members", "members.members", "show who belongs to the mesh, in which role, and by whom"),
+    ("vouch", "members.vouch", "let a device in by its public key, or in again"),
+    ("role", "members.role", "say what a member may do"),
+    ("retire", "members.retire", "end a device for good: lost, stolen, given away"),
+    ("leave", "members.leave", "retire this very device"),
+    ("status", "start.status", "show how this node is"),
+    ("dashboard", "monitor.dashboard", "open the running node's dashboard in the browser"),
+    ("doctor", "diagnose.doctor", "find out what is wrong, and what to do"),
+    ("metrics", "monitor.metrics", "show what is measured, as Prometheus reads it"),
+    ("sync-state", "monitor.sync_state", "show how far the delivery to and from each peer is"),
+    ("frontier", "monitor.frontier", "show the causal frontier: evidence of order"),
+    ("request-sync", "sync.request_sync", "ask peers for what may be missing, now"),
+    ("verify", "diagnose.verify", "compare events and rows with a linked member"),
+    ("backup", "device.backup", "write a verified backup of this device"),
+    ("restore", "device.restore", "restore this device from a backup"),
+    ("identity", "device.identity", "protect the keys, move this device, tell copies of it apart"),
+    ("wait", "monitor.wait", "wait until everybody has everything"),
+    ("digest", "diagnose.digest", "digest of tables, equal where rows are equal"),
+    ("check", "diagnose.check", "recompute rows and clocks from the log"),
+    ("bench", "diagnose.bench", "measure this machine and this node on it"),
+    ("conform", "diagnose.conform", "run test vectors through this program"),
+    ("help", "about.help", "explain a verb, or write the manual pages"),
+    ("completion", "about.completion", "print the script by which a shell completes words"),
+    ("demo", "start.demo", "three nodes on this device, from nothing to equal"),
 )
 
 
@@ -101,7 +101,7 @@ class Parser(argparse.ArgumentParser):
 
     def format_help(self) -> str:
         """With all that is loaded only where somebody asks for help."""
-        from meshnode.cli.manual import complete
+        from meshnode.cli.help.formatter import complete
 
         complete(self, _VERBS)
         return super().format_help()
@@ -201,12 +201,12 @@ def _verb_module(verb: str) -> ModuleType:
         near = difflib.get_close_matches(verb, modules, n=1)
         hint = f", did you mean {near[0]!r}?" if near else "; `meshnode --help` lists them"
         raise UsageError(f"there is no verb {verb!r}{hint}")
-    return importlib.import_module(f"meshnode.cli.{modules[verb]}")
+    return importlib.import_module(f"meshnode.cli.commands.{modules[verb]}")
 
 
 def _complain(error: MeshError, code: int) -> int:
     from meshnode.cli.output import printable
-    from meshnode.model.logevent import without_invites
+    from meshnode.util.log_events import without_invites
 
     print(f"meshnode: {without_invites(printable(str(error)))}", file=sys.stderr)
     return code

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterable, Mapping, Sequence
 from typing import Any
 
-from meshnode.node.jsonvalues import to_json_builtins
+from meshnode.api.json_values import to_json_builtins
 
 _STEERING = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, and what turns a line around
 _UNSAFE = re.compile(f"[\x00-\x1f{_STEERING}]")

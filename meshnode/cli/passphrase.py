@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import contextmanager
 
 from meshnode.errors import UsageError, reason_of
-from meshnode.node.passphrase import Passphrase
+from meshnode.home.passphrase import Passphrase
 
 _GIVEN = "given_passphrase"  # in the options, once it is known where it comes from
 _BYTES = 4096  # of a line on a descriptor: more than a passphrase may have

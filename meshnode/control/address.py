@@ -8,7 +8,7 @@ import socket
 from dataclasses import dataclass, field
 from pathlib import Path
 
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 
 _UNIX_PATH_BYTES = 103  # the shortest sun_path of the systems we know (macOS), less its NUL
 _SUFFIX_BYTES = 12  # a dot and a process id, under which the socket is made

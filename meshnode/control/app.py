@@ -13,15 +13,15 @@ from starlette.requests import ClientDisconnect, Request
 from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshnode.control.answering import JSON_TYPE, error_answer, json_answer, lines_answer, unless_stopped
-from meshnode.control.asking import Bodies
-from meshnode.control.failures import RefusedError
+from meshnode.api.interface import Operations
+from meshnode.control.error_mapping import RefusedError
 from meshnode.control.operation import Call, Operation, Stream
 from meshnode.control.operations import OPERATIONS
+from meshnode.control.request_parser import Bodies
 from meshnode.control.requests import API
+from meshnode.control.responses import JSON_TYPE, error_answer, json_answer, lines_answer, unless_stopped
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.api import Operations
+from meshnode.util.log_events import LogEvent, log_event
 
 DOCUMENT: Final = "openapi.json"
 DOCUMENT_PATH: Final = f"{API}/{DOCUMENT}"

@@ -8,34 +8,12 @@ from contextlib import aclosing
 from pathlib import Path
 from typing import Any
 
-from meshnode.control import requests as asked
-from meshnode.control.address import ControlAddress, control_address
-from meshnode.control.dashboardview import DashboardView
-from meshnode.control.failures import error_of
-from meshnode.control.http import LOST, Exchange
-from meshnode.control.operation import A, Operation, T
-from meshnode.control.operations import apps, conflicts, log, members, node, pairing, tables
-from meshnode.errors import BusyError, TransportError, UsageError
-from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
-from meshnode.node.api import ALL_EVENTS, CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
-from meshnode.node.bundleviews import ExportView, IntakeView
-from meshnode.node.clockviews import ClockRepair, ClockStatus
-from meshnode.node.config import PolicyName, PolicyValue
-from meshnode.node.configviews import ConfigReceipt, ConfigView, ReloadView
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView
-from meshnode.node.discoverviews import DiscoverView
-from meshnode.node.doctorviews import DoctorView
-from meshnode.node.eventviews import EVENTS_PER_PAGE, EventPage, EventQuery
-from meshnode.node.home import Home
-from meshnode.node.jsonvalues import from_json_builtins, parse_json, to_json
-from meshnode.node.lock import busy_text
-from meshnode.node.memberviews import LeaveView, MemberView, RecordView
-from meshnode.node.metricviews import MetricView
-from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.node.projectionviews import ProjectionPage, RowWrite, WrittenView
-from meshnode.node.syncviews import FrontierView, SyncRequest, SyncStateView
-from meshnode.node.verifyviews import VerifyProgress, VerifyReport
-from meshnode.node.views import (
+from meshnode.api.interface import ALL_EVENTS, CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
+from meshnode.api.json_values import from_json_builtins, parse_json, to_json
+from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
+from meshnode.api.views.bundles import ExportView, IntakeView
+from meshnode.api.views.clock import ClockRepair, ClockStatus
+from meshnode.api.views.common import (
     AcknowledgedView,
     ChangeView,
     CheckReport,
@@ -58,12 +36,34 @@ from meshnode.node.views import (
     Values,
     WaitResult,
 )
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
+from meshnode.api.views.discovery import DiscoverView
+from meshnode.api.views.doctor import DoctorView
+from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
+from meshnode.api.views.members import LeaveView, MemberView, RecordView
+from meshnode.api.views.metrics import MetricView
+from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
+from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+from meshnode.control import requests as asked
+from meshnode.control.address import ControlAddress, control_address
+from meshnode.control.dashboard_view import DashboardView
+from meshnode.control.error_mapping import error_of
+from meshnode.control.http_client import LOST, Exchange
+from meshnode.control.operation import A, Operation, T
+from meshnode.control.operations import apps, conflicts, log, members, node, pairing, tables
+from meshnode.errors import BusyError, TransportError, UsageError
+from meshnode.home.config import PolicyName, PolicyValue
+from meshnode.home.directory import Home
+from meshnode.home.lock import busy_text
+from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
 
 PING_S = 10.0  # seconds in which a running node answers at all
 
 
 class ControlClient:
-    """Implements `node.api.Operations`; each call is one request on its own connection."""
+    """Implements `api.interface.Operations`; each call is one request on its own connection."""
 
     def __init__(self, address: ControlAddress) -> None:
         self._address = address

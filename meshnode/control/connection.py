@@ -14,11 +14,11 @@ from typing import Any, Final
 import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
-from meshnode.control.answering import JSON_TYPE, STOPPED
-from meshnode.control.failures import failure_of
+from meshnode.api.json_values import to_json
+from meshnode.control.error_mapping import failure_of
+from meshnode.control.responses import JSON_TYPE, STOPPED
 from meshnode.errors import BusyError, MeshError, TransportError, UsageError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.jsonvalues import to_json
+from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.control")
 

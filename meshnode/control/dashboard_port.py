@@ -7,9 +7,9 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from meshnode.control.dashboardview import DashboardView
-from meshnode.node.api import Operations
-from meshnode.node.private import write_private
+from meshnode.api.interface import Operations
+from meshnode.control.dashboard_view import DashboardView
+from meshnode.util.private_files import write_private
 
 if TYPE_CHECKING:
     from meshnode.control.web.dashboard import Dashboard

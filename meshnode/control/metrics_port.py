@@ -18,11 +18,11 @@ from starlette.requests import Request
 from starlette.responses import PlainTextResponse, Response
 from starlette.routing import Route
 
-from meshnode.control.serving import loopback_listener, serving
+from meshnode.api.interface import Operations
+from meshnode.api.views.metrics import CONTENT_TYPE, exposition
+from meshnode.control.http_server import loopback_listener, serving
 from meshnode.errors import ConfigError, MeshError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.api import Operations
-from meshnode.node.metricviews import CONTENT_TYPE, exposition
+from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.metrics")
 HOSTS = ("127.0.0.1", "localhost")

@@ -11,12 +11,12 @@ from typing import Any, Final
 
 import msgspec
 
-from meshnode.control.answering import JSON_TYPE, LINES_TYPE
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
-from meshnode.control.failures import AT_THE_DOOR, error_kinds, status_of
+from meshnode.control.error_mapping import AT_THE_DOOR, error_kinds, status_of
 from meshnode.control.operation import Call, Operation, Stream
 from meshnode.control.operations import OPERATIONS, SUBJECTS, declared
 from meshnode.control.requests import BODY_BYTES, Failure
+from meshnode.control.responses import JSON_TYPE, LINES_TYPE
 from meshnode.control.schemas import VALUES, described, paragraphs
 from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError
 

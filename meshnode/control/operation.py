@@ -10,9 +10,9 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from dataclasses import dataclass, field
 from typing import Any, Generic, TypeVar, cast
 
+from meshnode.api.interface import Operations
 from meshnode.control.requests import API, Arguments
 from meshnode.errors import MeshError
-from meshnode.node.api import Operations
 
 A = TypeVar("A", bound=Arguments)
 T = TypeVar("T")

@@ -6,10 +6,10 @@ from typing import Annotated, Any, TypeAlias
 
 import msgspec
 
-from meshnode.node.api import CONFLICTS_PER_PAGE, ROWS_PER_PAGE
-from meshnode.node.eventviews import EVENTS_PER_PAGE, EventQuery
-from meshnode.node.projectionviews import RowWrite
-from meshnode.node.views import RowChange, Values
+from meshnode.api.interface import CONFLICTS_PER_PAGE, ROWS_PER_PAGE
+from meshnode.api.views.apps import RowWrite
+from meshnode.api.views.common import RowChange, Values
+from meshnode.api.views.events import EVENTS_PER_PAGE, EventQuery
 
 API = "/v1"
 BODY_BYTES = 64 * 1024 * 1024  # one request; against a mistaken program of the same user

@@ -9,7 +9,7 @@ from typing import Any, Final, get_args
 
 import msgspec
 
-from meshnode.node.jsonvalues import BYTES_NAME, INTEGER_HIGH, INTEGER_LOW
+from meshnode.api.json_values import BYTES_NAME, INTEGER_HIGH, INTEGER_LOW
 
 _FIELD: Final = re.compile(r"    (\w+): .*?  # (?!noqa)(.+)")
 
@@ -33,7 +33,7 @@ VALUES: Final[dict[str, Any]] = {
         "additionalProperties": False,
     },
 }
-"""What `meshnode.node.views.Value` refers to, and what is in it."""
+"""What `meshnode.api.views.common.Value` refers to, and what is in it."""
 
 
 def described(schemas: dict[str, Any], kinds: Iterable[Any]) -> dict[str, Any]:

@@ -11,17 +11,17 @@ from contextlib import AsyncExitStack, suppress
 from pathlib import Path
 from types import TracebackType
 
+from meshnode.api.interface import Operations
 from meshnode.control.address import control_address, unix_socket_usable
 from meshnode.control.app import Answer, control_app
 from meshnode.control.dashboard_port import DashboardPort
-from meshnode.control.dashboardview import way_in
-from meshnode.control.http import Exchange
+from meshnode.control.dashboard_view import way_in
+from meshnode.control.http_client import Exchange
+from meshnode.control.http_server import BACKLOG, loopback_listener, serving
 from meshnode.control.operations.node import OPEN_DASHBOARD, PING
-from meshnode.control.serving import BACKLOG, loopback_listener, serving
 from meshnode.errors import BusyError, ConfigError, MeshError
-from meshnode.node.api import Operations
-from meshnode.node.home import Home
-from meshnode.node.private import write_private
+from meshnode.home.directory import Home
+from meshnode.util.private_files import write_private
 
 ANSWER_S = 2.0  # seconds that whoever may serve this home already has to answer
 

@@ -1,1 +1,1 @@
-"""The apply chokepoint (SSP/1 §12): the only door into the store, for events local or remote."""
+"""The ingest pipeline (SSP/1 §12), through which every local and remote event reaches the store."""

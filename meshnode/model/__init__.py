@@ -1,1 +1,1 @@
-"""SSP/1's nouns, pure: site, HLC, event, record, membership, frames, scope, invite."""
+"""Pure SSP/1 data types: sites, clocks, events, records, membership and scopes."""

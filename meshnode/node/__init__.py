@@ -1,1 +1,7 @@
-"""Composition: home, configuration, dialing, pairing, and the Node that people embed."""
+"""The `Node` and `BlockingNode` classes that applications embed."""
+
+import sys
+
+from meshnode.node.aliases import AliasImporter
+
+sys.meta_path.append(AliasImporter())

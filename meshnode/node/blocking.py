@@ -10,21 +10,8 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Self, TypeVar, Unpack
 
-from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
-from meshnode.node.backupviews import BackupView, Progress
-from meshnode.node.blocking_tables import BlockingTables
-from meshnode.node.callbacks import Deliver, Subscription
-from meshnode.node.config import PolicyName, PolicyValue
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView
-from meshnode.node.home import Home
-from meshnode.node.lock import LOCK_WAIT_S
-from meshnode.node.loopthread import LoopThread
-from meshnode.node.memberviews import MemberView
-from meshnode.node.node import Node
-from meshnode.node.opening import Settings
-from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.node.threaded import BlockingIterator, Failed
-from meshnode.node.views import (
+from meshnode.api.views.backup import BackupView, Progress
+from meshnode.api.views.common import (
     AcknowledgedView,
     ChangeView,
     NoticeView,
@@ -38,6 +25,19 @@ from meshnode.node.views import (
     Values,
     WaitResult,
 )
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
+from meshnode.api.views.members import MemberView
+from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.home.config import PolicyName, PolicyValue
+from meshnode.home.directory import Home
+from meshnode.home.lock import LOCK_WAIT_S
+from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
+from meshnode.node.blocking_queries import BlockingTables
+from meshnode.node.callbacks import Deliver, Subscription
+from meshnode.node.node import Node
+from meshnode.node.open_options import Settings
+from meshnode.node.threaded import BlockingIterator, Failed
+from meshnode.util.loop_thread import LoopThread
 
 T = TypeVar("T")
 

@@ -1,17 +1,17 @@
-"""One table of a blocking node: `node.table.Table` for threads."""
+"""One table of a blocking node: `features.tables.table.Table` for threads."""
 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping, Sequence
 from typing import Any, Final, Generic, Self, TypeVar
 
+from meshnode.api.views.common import Receipt
+from meshnode.features.tables.change import Change
+from meshnode.features.tables.row_writes import Write
+from meshnode.features.tables.table import Key, Misfit, Table
+from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
-from meshnode.node.change import Change
-from meshnode.node.table import Key, Misfit, Table
 from meshnode.node.threaded import BlockingIterator, Failed, Threaded
-from meshnode.node.views import Receipt
-from meshnode.node.where import Where
-from meshnode.node.writing import Write
 
 T = TypeVar("T")
 

@@ -11,7 +11,7 @@ from contextlib import suppress
 from typing import Any, Generic, TypeAlias, TypeVar
 
 from meshnode.errors import MeshError
-from meshnode.model.logevent import LogEvent, log_event
+from meshnode.util.log_events import LogEvent, log_event
 
 T = TypeVar("T")
 

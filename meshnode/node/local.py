@@ -10,39 +10,10 @@ from typing import TypeVar
 
 import msgspec
 
-from meshnode.engine import identity, retention
-from meshnode.engine.engine import Engine
-from meshnode.engine.forget import forget, unforget
-from meshnode.engine.policy import PolicyChange, classify, take_policy
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange, write_changes
-from meshnode.errors import NotFoundError, UsageError
-from meshnode.node import keeping, members, syncing
-from meshnode.node.acknowledging import Acknowledging
-from meshnode.node.api import LEAVE_S
-from meshnode.node.bundling import Bundling
-from meshnode.node.clock import read_clock, repair_clock
-from meshnode.node.clockviews import ClockRepair, ClockStatus
-from meshnode.node.config import Config, policy_of
-from meshnode.node.configuring import Configuring
-from meshnode.node.contesting import Contesting
-from meshnode.node.databases import database_of
-from meshnode.node.discovering import Discovering
-from meshnode.node.doctor.patient import Patient
-from meshnode.node.doctorviews import DoctorView
-from meshnode.node.home import INCARNATION_BYTES, Home
-from meshnode.node.identity import finish_renewal
-from meshnode.node.jsonvalues import checked_values
-from meshnode.node.letting_in import LettingIn
-from meshnode.node.memberviews import LeaveView, RecordView
-from meshnode.node.moved import refuse_moved, take_back
-from meshnode.node.projecting import Projecting
-from meshnode.node.retirement_acks import await_acknowledgements
-from meshnode.node.storage import Storage, wall_ms
-from meshnode.node.syncviews import SyncRequest
-from meshnode.node.transacting import Transacting
-from meshnode.node.verifyviews import VerifyProgress, VerifyReport
-from meshnode.node.views import (
+from meshnode.api.interface import LEAVE_S
+from meshnode.api.json_values import checked_values
+from meshnode.api.views.clock import ClockRepair, ClockStatus
+from meshnode.api.views.common import (
     CheckReport,
     ForgetReport,
     HistoryRequest,
@@ -58,19 +29,50 @@ from meshnode.node.views import (
     parse_table,
     table_text,
 )
-from meshnode.node.writing import Write, receipt_of, write_rows
+from meshnode.api.views.doctor import DoctorView
+from meshnode.api.views.members import LeaveView, RecordView
+from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.api.views.replication import SyncRequest
+from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.delivery import incarnation as delivery_incarnation
+from meshnode.engine.delivery.policy import PolicyChange, classify, take_policy
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.apps.service import Projecting
+from meshnode.features.bundles.service import Bundling
+from meshnode.features.clock.service import read_clock, repair_clock
+from meshnode.features.conflicts.service import Contesting
+from meshnode.features.doctor.context import Patient
+from meshnode.features.identity.renewal import finish_renewal
+from meshnode.features.members import administration
+from meshnode.features.members.retirement_acks import await_acknowledgements
+from meshnode.features.pairing.service import LettingIn
+from meshnode.features.replication import sync_status
+from meshnode.features.retention import eviction, maintenance
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.features.settings.service import Configuring
+from meshnode.features.status.discovery_report import Discovering
+from meshnode.features.status.notice_acknowledgement import Acknowledging
+from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
+from meshnode.features.tables.transaction_scope import Transacting
+from meshnode.home.config import Config, policy_of
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.home.move_marker import refuse_moved, take_back
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import Storage, wall_ms
 
 T = TypeVar("T")
 
 
 class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Contesting, Acknowledging, Bundling):
-    """Implements `node.api.Operations` over the store alone."""
+    """Implements `api.interface.Operations` over the store alone."""
 
     # --- asking
 
     async def doctor(self, checks: Sequence[str] = ()) -> DoctorView:
         """What is wrong, and what to do about it."""
-        from meshnode.node.doctor.checks import diagnose  # it looks at the network, which most verbs do not
+        from meshnode.features.doctor.checks import diagnose  # it looks at the network, which most verbs do not
 
         return await diagnose(await self._patient(), checks)
 
@@ -79,7 +81,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         named = None if table is None else parse_table(table)
         members = [each for each in await self.storage.read(lambda tx: self._others(tx, peer)) if each.cutoff is None]
         linked = self._linked()
-        asked = await self.storage.write(lambda engine: syncing.ask_members(engine.context, members, named, linked))
+        asked = await self.storage.write(lambda engine: sync_status.ask_members(engine.context, members, named, linked))
         await self._wake([each.site for each in members])
         return SyncRequest(asked=asked)
 
@@ -98,7 +100,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         """Recompute everything from the log; mend what differs where asked to."""
         if not repair:
             return await super().check()
-        from meshnode.node.checking import repaired  # of no use to most verbs
+        from meshnode.features.integrity.service import repaired  # of no use to most verbs
 
         report = await repaired(self.storage, self._membership, self._reconnect)
         await self._ask()
@@ -136,7 +138,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
         What they hold is signed soon after. Raises RegistrationError, with nothing changed, where one cannot be.
         """
-        from meshnode.node.capturing import fit_tables  # of no use to most verbs
+        from meshnode.features.adoption.capture_task import fit_tables  # of no use to most verbs
 
         wanted, linked = None if table_class is None else parse_class(table_class), self._linked()
         named = await fit_tables(self.storage, tables, own_numbers=own_numbers)
@@ -185,20 +187,20 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
         """Set the table's horizon, then reclaim what is below it."""
         heard = self._heard()
-        return await keeping.evict(
+        return await maintenance.evict(
             self.storage, lambda tx: self._mesh(tx, heard), table, before_ms, everything=everything
         )
 
     async def rehydrate(self, table: str) -> HistoryRequest:
         """Drop the horizon and ask for the history."""
         schema, name = parse_table(table)
-        asked = await self._write(lambda engine: retention.rehydrate(engine.context, schema, name))
+        asked = await self._write(lambda engine: eviction.rehydrate(engine.context, schema, name))
         await self._ask()
         return HistoryRequest(table=table_text(schema, name), asked=asked)
 
     async def compact(self, table: str | None = None) -> RetentionReport:
         """Take out what no row can need any more."""
-        return await keeping.compact(self.storage, table)
+        return await maintenance.compact(self.storage, table)
 
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         """Forget one row on this device, or take it again."""
@@ -214,7 +216,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def resume(self) -> IdentityView:
         """This copy is the device."""
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
-        asked = await self.storage.write(lambda engine: identity.resume(engine.context, incarnation))
+        asked = await self.storage.write(lambda engine: delivery_incarnation.resume(engine.context, incarnation))
         await asyncio.to_thread(self.home.write_incarnation, incarnation)
         take_back(self.home)
         await self._resumed()
@@ -229,15 +231,15 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         self, subject: str, *, name: str = "", recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         """Let a device in by its public key, or in again."""
-        key = await members.recovery_signer(recovery, passphrase)
-        return await self._sign(lambda engine: members.vouch(engine, subject, name, key))
+        key = await administration.recovery_signer(recovery, passphrase)
+        return await self._sign(lambda engine: administration.vouch(engine, subject, name, key))
 
     async def set_role(
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
         """Say what a member may do from now on."""
-        key = await members.recovery_signer(recovery, passphrase)
-        return await self._sign(lambda engine: members.set_role(engine, subject, role, key))
+        key = await administration.recovery_signer(recovery, passphrase)
+        return await self._sign(lambda engine: administration.set_role(engine, subject, role, key))
 
     async def retire(
         self,
@@ -249,9 +251,9 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         passphrase: str | None = None,
     ) -> RecordView:
         """End a member."""
-        key = await members.recovery_signer(recovery, passphrase)
+        key = await administration.recovery_signer(recovery, passphrase)
         preview = await self.preview_retirement(subject, at_ms=at_ms, alone=alone)
-        record = await self._sign(lambda engine: members.retire(engine, subject, at_ms, key, alone=alone))
+        record = await self._sign(lambda engine: administration.retire(engine, subject, at_ms, key, alone=alone))
         record = msgspec.structs.replace(record, warnings=tuple(preview.warnings))
         return await await_acknowledgements(record, self.members, self.storage.changed)
 
@@ -261,7 +263,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
     async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
         """Trust the system clock, and reissue everything that this device dated later."""
-        key = await members.recovery_signer(recovery, passphrase)
+        key = await administration.recovery_signer(recovery, passphrase)
         repair = await self._sign(lambda engine: repair_clock(engine.context, key))
         while await self.storage.write(lambda engine: engine.follow_schema()):
             pass  # the originals beat new writes until they are purged
@@ -269,8 +271,8 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
     async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
         """Retire this very device; without a running node nobody hears of it yet."""
-        left = await self._sign(members.leave)
-        return members.with_told(left, await self.peers(), ())
+        left = await self._sign(administration.leave)
+        return administration.with_told(left, await self.peers(), ())
 
     async def set_online(self, online: bool) -> None:
         """Only a running node has links."""
@@ -282,7 +284,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         return Patient(self.home, wall_ms(), await self._settings_now(), self, self.storage.file)
 
     def _invite_addresses(self) -> list[str]:
-        from meshnode.node.interfaces import addresses_of  # of no use to most verbs
+        from meshnode.home.interfaces import addresses_of  # of no use to most verbs
 
         return addresses_of(self.home.config, self.home.port)
 
@@ -343,7 +345,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
     storage = await asyncio.to_thread(lambda: Storage.open(database_of(home, key), key))
     try:
         if writing:
-            await keeping.finish_erasure(storage)
+            await maintenance.finish_erasure(storage)
         yield LocalNode(home, storage)
     finally:
         await storage.close()

@@ -14,53 +14,54 @@ from typing import Self, TypeVar, Unpack
 
 import msgspec
 
-from meshnode.engine.authority import refuse_leaving
-from meshnode.engine.engine import Engine
-from meshnode.engine.policy import PolicyChange
-from meshnode.engine.publishing import may_publish
+from meshnode.api.interface import LEAVE_S
+from meshnode.api.views.backup import BackupView, Progress
+from meshnode.api.views.clock import ClockRepair
+from meshnode.api.views.common import HOW_TO_CHOOSE, CheckReport, Status, parse_table
+from meshnode.api.views.members import LeaveView
+from meshnode.api.views.metrics import MetricView
+from meshnode.api.views.pairing import InviteView, NearbyView
+from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.engine.core.publish_guard import may_publish
+from meshnode.engine.delivery.policy import PolicyChange
+from meshnode.engine.members.authority import refuse_leaving
 from meshnode.errors import BusyError, CloseCode, ClosedError, NotFoundError, UsageError
+from meshnode.features.adoption.capture_task import sign_captured
+from meshnode.features.backup.backup import backup
+from meshnode.features.discovery.snapshot import MDNS_OFF, TOLD_OFF, Surroundings
+from meshnode.features.doctor.context import Patient
+from meshnode.features.identity.renewal import finish_renewal
+from meshnode.features.members import administration
+from meshnode.features.pairing import invite_management
+from meshnode.features.pairing.nearby_host import PairingMode
+from meshnode.features.reconcile.service import Verification, named_peer
+from meshnode.features.replication.network import Network
+from meshnode.features.replication.peer_status import Heard
+from meshnode.features.retention.maintenance import follow_purges, keep_house
+from meshnode.features.settings.reload import Reloading
+from meshnode.features.status.discovery_report import CUT_OFF
+from meshnode.features.status.metrics import Now, kept, link_numbers, metrics_of
+from meshnode.features.status.overview import SOFTWARE
+from meshnode.home.config import Config
+from meshnode.home.database_file import database_of
+from meshnode.home.default_path import default_home
+from meshnode.home.directory import Home
+from meshnode.home.interfaces import addresses_of, selection_of
+from meshnode.home.lock import LOCK_WAIT_S, HomeLock, holder_of, lock_alone
+from meshnode.home.move_marker import refuse_moved
+from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey, site_text
-from meshnode.node import admitting, members
-from meshnode.node.api import LEAVE_S
-from meshnode.node.background import to_the_end
-from meshnode.node.backup import backup
-from meshnode.node.backupviews import BackupView, Progress
-from meshnode.node.bell import Bell
-from meshnode.node.capturing import sign_captured
-from meshnode.node.clockviews import ClockRepair
-from meshnode.node.config import Config
-from meshnode.node.databases import database_of
-from meshnode.node.discovering import CUT_OFF
-from meshnode.node.doctor.patient import Patient
-from meshnode.node.embedding import WAIT_LOOK_S, Embedding
-from meshnode.node.founding import found
-from meshnode.node.home import Home
-from meshnode.node.homepath import default_home
-from meshnode.node.identity import finish_renewal
-from meshnode.node.interfaces import addresses_of, selection_of
-from meshnode.node.keeping import follow_purges, keep_house
+from meshnode.node.embedded_api import WAIT_LOOK_S, Embedding
 from meshnode.node.local import LocalNode
-from meshnode.node.lock import LOCK_WAIT_S, HomeLock, holder_of, lock_alone
-from meshnode.node.memberviews import LeaveView
-from meshnode.node.metrics import Now, kept, link_numbers, metrics_of
-from meshnode.node.metricviews import MetricView
-from meshnode.node.moved import refuse_moved
-from meshnode.node.nearby_mode import PairingMode
-from meshnode.node.network import Network
-from meshnode.node.opening import Settings, Wanted, database_path, path_of, refuse_other_mesh, take_database
-from meshnode.node.overview import SOFTWARE
-from meshnode.node.pairing_views import InviteView, NearbyView
-from meshnode.node.peering import Heard
-from meshnode.node.reloading import Reloading
-from meshnode.node.settings import NetworkSettings
-from meshnode.node.storage import Storage, wall_ms
-from meshnode.node.surroundings import MDNS_OFF, TOLD_OFF, Surroundings
-from meshnode.node.verifying import Verification, named_peer
-from meshnode.node.verifyviews import VerifyProgress, VerifyReport
-from meshnode.node.views import HOW_TO_CHOOSE, CheckReport, Status, parse_table
-from meshnode.store.database import Tx
+from meshnode.node.open_options import Settings, Wanted, database_path, path_of, refuse_other_mesh, take_database
+from meshnode.runtime.bootstrap import found
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.notifier import Bell
+from meshnode.util.tasks import to_the_end
 
 T = TypeVar("T")
 
@@ -160,7 +161,7 @@ class Node(Embedding, Reloading, LocalNode):
         await self._closed.wait()
 
     async def _join(self) -> None:
-        from meshnode.node.joining import join  # of no use to most nodes
+        from meshnode.features.pairing.invite_join import join  # of no use to most nodes
 
         await asyncio.to_thread(self.home.prepare)
         await to_the_end(lambda: take_database(self.home, self._wanted.database))
@@ -298,7 +299,7 @@ class Node(Embedding, Reloading, LocalNode):
         check, holder = super().check, holder_of(self.home.lock_path)
         if not repair or holder is None or holder.verb != "up":
             return await check(repair=repair)
-        from meshnode.node.repair import repair_running
+        from meshnode.features.integrity.repair_service import repair_running
 
         async def run() -> CheckReport:
             async with self._repairing:
@@ -341,7 +342,7 @@ class Node(Embedding, Reloading, LocalNode):
         self.refuse_ended()
         if not 0 < ttl_ms <= NEARBY_LONGEST_MS:
             raise UsageError(f"it can be open for at most {NEARBY_LONGEST_MS // 60_000} minutes")
-        founder = await self.storage.write(admitting.founder_of_mine)
+        founder = await self.storage.write(invite_management.founder_of_mine)
         async with self._switching:
             await self._close_nearby("it was opened again")
             if self._network is None:
@@ -387,13 +388,13 @@ class Node(Embedding, Reloading, LocalNode):
         await self.storage.write(lambda engine: refuse_leaving(engine.context))
         if self._linked():
             await self.wait(timeout_s=timeout_s, live_only=True)
-        left = await self._sign(members.leave)
+        left = await self._sign(administration.leave)
         while True:
             rung = self.storage.changed.listen()
             told = self._network.turned_away_by if self._network is not None else frozenset()
             patience = end - loop.time()
             if self._linked() <= told or patience <= 0 or self._ended():
-                return members.with_told(left, await self.peers(), set(map(site_text, told)))
+                return administration.with_told(left, await self.peers(), set(map(site_text, told)))
             await Bell.wait(rung, min(patience, WAIT_LOOK_S))
 
     async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:

@@ -10,15 +10,15 @@ from contextlib import contextmanager, suppress
 from types import TracebackType
 from typing import Any, Generic, Self, TypeAlias, TypeVar
 
+from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
-from meshnode.model.wording import quoted
+from meshnode.features.tables.row_writes import Write
+from meshnode.features.tables.service import Host
+from meshnode.features.tables.transaction import Transaction
+from meshnode.model.formatting import quoted
 from meshnode.node.callbacks import Deliver, Subscription, delivery_of, log_failure
-from meshnode.node.loopthread import LoopThread
-from meshnode.node.transaction import Transaction
-from meshnode.node.typedtables import Host
-from meshnode.node.views import Receipt
-from meshnode.node.writing import Write
-from meshnode.store import queries
+from meshnode.store.tables import queries
+from meshnode.util.loop_thread import LoopThread
 
 T = TypeVar("T")
 N = TypeVar("N", bound=Host)

@@ -1,1 +1,1 @@
-"""SQLite: schema, migrations, one writer, read-only readers; one module per kind of row."""
+"""SQLite persistence: connections, the event log, delivery state and replicated tables."""

@@ -11,10 +11,10 @@ from typing import Literal, TypeAlias
 
 from meshnode.errors import CloseCode
 from meshnode.limits import BATCH_EVENTS
-from meshnode.model.delivery import Adopt, Received, Settlement
-from meshnode.model.frames import CompareFrame, Hello, Progress, Request, WatermarkEntry
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
+from meshnode.wire.frames import CompareFrame, Hello, Progress, Request, WatermarkEntry
+from meshnode.wire.stream_state import Adopt, Received, Settlement
 
 RewindPoint: TypeAlias = Literal["genesis", "settled"]
 """Where a new epoch starts: from the beginning of the log, or at the last settled cursor."""
@@ -133,7 +133,7 @@ class PeerCompares:
 
 @dataclass(frozen=True, slots=True)
 class PeerProgress:
-    """A frame for the node's `sync.gossip` (feature `progress`); it does not affect delivery."""
+    """A frame for the node's `features.progress.gossip` (feature `progress`); it does not affect delivery."""
 
     frame: Progress
 

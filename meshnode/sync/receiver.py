@@ -11,10 +11,10 @@ from collections import deque
 from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import COMMIT_EVENTS, STORED_ACK_WINDOWS, WINDOW_FRAMES
-from meshnode.model.delivery import Adopt, Committed, Content, InboundStream, Received
-from meshnode.model.frames import Inbound, Live, Nak, Open, encode_frame
 from meshnode.sync.effects import Close, Commit, Effect, SendControl
 from meshnode.sync.watermarks import HeardWatermarks
+from meshnode.wire.frames import Inbound, Live, Nak, Open, encode_frame
+from meshnode.wire.stream_state import Adopt, Committed, Content, InboundStream, Received
 
 
 class Receiver:

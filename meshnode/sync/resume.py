@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping, Sequence
 
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.model.delivery import OutboundStream, Replaced, Staged
-from meshnode.model.frames import Inbound
+from meshnode.wire.frames import Inbound
+from meshnode.wire.stream_state import OutboundStream, Replaced, Staged
 
 
 def same_stream(

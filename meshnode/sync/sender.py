@@ -12,12 +12,12 @@ from collections.abc import Iterable
 from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS, LIVE_FRAMES, REQUESTS_PER_PEER, WINDOW_FRAMES
-from meshnode.model.delivery import Advanced, OutboundStream, Replaced, Settlement, Staged, StagedFrame
-from meshnode.model.frames import Ack, Inbound, Nak, Open, Request, encode_frame
 from meshnode.sync.effects import Advance, Answer, Close, Effect, NewEpoch, Resend, RewindPoint, SendEvents
-from meshnode.sync.pace import Pace
+from meshnode.sync.offer_delay import Waiting
 from meshnode.sync.resume import rewind_wait_ms, same_stream
-from meshnode.sync.waiting import Waiting
+from meshnode.sync.send_window import Pace
+from meshnode.wire.frames import Ack, Inbound, Nak, Open, Request, encode_frame
+from meshnode.wire.stream_state import Advanced, OutboundStream, Replaced, Settlement, Staged, StagedFrame
 
 RETRY_MS = 1_000  # first pause before what was rejected twice is offered again; doubles up to a cycle
 REOPEN_MS = 1_000  # pause between new epochs that a peer's naks force, where nothing is settled meanwhile

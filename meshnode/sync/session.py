@@ -11,17 +11,40 @@ from typing import TypeAlias
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import FRAME_BYTES, HELLO_BYTES, INTRODUCE_BYTES
-from meshnode.model.delivery import (
-    Advanced,
-    Committed,
-    GroupName,
-    LinkState,
-    OutboundStream,
-    Received,
-    StagedFrame,
-    Told,
+from meshnode.model.hlc import ZERO, beyond_skew
+from meshnode.sync.early_frames import EarlyFrames
+from meshnode.sync.effects import (
+    Close,
+    Effect,
+    Introduced,
+    Notice,
+    PeerBye,
+    PeerCompares,
+    PeerHello,
+    PeerProgress,
+    PeerWatermarks,
+    RolledBack,
+    SendControl,
 )
-from meshnode.model.frames import (
+from meshnode.sync.frame_counts import FrameCounts
+from meshnode.sync.handshake import (
+    Greeting,
+    check_hello_untrusted,
+    label,
+    own_hello,
+    plain,
+    remarks,
+    said,
+    without_skew,
+)
+from meshnode.sync.link_reports import ToldLinks
+from meshnode.sync.receiver import Receiver
+from meshnode.sync.restore_detection import OwnPast
+from meshnode.sync.resume import holds_more
+from meshnode.sync.sender import Sender
+from meshnode.sync.watermarks import HeardWatermarks, ToldWatermarks
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frames import (
     FEATURE_COVERING,
     FEATURE_LIVE,
     FEATURE_OFFER,
@@ -42,30 +65,16 @@ from meshnode.model.frames import (
     Watermarks,
     digest,
 )
-from meshnode.model.frames_untrusted import decode_control_untrusted, decode_events_untrusted
-from meshnode.model.hlc import ZERO, beyond_skew
-from meshnode.sync.early import EarlyFrames
-from meshnode.sync.effects import (
-    Close,
-    Effect,
-    Introduced,
-    Notice,
-    PeerBye,
-    PeerCompares,
-    PeerHello,
-    PeerProgress,
-    PeerWatermarks,
-    RolledBack,
-    SendControl,
+from meshnode.wire.stream_state import (
+    Advanced,
+    Committed,
+    GroupName,
+    LinkState,
+    OutboundStream,
+    Received,
+    StagedFrame,
+    Told,
 )
-from meshnode.sync.framecounts import FrameCounts
-from meshnode.sync.greeting import Greeting, check_hello_untrusted, label, own_hello, plain, remarks, said, without_skew
-from meshnode.sync.links import ToldLinks
-from meshnode.sync.own_past import OwnPast
-from meshnode.sync.receiver import Receiver
-from meshnode.sync.resume import holds_more
-from meshnode.sync.sender import Sender
-from meshnode.sync.watermarks import HeardWatermarks, ToldWatermarks
 
 _Work: TypeAlias = Callable[[], list[Effect]]
 

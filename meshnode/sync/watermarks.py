@@ -6,9 +6,9 @@ from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
 from meshnode.limits import IDLE_WATERMARKS_MS, QUIET_WATERMARKS_MS, TOLD_GROUPS_PER_PEER
-from meshnode.model.delivery import GroupName, Told
-from meshnode.model.frames import After, WatermarkEntry, Watermarks
 from meshnode.model.hlc import Hlc, beyond_skew
+from meshnode.wire.frames import After, WatermarkEntry, Watermarks
+from meshnode.wire.stream_state import GroupName, Told
 
 ENTRIES_PER_MESSAGE = 4096  # the longest names fill about half a frame
 

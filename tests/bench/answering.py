@@ -24,14 +24,14 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from support.records import site_key
 
-from meshnode.engine.engine import Engine
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
-from meshnode.node.databases import database_of
-from meshnode.node.founding import found
-from meshnode.node.home import Home
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
-from meshnode.node.storage import environment
+from meshnode.runtime.bootstrap import found
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import environment
 
 ROOT = Path(__file__).parent.parent.parent
 BATCH = 5_000

@@ -21,9 +21,9 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from support.engines import Bench
 from support.records import site_key
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import Scope
 
 TABLE = TableSpec(

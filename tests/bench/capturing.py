@@ -26,7 +26,7 @@ from support.nodes import free_port, linked, loopback
 
 from meshnode import Config, Home, Node, join
 from meshnode.cli.main import main as meshnode
-from meshnode.node.founding import found
+from meshnode.runtime.bootstrap import found
 
 ROWS = 100_000  # of a bulk write
 SINGLE = 2_000  # writes in a transaction each

@@ -18,8 +18,8 @@ from support.dashboard import MeshInMemory, Served, chromium, large_mesh, visiti
 from support.nodes import loopback
 
 from meshnode import Node
-from meshnode.node.api import ROWS_PER_IMPORT
-from meshnode.node.views import RowChange
+from meshnode.api.interface import ROWS_PER_IMPORT
+from meshnode.api.views.common import RowChange
 
 TIMES = 5
 MEASURE = """() => ({

@@ -29,7 +29,7 @@ from aioquic.asyncio import connect, serve
 from aioquic.quic.configuration import QuicConfiguration
 from support.quic import ALICE, CAROL, bare_configuration, identity
 
-from meshnode.net.endpoint import Admission, Endpoint, Link
+from meshnode.net.quic.endpoint import Admission, Endpoint, Link
 
 MIB = 1024 * 1024
 _CHUNK = 64 * 1024

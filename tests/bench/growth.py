@@ -27,8 +27,8 @@ from support.engines import Bench
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import Scope
 
 BATCH = 512

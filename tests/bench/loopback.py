@@ -19,8 +19,8 @@ import msgspec
 
 from meshnode.bench.homes import log_end, looking_at
 from meshnode.bench.nodes import PATIENCE_S
-from meshnode.bench.pair import Pair, catch_up, live, pair
 from meshnode.bench.process import cpu_s
+from meshnode.bench.two_nodes import Pair, catch_up, live, pair
 from meshnode.bench.workload import write_rows
 
 

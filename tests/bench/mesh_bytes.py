@@ -20,7 +20,7 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 from support.mesh_bytes import NODES, SINGLE_WRITES, Measured, batches, singles
 from support.quic_mesh import measure_over_quic
 
-from meshnode.model.frames import FEATURE_OFFER, FEATURES
+from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 
 
 def _figures(measured: Measured) -> dict[str, object]:

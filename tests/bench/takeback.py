@@ -21,9 +21,9 @@ from support.engines import Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.standing import take_effect
-from meshnode.store.database import Tx
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.store.sqlite.database import Tx
 
 BATCH = 512
 TABLE = TableSpec(

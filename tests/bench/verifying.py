@@ -23,11 +23,11 @@ sys.path.insert(0, str(Path(__file__).parent.parent))
 
 from support.nodes import PATIENCE_S, TABLE, Process, free_port, pair_of_homes
 
-from meshnode.engine.engine import Engine
-from meshnode.engine.write import LocalChange
-from meshnode.node.databases import database_of
-from meshnode.node.home import Home
-from meshnode.node.storage import environment
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import environment
 
 BATCH = 2_000
 

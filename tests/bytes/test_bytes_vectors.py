@@ -10,9 +10,10 @@ from support import vectors
 
 from meshnode.codec import cbor, ed25519, framing
 from meshnode.errors import ClockExhaustedError, CodecError, EnvelopeError, UsageError
-from meshnode.model import frames, frames_untrusted, hlc, record, site
+from meshnode.model import hlc, record, site
 from meshnode.model.event import author_event, open_event_untrusted
 from meshnode.model.hlc import Hlc
+from meshnode.wire import frame_decoder, frames
 
 CBOR = vectors.load("cbor")
 HLC = vectors.load("hlc")
@@ -123,7 +124,7 @@ def test_records(case: dict[str, Any]) -> None:
 def test_frames(case: dict[str, Any]) -> None:
     data, value = bytes.fromhex(case["cbor"]), vectors.value_of(case["frame"])
     events = value["t"] in EVENT_FRAMES
-    decoded = (frames_untrusted.decode_events_untrusted if events else frames_untrusted.decode_control_untrusted)(data)
+    decoded = (frame_decoder.decode_events_untrusted if events else frame_decoder.decode_control_untrusted)(data)
     assert frames.tag_of(decoded) == value["t"]
     assert frames.encode_frame(decoded) == data
     assert frames.digest(data).hex() == case["digest"]

@@ -9,7 +9,7 @@ from support.laws import law
 from meshnode.codec import cbor
 from meshnode.codec.digest import derive_key
 from meshnode.limits import DEFLATE_FROM_BYTES
-from meshnode.model.deflate import deflated_events, inflate_untrusted
+from meshnode.wire.deflate import deflated_events, inflate_untrusted
 
 
 def test_it_is_tried_from_a_number_of_bytes_on() -> None:

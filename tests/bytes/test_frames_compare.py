@@ -13,12 +13,12 @@ from support.laws import cbor_values
 from meshnode.codec import cbor
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import COMPARED_COLUMNS, COMPARED_ITEMS, COMPARED_RANGES, COMPARED_TABLES
-from meshnode.model import comparison as words
-from meshnode.model.comparison import ColumnTold, EventName, Range, RowName, TableTold, TableTotals, Total
-from meshnode.model.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell, encode_frame
-from meshnode.model.frames_untrusted import decode_control_untrusted
 from meshnode.model.hlc import Hlc
-from meshnode.model.range_tree import CHILDREN_BYTES, DEPTH, LEAVES
+from meshnode.wire import comparison as words
+from meshnode.wire.comparison import ColumnTold, EventName, Range, RowName, TableTold, TableTotals, Total
+from meshnode.wire.frame_decoder import decode_control_untrusted
+from meshnode.wire.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell, encode_frame
+from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, LEAVES
 
 FEATURE = frozenset({"verify"})
 ID, ITEM, SHAPE = b"i" * 8, b"x" * 16, b"s" * 8

@@ -25,13 +25,9 @@ from meshnode.limits import (
     HELLO_BYTES,
     INTRODUCE_BYTES,
 )
-from meshnode.model import frames
-from meshnode.model.frames_untrusted import (
-    decode_control_untrusted,
-    decode_events_untrusted,
-    decode_pairing_untrusted,
-)
 from meshnode.model.hlc import Hlc
+from meshnode.wire import frames
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted, decode_pairing_untrusted
 
 E8, S16, D32, SIG = b"e" * 8, b"s" * 16, b"d" * 32, b"g" * 64
 DEFLATE = frozenset({frames.FEATURE_DEFLATE})

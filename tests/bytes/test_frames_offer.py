@@ -12,10 +12,10 @@ from support.laws import cbor_values, law
 from meshnode.codec import cbor
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import LINKED_SITES, OFFER_EVENTS
-from meshnode.model import frames
-from meshnode.model.frames_untrusted import NO_FEATURES, decode_control_untrusted, decode_events_untrusted
 from meshnode.model.hlc import U64_MAX, Hlc
-from meshnode.model.offered import Named, pack, unpack
+from meshnode.wire import frames
+from meshnode.wire.frame_decoder import NO_FEATURES, decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.offer_encoding import Named, pack, unpack
 
 E8, D32 = b"e" * 8, b"d" * 32
 A, B = b"a" * 16, b"b" * 16

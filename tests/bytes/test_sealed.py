@@ -6,8 +6,8 @@ import io
 
 import pytest
 
-from meshnode.codec import sealed
-from meshnode.codec.sealed import CHUNK_BYTES, Opening, seal
+from meshnode.codec import encrypted_stream
+from meshnode.codec.encrypted_stream import CHUNK_BYTES, Opening, seal
 from meshnode.errors import CodecError
 
 MARK, SALT = b"test 1\n", b"s" * 16
@@ -17,7 +17,7 @@ WHOLE = CHUNK_BYTES + 16
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """The passphrase's own slowness has its tests with the keys."""
-    monkeypatch.setattr(sealed, "passphrase_key", lambda passphrase, salt: (passphrase + salt).ljust(32)[:32])
+    monkeypatch.setattr(encrypted_stream, "passphrase_key", lambda passphrase, salt: (passphrase + salt).ljust(32)[:32])
 
 
 def sealed_bytes(data: bytes, step: int = 50_000) -> bytes:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from random import Random
 
-from meshnode.model.wording import clock_text, counted_text, key_text, nearest, time_text
+from meshnode.model.formatting import clock_text, counted_text, key_text, nearest, time_text
 
 
 def test_a_time_is_that_of_the_calendar() -> None:

@@ -9,8 +9,8 @@ import pytest
 from support.memory_node import MemoryNode
 
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 
 @pytest.fixture

@@ -17,8 +17,8 @@ from meshnode import Node
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
 from meshnode.errors import BundleError, NotFoundError, UsageError
-from meshnode.node.home import Home
-from meshnode.node.network import Network
+from meshnode.features.replication.network import Network
+from meshnode.home.directory import Home
 
 
 @pytest.fixture(scope="module")
@@ -104,7 +104,7 @@ def test_a_rejected_event_is_an_exit_code(
     stick = str(tmp_path / "stick.bundle")
     done(a, "put", "notes", "id=n1", "title=Milk")
     done(a, "export-events", stick, "--for", "b")
-    monkeypatch.setattr("meshnode.node.storage.time.time_ns", lambda: 10**18)
+    monkeypatch.setattr("meshnode.runtime.storage.time.time_ns", lambda: 10**18)
     result = call(b, "import-events", stick)
     assert (result.code, "rejected:skew" in result.out) == (1, True)
 
@@ -151,7 +151,7 @@ async def test_through_nodes_that_run(
 async def test_who_hangs_up_leaves_no_half_of_a_bundle(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshnode.node.bundling.TOLD_S", 0.0)
+    monkeypatch.setattr("meshnode.features.bundles.service.TOLD_S", 0.0)
     async with Node(homes[0], config=loopback(name="a")) as node:
         await node.put("notes", {"id": "n1"}, {"title": "Milk"})
         writing = node.export_events(tmp_path / "stick.bundle")

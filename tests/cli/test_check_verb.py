@@ -11,8 +11,8 @@ from support.memory_node import MemoryNode
 
 from meshnode import Node
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 
 async def test_check_over_the_store_alone(tmp_path: Path) -> None:

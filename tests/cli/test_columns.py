@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
+from meshnode.api.views.common import ColumnView, TableView
 from meshnode.cli.columns import affinity, parse_fields, split_key
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.node.views import ColumnView, TableView
 
 TABLE = TableView(
     table="t",

@@ -21,10 +21,10 @@ from pathlib import Path
 import pytest
 from support.command import TIMEOUT_S, meshnode
 
-from meshnode.cli.commands import program
 from meshnode.cli.completion.kinds import ASKED
 from meshnode.cli.completion.scripts import Entry, entries, script
 from meshnode.cli.completion.words import words_of
+from meshnode.cli.help.command_tree import program
 
 SHELLS = ("bash", "zsh", "fish")
 WAITING_S = 3.0  # what waits at all waits for longer, five seconds

@@ -10,10 +10,11 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import ConfigError
+from meshnode.home import config_file
+from meshnode.home.config import Config
+from meshnode.home.config_file import change_settings, load_config, replace_settings
 from meshnode.limits import CONFIG_BYTES
-from meshnode.node import configfile, private
-from meshnode.node.config import Config
-from meshnode.node.configfile import change_settings, load_config, replace_settings
+from meshnode.util import private_files
 
 
 @pytest.fixture
@@ -65,17 +66,17 @@ def test_a_link_stays_one(path: Path, tmp_path: Path) -> None:
 
 
 def test_what_an_editor_saves_meanwhile_is_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    write, saves = private.write_private, ["# mine\nport = 1\nname = 'saved'\n"]
+    write, saves = private_files.write_private, ["# mine\nport = 1\nname = 'saved'\n"]
 
     def saved_meanwhile(*arguments: object, **named: object) -> None:
         if saves:
             path.write_text(saves.pop())
         write(*arguments, **named)  # type: ignore[arg-type]
 
-    monkeypatch.setattr(configfile, "write_private", saved_meanwhile)
+    monkeypatch.setattr(config_file, "write_private", saved_meanwhile)
     done = change_settings(path, {"port": 2})
     assert done.after.config == load_config(path) == Config(port=2, name="saved")
-    saves[:] = [f"name = '{number}'\n" for number in range(configfile.ATTEMPTS)]
+    saves[:] = [f"name = '{number}'\n" for number in range(config_file.ATTEMPTS)]
     with pytest.raises(ConfigError, match="another program"):
         change_settings(path, {"port": 3})
     assert load_config(path) == Config(name="0")
@@ -86,7 +87,7 @@ def test_a_full_disk_leaves_everything_as_it_was(path: Path, monkeypatch: pytest
     def full(_descriptor: int) -> None:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
-    monkeypatch.setattr(private.os, "fsync", full)
+    monkeypatch.setattr(private_files.os, "fsync", full)
     with pytest.raises(ConfigError, match=r"cannot write .*config\.toml: .*No space left"):
         change_settings(path, {"port": 2})
     assert path.read_text() == "# mine\nport = 1\n"

@@ -10,8 +10,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import ConfigError, UsageError
-from meshnode.node.config import SETTINGS, Config, fault_of
-from meshnode.node.configtext import (
+from meshnode.home.config import SETTINGS, Config, fault_of
+from meshnode.home.config_toml import (
     about_text,
     changed_text,
     config_text,

@@ -12,9 +12,9 @@ from support.memory_node import SITE, MemoryNode
 
 from meshnode.cli.main import main
 from meshnode.control.server import ControlServer
-from meshnode.node.config import SETTINGS, Config
-from meshnode.node.configfile import load_config
-from meshnode.node.home import Home
+from meshnode.home.config import SETTINGS, Config
+from meshnode.home.config_file import load_config
+from meshnode.home.directory import Home
 
 
 @pytest.fixture

@@ -11,8 +11,8 @@ from support.memory_node import CONFLICT, PEER, MemoryNode
 
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 
 @pytest.fixture

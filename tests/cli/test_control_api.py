@@ -12,11 +12,14 @@ from pathlib import Path
 import pytest
 from support.memory_node import PEER, MemoryNode
 
+from meshnode.api.views.common import RowChange, RowView
+from meshnode.api.views.metrics import exposition
+from meshnode.api.views.pairing import InvitedView, OpenInviteView
 from meshnode.control import address as control_address_module
 from meshnode.control import requests
 from meshnode.control.address import control_address
 from meshnode.control.client import ControlClient
-from meshnode.control.http import Exchange
+from meshnode.control.http_client import Exchange
 from meshnode.control.server import ControlServer
 from meshnode.errors import (
     BusyError,
@@ -29,11 +32,8 @@ from meshnode.errors import (
     TransportError,
     UsageError,
 )
-from meshnode.node.config import Config
-from meshnode.node.home import Home
-from meshnode.node.metricviews import exposition
-from meshnode.node.pairing_views import InvitedView, OpenInviteView
-from meshnode.node.views import RowChange, RowView
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 
 @pytest.fixture

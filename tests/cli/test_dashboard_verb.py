@@ -15,12 +15,12 @@ from support.command import meshnode
 from support.memory_node import MemoryNode
 
 from meshnode.control.dashboard_port import DashboardPort
-from meshnode.control.dashboardview import way_in
+from meshnode.control.dashboard_view import way_in
 from meshnode.control.server import ControlServer
-from meshnode.control.web import dashboard, doors
+from meshnode.control.web import dashboard, sessions
 from meshnode.errors import ConfigError
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 BROWSER = """#!/bin/sh
 printf '%s\\n' "$#" "$1" > "{seen}"
@@ -42,7 +42,7 @@ def answers(url: str) -> int:
 async def test_the_way_in_is_printed_and_works_once(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", "--no-browser", "--output", "json", home=home.path)
     assert set(shown.json) == {"url", "expires_ms"}
-    assert 0 < shown.json["expires_ms"] - time.time() * 1000 <= doors.TICKET_S * 1000
+    assert 0 < shown.json["expires_ms"] - time.time() * 1000 <= sessions.TICKET_S * 1000
     assert re.fullmatch(r"http://127\.0\.0\.1:\d+/enter\?token=[\w-]{43}", shown.json["url"])
     again = await meshnode("dashboard", "--no-browser", home=home.path)
     assert again.out.partition("/enter")[0] == shown.json["url"].partition("/enter")[0]

@@ -9,9 +9,9 @@ import pytest
 from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
-from meshnode.node.discoverviews import AnnouncementView, DiscoverView
-from meshnode.node.home import Home
-from meshnode.node.views import Status
+from meshnode.api.views.common import Status
+from meshnode.api.views.discovery import AnnouncementView, DiscoverView
+from meshnode.home.directory import Home
 
 OWN = AnnouncementView(instance="desk-0a0b0c0d", standing="own", reason="this very node")
 

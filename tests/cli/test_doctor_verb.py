@@ -10,7 +10,7 @@ from support.command import meshnode, meshnode_afresh
 from support.memory_node import MemoryNode
 
 from meshnode.errors import NotFoundError
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 
 
 async def test_a_running_node_is_asked_whatever_its_settings_have_become(home: Home, node: MemoryNode) -> None:

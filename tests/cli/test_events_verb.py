@@ -14,12 +14,12 @@ from support.engines import PLAIN, Bench
 from support.verbs import call, done
 
 from meshnode import Node
+from meshnode.api.views.events import EventQuery
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.eventlog import event_page
-from meshnode.node.eventviews import EventQuery
-from meshnode.store import entries
+from meshnode.features.status.event_pages import event_page
+from meshnode.home.config import Config
+from meshnode.store.log import search
 
 
 @pytest.fixture
@@ -113,7 +113,7 @@ async def test_a_running_node_answers_the_same(tmp_path: Path) -> None:
 
 def test_pages_are_bounded_and_miss_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A filter that nothing passes looks at a bounded part of the log a page, and says where to go on."""
-    monkeypatch.setattr(entries, "SCAN_ROWS", 4)
+    monkeypatch.setattr(search, "SCAN_ROWS", 4)
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2 + (clock == 7), clock, {"id": clock}, {"a": clock}) for clock in range(10)])

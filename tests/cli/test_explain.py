@@ -12,12 +12,12 @@ from support.command import meshnode, start
 from support.nodes import loopback, take
 
 from meshnode import Node
+from meshnode.api.interface import Operations
+from meshnode.api.views.common import RowView
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
-from meshnode.node.api import Operations
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
-from meshnode.node.views import RowView
 
 KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER", "raw": "BLOB"}
 

@@ -11,13 +11,13 @@ from pathlib import Path
 import pytest
 from support.command import meshnode
 
-from meshnode.cli.commands import Command, all_commands, program
-from meshnode.cli.examples import EXAMPLES, examples_of
-from meshnode.cli.help import parser_of
+from meshnode.cli.commands.about.help import parser_of
+from meshnode.cli.help.command_tree import Command, all_commands, program
+from meshnode.cli.help.examples import EXAMPLES, examples_of
+from meshnode.cli.help.formatter import filled, grouped
+from meshnode.cli.help.manpages import write_pages
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
 from meshnode.cli.main import main, parsed, verbs
-from meshnode.cli.manpages import write_pages
-from meshnode.cli.manual import filled, grouped
-from meshnode.cli.notes import ENVIRONMENT, EXITS, FILES, GROUPS
 
 LATER = {"dashboard"}  # in its group already, not yet a verb
 

@@ -13,12 +13,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import BusyError, ConfigError, IdentityError, NotFoundError, UsageError
-from meshnode.node.config import Config, with_overrides
-from meshnode.node.configfile import load_config
-from meshnode.node.configtext import config_text, parse_config
-from meshnode.node.home import Home
-from meshnode.node.homepath import default_home
-from meshnode.node.lock import holder_of, lock_or, try_lock
+from meshnode.home.config import Config, with_overrides
+from meshnode.home.config_file import load_config
+from meshnode.home.config_toml import config_text, parse_config
+from meshnode.home.default_path import default_home
+from meshnode.home.directory import Home
+from meshnode.home.lock import holder_of, lock_or, try_lock
 
 SEED = bytes(range(32))
 
@@ -266,7 +266,7 @@ async def test_waiting_for_the_lock_finds_a_node_that_starts_meanwhile(home: Hom
 
 async def test_the_lock_of_a_killed_process_is_free(home: Home) -> None:
     code = (
-        "import sys, pathlib; from meshnode.node.lock import try_lock; "
+        "import sys, pathlib; from meshnode.home.lock import try_lock; "
         "lock = try_lock(pathlib.Path(sys.argv[1]), 'up'); print(lock is not None, flush=True); sys.stdin.read()"
     )
     pipe = asyncio.subprocess.PIPE

@@ -10,8 +10,8 @@ import pytest
 from support.command import Result, meshnode
 from support.memory_node import MemoryNode
 
-from meshnode.node.home import Home
-from meshnode.node.pairing_views import CandidateView, InvitedView, OpenInviteView
+from meshnode.api.views.pairing import CandidateView, InvitedView, OpenInviteView
+from meshnode.home.directory import Home
 
 LAP = CandidateView(site="cd" * 16, short="cd" * 4, name="lap\x1b[0m")
 SHOWN = "'lap\\x1b[0m' (site cdcdcdcd)"

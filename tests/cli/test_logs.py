@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from support.nodes import Process
 
 from meshnode.cli.logs import LINES, SUBJECTS, JsonLines, Limit, TextLines, log_to_stderr
-from meshnode.model.logevent import VALUE_CHARACTERS, Line, LogEvent, log_event
+from meshnode.util.log_events import VALUE_CHARACTERS, Line, LogEvent, log_event
 
 
 @pytest.fixture(autouse=True)

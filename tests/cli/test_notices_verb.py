@@ -9,11 +9,11 @@ import pytest
 from support.verbs import call, done
 
 from meshnode import Node
+from meshnode.api.views.common import NoticeView
 from meshnode.control.client import ControlClient
 from meshnode.control.server import ControlServer
 from meshnode.errors import NotFoundError
-from meshnode.node.config import Config
-from meshnode.node.views import NoticeView
+from meshnode.home.config import Config
 
 QUIET = Config(listen="127.0.0.1", mdns_enabled=False)
 
@@ -58,7 +58,7 @@ async def test_what_is_dated_ahead_stays_seen_while_it_is_offered_again(
         await surface(node, "skew", "ahead")
         (stands,) = await node.notices(kind="skew", everything=True)
         assert (stands.count, stands.acknowledged) == (2, True)
-        monkeypatch.setattr("meshnode.store.notices.LASTS_MS", 0)
+        monkeypatch.setattr("meshnode.store.log.notices.LASTS_MS", 0)
         await surface(node, "skew", "anew")
         assert kinds(await node.notices()) == ["skew"]
 
@@ -66,7 +66,7 @@ async def test_what_is_dated_ahead_stays_seen_while_it_is_offered_again(
 async def test_followed_through_the_control_api_each_comes_once_an_arising(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshnode.node.logbook.NOTICE_PAGE", 2)
+    monkeypatch.setattr("meshnode.features.status.log_queries.NOTICE_PAGE", 2)
     async with Node(tmp_path / "n", config=QUIET) as node, asyncio.timeout(60):
         for kind in ("skew", "quota", "role"):
             await surface(node, kind, "before")

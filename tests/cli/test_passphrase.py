@@ -16,12 +16,12 @@ from support.rings import ring
 
 from meshnode import Home, Node
 from meshnode.errors import ConfigError, IdentityError, UsageError
-from meshnode.node import keyfile
-from meshnode.node.home import Home as NodeHome
-from meshnode.node.keyfile import is_protected, kept_as
-from meshnode.node.private import write_private
-from meshnode.node.protecting import protect
-from meshnode.node.words import words_of
+from meshnode.features.identity.key_encryption import protect
+from meshnode.home import key_file
+from meshnode.home.directory import Home as NodeHome
+from meshnode.home.key_file import is_protected, kept_as
+from meshnode.home.mnemonic import words_of
+from meshnode.util.private_files import write_private
 
 SAID, OTHER = "correct horse battery", "\N{LATIN SMALL LETTER U WITH DIAERESIS}ber alles"
 FD = ("--passphrase-fd", "0")
@@ -250,7 +250,7 @@ async def test_no_key_beside_the_site_key_is_left_as_it_was(tmp_path: Path) -> N
     protect(home, SAID)
     assert all(is_protected(path) for path in home.path.glob("*.key*"))
     assert NodeHome(home.path, passphrase=SAID).renewed_key() == new
-    keyfile.write_key(home.recovery_key_path, bytes(32), b"its own")
+    key_file.write_key(home.recovery_key_path, bytes(32), b"its own")
     with pytest.raises(IdentityError, match=r"recovery\.key is under another passphrase.* safe place"):
         protect(NodeHome(home.path, passphrase=SAID), OTHER)
     assert NodeHome(home.path, passphrase=SAID).renewed_key() == new
@@ -259,7 +259,7 @@ async def test_no_key_beside_the_site_key_is_left_as_it_was(tmp_path: Path) -> N
 async def test_protecting_that_is_cut_short_is_done_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with Node(tmp_path / "n", config=loopback()):
         pass
-    home, wanted = NodeHome(tmp_path / "n"), keyfile.write_private
+    home, wanted = NodeHome(tmp_path / "n"), key_file.write_private
     keys = home.site_key(), home.recovery_key()
 
     def dies(path: Path, data: bytes) -> None:
@@ -269,7 +269,7 @@ async def test_protecting_that_is_cut_short_is_done_again(tmp_path: Path, monkey
 
     for passphrase in (SAID, OTHER):
         with monkeypatch.context() as patched:
-            patched.setattr(keyfile, "write_private", dies)
+            patched.setattr(key_file, "write_private", dies)
             with pytest.raises(OSError, match="killed"):
                 protect(home, passphrase)
         protect(NodeHome(home.path, passphrase=home.passphrase), passphrase)
@@ -281,7 +281,7 @@ async def test_protecting_that_is_cut_short_is_done_again(tmp_path: Path, monkey
 DIES = """
 import os, sys
 from pathlib import Path
-from meshnode.node import home, protecting
+from meshnode.home import directory as home; from meshnode.features.identity import key_encryption as protecting
 Path.replace = lambda *_: os._exit(9)
 getattr(protecting, sys.argv[2])(home.Home(sys.argv[1], passphrase="correct horse battery"), *sys.argv[3:])
 """
@@ -309,5 +309,5 @@ def test_what_does_not_fit_leaves_no_draft(tmp_path: Path, monkeypatch: pytest.M
 
     monkeypatch.setattr(os, "fsync", full)
     with pytest.raises(ConfigError, match="No space left"):
-        keyfile.write_key(tmp_path / "site.key", bytes(32), None)
+        key_file.write_key(tmp_path / "site.key", bytes(32), None)
     assert list(tmp_path.iterdir()) == []

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.cli import readers
-from meshnode.cli.readers import Read, UnreadableError, check_mark, format_of, read_rows
+from meshnode.api.views.common import ColumnView, TableView
+from meshnode.cli import row_readers
+from meshnode.cli.row_readers import Read, UnreadableError, check_mark, format_of, read_rows
 from meshnode.errors import UsageError
-from meshnode.node.views import ColumnView, TableView
 
 TABLE = TableView(
     table="notes",
@@ -122,7 +122,7 @@ def test_other_encodings_are_read_when_told() -> None:
 def test_huge_fields_are_read_up_to_the_bound_and_cost_only_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
     big = b"x" * 1_000_000
     assert values(b"id,title\na," + big + b"\n")[0]["title"] == big.decode()
-    monkeypatch.setattr(readers, "LINE_CHARACTERS", 1000)
+    monkeypatch.setattr(row_readers, "LINE_CHARACTERS", 1000)
     found = read(b"id,title\na," + b"x" * 5000 + b"\nb,y\n")
     assert [each.row is None for each in found] == [True, False]
     found = read(b'{"id": "' + b"x" * 5000 + b'"}\n{"id": "b"}\n', "jsonl")

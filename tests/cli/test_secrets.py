@@ -12,12 +12,12 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.command import meshnode
 
+from meshnode.api.views.pairing import InviteView
 from meshnode.cli.logs import log_to_stderr
 from meshnode.cli.main import main
 from meshnode.cli.output import printable
 from meshnode.errors import IdentityError
-from meshnode.node.pairing_views import InviteView
-from meshnode.node.words import seed_of_words, words_of
+from meshnode.home.mnemonic import seed_of_words, words_of
 
 INVITE = "meshnode-invite:u5qxmalenvsxg2cqi5vzihe2vylcw3jedmkf2kefazshg2lumviigvq23m4y7wd7rz7nqmy374x4"
 

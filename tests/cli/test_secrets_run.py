@@ -16,11 +16,11 @@ from support.command import Result, meshnode, start_afresh
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, pair_of_homes
 
 from meshnode import Node
-from meshnode.model.invite import parse_invite_untrusted
-from meshnode.node.home import Home
-from meshnode.node.metricviews import exposition
-from meshnode.node.passphrase import Passphrase
-from meshnode.node.words import words_of
+from meshnode.api.views.metrics import exposition
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.home.directory import Home
+from meshnode.home.mnemonic import words_of
+from meshnode.home.passphrase import Passphrase
 
 SAID = "correct horse battery staple"
 FD = ("--passphrase-fd", "0")

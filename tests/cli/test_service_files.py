@@ -15,9 +15,9 @@ import pytest
 from support.service_words import line_of, systemd_words, windows_words
 
 from meshnode.cli.service.description import Service, described, program_of
+from meshnode.cli.service.installer import inspect
 from meshnode.cli.service.launchd import Launchd
 from meshnode.cli.service.manager import Ran
-from meshnode.cli.service.steps import inspect
 from meshnode.cli.service.systemd import Systemd
 from meshnode.cli.service.windows import Windows
 from meshnode.errors import ConfigError, UsageError

@@ -13,7 +13,7 @@ import pytest
 from support.command import TIMEOUT_S, environment, meshnode
 from support.service_words import line_of, systemd_words
 
-from meshnode.cli.notify import notify
+from meshnode.cli.sd_notify import notify
 
 
 async def test_the_node_of_a_unit_says_when_it_is_up_and_ends_at_once(tmp_path: Path) -> None:

@@ -12,8 +12,8 @@ from pathlib import Path
 import pytest
 from support.command import Result, meshnode
 
-from meshnode.node.home import Home
-from meshnode.node.lock import try_lock
+from meshnode.home.directory import Home
+from meshnode.home.lock import try_lock
 
 # It writes down how it was called, and answers by the first line of `answers` that names a word of the call.
 TOOL = r"""#!/bin/sh

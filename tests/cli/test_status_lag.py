@@ -10,11 +10,11 @@ from msgspec.structs import replace
 from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
-from meshnode.cli import lag
+from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
+from meshnode.cli import lag_report
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
-from meshnode.node.views import GroupView, LaggingView, PeerView, Status
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 
@@ -24,7 +24,7 @@ def group(side: str, gap_ms: int | None, table: str = "notes", name: str = "desk
 
 
 def lines(**changes: object) -> list[str]:
-    return list(lag.peer_lines([replace(PEER, linked=True, **changes)]))
+    return list(lag_report.peer_lines([replace(PEER, linked=True, **changes)]))
 
 
 def test_a_peer_that_has_everything_needs_no_line() -> None:
@@ -59,7 +59,9 @@ def test_who_has_all_events_and_did_not_say_so_yet_is_not_called_behind() -> Non
 def test_of_an_absent_peer_the_age_of_its_word_is_told() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
-    assert list(lag.peer_lines([peer])) == ["nas: 1 group behind, most: notes of desk by less than 1 ms (told 3 h ago)"]
+    assert list(lag_report.peer_lines([peer])) == [
+        "nas: 1 group behind, most: notes of desk by less than 1 ms (told 3 h ago)"
+    ]
 
 
 @pytest.mark.parametrize(
@@ -74,7 +76,7 @@ def test_of_an_absent_peer_the_age_of_its_word_is_told() -> None:
     ],
 )
 def test_a_span_has_one_unit(ms: int, text: str) -> None:
-    assert lag.span(ms) == text
+    assert lag_report.span(ms) == text
 
 
 def status(*views: LaggingView, more: int = 0) -> Status:
@@ -103,7 +105,7 @@ def test_this_nodes_own_lag_has_its_reason() -> None:
         lagging("hole", 1_000),
         lagging("missing", 5, told_by="nas\x1b[31m"),
     ]
-    assert list(lag.own_lines(status(*views))) == [
+    assert list(lag_report.own_lines(status(*views))) == [
         "this node: t of lap: nothing applied, held until there is such a table: 4 events",
         "this node: *.* of lap: 1 min behind, events of it were rejected and will be offered again",
         "this node: t of lap: 1 s behind, later events are here, and earlier ones may be missing",
@@ -112,7 +114,7 @@ def test_this_nodes_own_lag_has_its_reason() -> None:
 
 
 def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
-    shown = list(lag.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
+    shown = list(lag_report.own_lines(status(*[lagging("hole", 1)] * 7, more=10)))
     assert (len(shown), shown[-1]) == (6, "this node: 12 groups more, `--output json` lists them")
 
 

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from support.terminal import at_terminal
 
-from meshnode.node.home import Home as NodeHome
-from meshnode.node.words import seed_of_words
+from meshnode.home.directory import Home as NodeHome
+from meshnode.home.mnemonic import seed_of_words
 
 SAID = "correct horse battery"
 

@@ -11,8 +11,8 @@ import pytest
 from support.command import TIMEOUT_S, meshnode, start
 from support.forks import Running
 
+from meshnode.cli.commands.start.up import _up
 from meshnode.cli.main import parsed
-from meshnode.cli.up import _up
 from meshnode.errors import BusyError
 
 ADD_NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEXT")
@@ -65,7 +65,7 @@ async def test_a_hangup_while_it_starts_ends_nothing(tmp_path: Path, monkeypatch
         heeded.append(signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL)
         raise BusyError("somebody has it")
 
-    monkeypatch.setattr("meshnode.cli.up.lock_or", busy)
+    monkeypatch.setattr("meshnode.cli.commands.start.up.lock_or", busy)
     with pytest.raises(BusyError):
         await _up(parsed(["--home", str(tmp_path / "n"), "up"])[1])
     asyncio.get_running_loop().remove_signal_handler(signal.SIGHUP)

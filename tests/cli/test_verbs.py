@@ -15,9 +15,9 @@ from meshnode.cli import main
 from meshnode.cli.main import verbs
 from meshnode.control.server import ControlServer
 from meshnode.errors import MembershipError
-from meshnode.node.home import Home
-from meshnode.node.keyfile import write_key
-from meshnode.node.lock import try_lock
+from meshnode.home.directory import Home
+from meshnode.home.key_file import write_key
+from meshnode.home.lock import try_lock
 
 
 def complains(result: Result, code: int, says: str) -> None:

@@ -15,8 +15,8 @@ from support.command import ended, meshnode, start
 from support.nodes import Process, free_port
 
 from meshnode.codec import cbor
-from meshnode.node.home import Home
-from meshnode.node.lock import try_lock
+from meshnode.home.directory import Home
+from meshnode.home.lock import try_lock
 
 
 @pytest.fixture

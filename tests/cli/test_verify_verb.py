@@ -11,11 +11,11 @@ from msgspec.structs import replace
 from support.command import meshnode
 from support.memory_node import PEER, MemoryNode
 
-from meshnode.cli import verify
+from meshnode.api.views.reconcile import ComparedTableView, VerifyProgress
+from meshnode.cli.commands.diagnose import verify
 from meshnode.control.client import ControlClient
 from meshnode.errors import TransportError, UsageError
-from meshnode.node.home import Home
-from meshnode.node.verifyviews import ComparedTableView, VerifyProgress
+from meshnode.home.directory import Home
 
 
 async def test_the_verb_names_what_differs_and_its_exit_code_says_how_bad_it_is(home: Home, node: MemoryNode) -> None:

@@ -17,12 +17,12 @@ from support.api import Answer, Judge
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, loopback
 
 from meshnode import Node
+from meshnode.api.views.members import LeaveView
 from meshnode.control import requests
-from meshnode.control.answering import INTERNAL
 from meshnode.control.app import control_app, document_bytes
 from meshnode.control.operation import Operation, Stream
 from meshnode.control.operations import OPERATIONS
-from meshnode.node.memberviews import LeaveView
+from meshnode.control.responses import INTERNAL
 
 MESSAGE_CHARACTERS: Final = 5000  # of any error, however long what it is about: a path has 4096 at most
 LONG: Final = "x" * 20_000

@@ -14,16 +14,16 @@ from starlette.types import ASGIApp, Message
 from support.api import Answer, Api, Judge
 from support.memory_node import MemoryNode
 
-from meshnode.control import asking, connection, serving
-from meshnode.control.answering import error_answer
+from meshnode.control import connection, http_server, request_parser
 from meshnode.control.app import control_app, document_bytes
 from meshnode.control.connection import Connection
-from meshnode.control.failures import RefusedError
+from meshnode.control.error_mapping import RefusedError
 from meshnode.control.operations import OPERATIONS
 from meshnode.control.requests import BODY_BYTES
+from meshnode.control.responses import error_answer
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 JUDGE = Judge(json.loads(document_bytes()))
 STATUS = b"GET /v1/status HTTP/1.1\r\nHost: x\r\nConnection: close\r\n\r\n"
@@ -136,16 +136,16 @@ async def test_a_body_that_is_too_large_is_not_read(api: Api) -> None:
 
 
 async def test_a_body_that_grows_too_large_is_read_no_further(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asking, "BODY_BYTES", 1000)
+    monkeypatch.setattr(request_parser, "BODY_BYTES", 1000)
     head = b"POST /v1/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     assert said(await api.send(head, b"3e9\r\n" + b" " * 1001 + b"\r\n", method="POST")) == (413, "UsageError")
 
 
 async def test_many_large_requests_at_once_share_one_budget() -> None:
-    bodies = asking.Bodies()
+    bodies = request_parser.Bodies()
     with bodies.share() as first:
-        bodies.take(asking.BODIES_BYTES)
-        first.taken = asking.BODIES_BYTES
+        bodies.take(request_parser.BODIES_BYTES)
+        first.taken = request_parser.BODIES_BYTES
         with pytest.raises(RefusedError) as refused:
             bodies.take(1)
         assert said(_answered(refused.value)) == (503, "BusyError")
@@ -158,14 +158,14 @@ def _answered(error: Exception) -> Answer:
 
 
 async def test_what_one_request_had_is_given_back(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asking, "BODIES_BYTES", 1000)
+    monkeypatch.setattr(request_parser, "BODIES_BYTES", 1000)
     for _ in range(3):
         assert said(await api.ask("POST", "/v1/status", b" " * 1001)) == (503, "BusyError")
         assert (await api.ask("POST", "/v1/status", b" " * 900 + b"{}")).status == 200
 
 
 async def test_a_body_that_does_not_come_is_not_waited_for(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(asking, "BODY_S", 0.01)
+    monkeypatch.setattr(request_parser, "BODY_S", 0.01)
     answer = await api.ask("POST", "/v1/put", b"{", length=10)
     assert said(answer) == (408, "UsageError")
 
@@ -307,7 +307,7 @@ UNFINISHED = (
 async def test_a_node_that_stops_waits_for_no_request_that_is_not_whole(
     node: MemoryNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "SHUTDOWN_S", 3600)
+    monkeypatch.setattr(http_server, "SHUTDOWN_S", 3600)
     (home := Home(tmp_path / "n", Config())).prepare()
     held = []
     async with ControlServer(node, home):
@@ -326,7 +326,7 @@ async def test_a_node_that_stops_waits_for_no_request_that_is_not_whole(
 async def test_a_node_that_stops_tells_who_asked_for_what_takes_too_long(
     node: MemoryNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(serving, "SHUTDOWN_S", 0.01)
+    monkeypatch.setattr(http_server, "SHUTDOWN_S", 0.01)
     (home := Home(tmp_path / "n", Config())).prepare()
     began = asyncio.Event()
 

@@ -14,13 +14,13 @@ from support.memory_node import MemoryNode
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_of_homes
 
 from meshnode import Node
+from meshnode.api.views.pairing import InvitedView
 from meshnode.control.app import document_bytes
 from meshnode.control.operation import Stream
 from meshnode.control.operations import OPERATIONS
 from meshnode.control.server import ControlServer
-from meshnode.node.config import Config
-from meshnode.node.home import Home
-from meshnode.node.pairing_views import InvitedView
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 
 KEY = "7a" * 32  # a public key that nobody has the private half of
 

@@ -7,11 +7,11 @@ import json
 from openapi_spec_validator import OpenAPIV31SpecValidator
 
 from meshnode import errors
+from meshnode.api.interface import Operations
 from meshnode.control import openapi
-from meshnode.control.failures import STATUSES, error_kinds
+from meshnode.control.error_mapping import STATUSES, error_kinds
 from meshnode.control.operations import OPERATIONS
 from meshnode.errors import MeshError
-from meshnode.node.api import Operations
 
 COMMITTED = openapi.PLACE.read_text(encoding="utf-8")
 DOCUMENT = json.loads(COMMITTED)

@@ -11,10 +11,10 @@ from support.cases import LAP, CasesInMemory, conflict, notice
 from support.dashboard import Served, overflows, violations, visiting
 from support.memory_node import SITE
 
+from meshnode.api.views.conflicts import SideView
 from meshnode.control.web import live
-from meshnode.control.web.doors import SESSION_IDLE_S
-from meshnode.control.web.examination import NAMES
-from meshnode.node.conflict_views import SideView
+from meshnode.control.web.doctor_runner import NAMES
+from meshnode.control.web.sessions import SESSION_IDLE_S
 
 HOSTILE = "<script>document.title='owned'</script>\u202egnihton <img src=x onerror=alert(1)>\x00"
 LONG = HOSTILE + "x" * 1_000_000

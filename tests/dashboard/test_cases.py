@@ -5,14 +5,14 @@ from __future__ import annotations
 from support.cases import LAP, conflict, notice
 from support.memory_node import SITE
 
-from meshnode.control.web.kinds import KINDS, kind_of
+from meshnode.api.views.common import Status
+from meshnode.api.views.conflicts import SideView
+from meshnode.control.web.display.conflict_values import COLUMNS, key_of, values_of, written
+from meshnode.control.web.display.notice_help import KINDS, kind_of
+from meshnode.control.web.display.pagination import part_of
 from meshnode.control.web.pages.conflicts import card_of, distinct_names, reason_of
 from meshnode.control.web.pages.notices import line_of
-from meshnode.control.web.paging import part_of
-from meshnode.control.web.written import COLUMNS, key_of, values_of, written
-from meshnode.model.noticekinds import NOTICE_KINDS
-from meshnode.node.conflict_views import SideView
-from meshnode.node.views import Status
+from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
 def test_values_that_look_alike_are_told_apart() -> None:

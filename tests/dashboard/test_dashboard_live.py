@@ -12,12 +12,12 @@ import pytest
 from support.cases import CasesInMemory, conflict, notice
 from support.dashboard import MeshInMemory, Served, large_mesh, peer
 
+from meshnode.api.views.metrics import GAUGE, labelled
 from meshnode.control.web import live
 from meshnode.control.web.live import APART_S, Due, Hub, LiveResponse, Pace, Wake, event_text
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
-from meshnode.node.bell import Bell
-from meshnode.node.metricviews import GAUGE, labelled
+from meshnode.util.notifier import Bell
 
 
 @contextmanager

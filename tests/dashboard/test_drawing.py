@@ -8,15 +8,15 @@ import math
 import pytest
 from support.dashboard import MeshInMemory, large_mesh, peer
 
-from meshnode.control.web import texts
-from meshnode.control.web.kinds import KINDS
+from meshnode.control.web.display import texts
+from meshnode.control.web.display.mesh_diagram import NARROW, WIDE, picture_of, summary_of
+from meshnode.control.web.display.notice_help import KINDS
+from meshnode.control.web.navigation import state_of
 from meshnode.control.web.pages.mesh import attention_of
-from meshnode.control.web.picture import NARROW, WIDE, picture_of, summary_of
 from meshnode.control.web.rendering import named_home, told
-from meshnode.control.web.shell import state_of
 from meshnode.control.web.throughput import Rate
 from meshnode.errors import CloseCode
-from meshnode.model.noticekinds import NOTICE_KINDS
+from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
 def test_what_steers_text_is_shown_and_what_is_long_is_cut() -> None:

@@ -15,10 +15,10 @@ from support.dashboard import MeshInMemory, Served, peer
 
 from meshnode.control import connection as connections
 from meshnode.control.connection import Connection
-from meshnode.control.web import site
-from meshnode.control.web.doors import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, Doors
+from meshnode.control.web import page_context
 from meshnode.control.web.guard import CSP, HEADERS, Asked, refusal_of
 from meshnode.control.web.pages import mesh
+from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, Doors
 
 PORT = 4711
 ACTION = "/mesh/request-sync"
@@ -242,7 +242,7 @@ def half_a_form(desk: Desk) -> socket.socket:
 
 
 def test_a_form_that_never_ends_is_ended(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(site, "FORM_S", 0.05)
+    monkeypatch.setattr(page_context, "FORM_S", 0.05)
     with half_a_form(desk) as connection:
         assert connection.recv(15) == b"HTTP/1.1 400 Ba"
 
@@ -255,7 +255,7 @@ def test_a_browser_that_goes_away_in_the_middle_of_a_form_is_no_fault(
     async def form_of(request: Request) -> dict[str, str]:
         asked.set()
         try:
-            return await site.form_of(request)
+            return await page_context.form_of(request)
         finally:
             left.set()
 

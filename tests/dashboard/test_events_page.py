@@ -13,10 +13,10 @@ from support.dashboard import Served, overflows, violations, visiting
 from support.nodes import loopback
 
 from meshnode import Node
+from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.arrivals import Arrivals
+from meshnode.control.web.event_counter import Arrivals
 from meshnode.control.web.pages.events import EVENTS
-from meshnode.node.views import RowChange
 
 FLOOD, BATCH = 3000, 250  # changes, and how many of them at once
 NODES_PER_EVENT = 80  # of the DOM: cells, chips and texts

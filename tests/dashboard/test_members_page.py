@@ -15,11 +15,11 @@ from support.dashboard import Served, overflows, peer, violations, visiting
 from support.nodes import loopback
 
 from meshnode import Node, join
+from meshnode.api.views.pairing import InvitedView, NearbyView, OpenInviteView
 from meshnode.control.web import live
-from meshnode.node.nearby import Comparison
-from meshnode.node.nearby_join import pair_nearby
-from meshnode.node.pairing_views import InvitedView, NearbyView, OpenInviteView
-from meshnode.node.storage import wall_ms
+from meshnode.features.pairing.nearby_guest import pair_nearby
+from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.runtime.storage import wall_ms
 
 HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img src=x onerror=alert(1)>" + "x" * 9000
 

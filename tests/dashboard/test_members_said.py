@@ -10,11 +10,11 @@ import segno
 from support.crowd import Crowd, crowd, member
 from support.dashboard import peer
 
-from meshnode.control.web import roster
+from meshnode.api.views.pairing import InvitedView
+from meshnode.control.web.display import roster
+from meshnode.control.web.display.qr import QUIET, qr_of
+from meshnode.control.web.display.texts import left
 from meshnode.control.web.invites import KEPT, Invites
-from meshnode.control.web.qr import QUIET, qr_of
-from meshnode.control.web.texts import left
-from meshnode.node.pairing_views import InvitedView
 
 
 def test_a_path_draws_the_very_code() -> None:

@@ -14,11 +14,11 @@ from support.dashboard import MeshInMemory, Served, overflows, violations, visit
 from support.nodes import loopback
 
 from meshnode import Node
+from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
+from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, key_of, key_token, value_shown
 from meshnode.control.web.pages.rows import ROWS
-from meshnode.control.web.values import CLEARED, UNMATERIALIZED, cells_of, key_of, key_token, value_shown
 from meshnode.errors import UsageError
-from meshnode.node.views import RowChange
 
 _HEX = re.compile("^[0-9a-f]{64}$")
 SCRIPT = "<script>document.title='owned'</script>"

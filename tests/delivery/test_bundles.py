@@ -10,15 +10,15 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Stopped, Wire, mesh
 from support.records import founding, retirement, role, site_key, vouch
 
-from meshnode.engine import retention
-from meshnode.engine.asking import ask_everything
-from meshnode.engine.bundle_stands import start_for
+from meshnode.engine.core.backfill_requests import ask_everything
 from meshnode.errors import MembershipError, UsageError
+from meshnode.features.bundles.peer_cursors import start_for
+from meshnode.features.retention import eviction
 from meshnode.limits import SKEW_MS
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import DAY_MS, Policy, TableClass
 from meshnode.model.scope import Scope
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.log.watermarks import all_watermarks
 
 
 def watermarks(node: Node) -> dict[tuple[bytes, str], Hlc]:
@@ -280,12 +280,12 @@ def test_policy_holds_at_both_ends(tmp_path: Path, file: Path, narrow: str) -> N
 def test_a_policy_that_changes_while_a_bundle_is_written_ends_it(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
-    from meshnode.engine import bundle_out
+    from meshnode.features.bundles import exporter
 
-    plan = bundle_out.begin(left.context, right.site, name="", software="")
+    plan = exporter.begin(left.context, right.site, name="", software="")
     left.classify(TableClass.PRIVATE)
     with pytest.raises(UsageError, match="the policy changed"):
-        bundle_out.finish(left.context, bundle_out.Pages(plan, left.time.wall_ms), bytes(32))
+        exporter.finish(left.context, exporter.Pages(plan, left.time.wall_ms), bytes(32))
 
 
 @pytest.mark.parametrize("side", ["sender", "receiver"])
@@ -377,7 +377,7 @@ def test_positions_taken_out_on_purpose_are_passed(tmp_path: Path, file: Path) -
     left, right = mesh(tmp_path, 2)
     left.write("n1", "superseded")
     left.write("n1", "newest")
-    sweep = retention.compaction(left.context, *NOTES)
+    sweep = eviction.compaction(left.context, *NOTES)
     while sweep.step():
         pass
     pages, taken = carry(left, right, file)

@@ -16,13 +16,13 @@ from support.records import site_key
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.framing import frame
 from meshnode.errors import BundleError, MembershipError, MeshError, NotFoundError, UsageError
+from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
+from meshnode.features.bundles.bundle_format import MAGIC, Asks, Bundle, framed, seal
 from meshnode.limits import FRAME_BYTES, REQUESTS_PER_PEER
-from meshnode.model.bundle import MAGIC, Asks, Bundle, framed, seal
 from meshnode.model.event import author_event
-from meshnode.model.frames import After, Answered, Batch, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, mesh_tag
-from meshnode.node.bundlefile import BundleReader, BundleWriter
+from meshnode.wire.frames import After, Answered, Batch, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
 
 EPOCH = b"epoch..."
 UNUSED = "cannot be used, and nothing of it was"
@@ -273,7 +273,7 @@ def test_a_stick_whose_file_system_has_no_links(tmp_path: Path, monkeypatch: pyt
     def link(*_: object) -> None:
         raise PermissionError(1, "Operation not permitted")
 
-    monkeypatch.setattr("meshnode.node.outputfile.os.link", link)
+    monkeypatch.setattr("meshnode.home.output_file.os.link", link)
     path = tmp_path / "x"
     writer = BundleWriter(path, force=False)
     path.write_text("somebody was faster")

@@ -21,8 +21,8 @@ from support.records import founding, vouch
 
 from meshnode.errors import MeshError
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.store.log import parse
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.log.event_log import parse
+from meshnode.store.log.watermarks import all_watermarks
 
 WHO = st.integers(0, 2)
 CARRIED = st.tuples(st.just("carry"), WHO, st.integers(1, 2), st.one_of(st.none(), st.none(), st.integers(20, 70)))

@@ -9,20 +9,20 @@ from support.bundles import carry
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
-from meshnode.engine import identity
-from meshnode.engine.check_conflicts import check_conflicts
-from meshnode.engine.conflicts import acknowledge, resolve
-from meshnode.engine.findings import Findings
-from meshnode.engine.write import LocalChange, write_changes
+from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.delivery import incarnation
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.conflicts import conflict_store
+from meshnode.features.conflicts.conflict_store import Conflict
+from meshnode.features.conflicts.resolution import acknowledge, resolve
+from meshnode.features.integrity.check_conflicts import check_conflicts
+from meshnode.features.integrity.findings import Findings
 from meshnode.model.conflict import Status
-from meshnode.store import conflicts
-from meshnode.store.conflicts import Conflict
 
 
 def ledger(node: Node) -> list[Conflict]:
     with node.context.transaction() as tx:
-        return [each for each in conflicts.all_of(tx) if each.status is not Status.AGREED]
+        return [each for each in conflict_store.all_of(tx) if each.status is not Status.AGREED]
 
 
 def unresolved(node: Node) -> list[tuple[str | None, object, object, bool]]:
@@ -64,7 +64,7 @@ def renew(node: Node, voucher: Node, number: int) -> bytes:
     """`identity renew`; the site that the device was before."""
     before, key = node.key, site_key(number)
     record = vouch(voucher.key, key, 1000 + node.time.now_ms)
-    identity.become(node.context, key, voucher.site, [record], bytes([number]) * 16)
+    incarnation.become(node.context, key, voucher.site, [record], bytes([number]) * 16)
     node.context.db.close()
     node.key = key
     node.open()

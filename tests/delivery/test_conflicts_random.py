@@ -13,11 +13,12 @@ from random import Random
 import pytest
 from support.pair import Node, Wire, mesh, settle
 
+from meshnode.features.conflicts import conflict_store
+from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank
-from meshnode.store import conflicts, log
-from meshnode.store.conflicts import Conflict
+from meshnode.store.log import event_log
 
 CASES = int(os.environ.get("MESHNODE_CASES", "1"))
 FIRST = int(os.environ.get("MESHNODE_SEED", "1"))
@@ -80,7 +81,7 @@ class Run:
 
     def log(self, node: Node, after: int = 0) -> list[Event]:
         rows = node.query("SELECT event FROM meshnode_log WHERE position > ? ORDER BY position", after)
-        return [log.parse(bytes(row[0])) for row in rows]  # type: ignore[call-overload]
+        return [event_log.parse(bytes(row[0])) for row in rows]  # type: ignore[call-overload]
 
     def concurrent(self, one: bytes, other: bytes) -> bool:
         return other not in self.had[one] and one not in self.had[other]
@@ -104,7 +105,7 @@ class Run:
 
     def ledger(self, node: Node) -> list[Conflict]:
         with node.context.transaction() as tx:
-            return list(conflicts.all_of(tx))
+            return list(conflict_store.all_of(tx))
 
     def undecided(self) -> set[bytes]:
         """Rows of which the last words of two authors differ, and neither had heard the other's."""

@@ -8,13 +8,13 @@ import pytest
 from support.pair import Node, Wire, mesh
 from support.records import site_key
 
-from meshnode.engine import outbox
-from meshnode.engine.forget import forget
-from meshnode.engine.offer import Filter
-from meshnode.model.delivery import PATH, OutboundStream, Settlement, StagedFrame
-from meshnode.model.frames import FEATURE_DEFLATE, Batch, digest
-from meshnode.model.frames_untrusted import decode_events_untrusted
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.features.retention.erasure import forget
 from meshnode.sync.effects import SendEvents
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import FEATURE_DEFLATE, Batch, digest
+from meshnode.wire.stream_state import PATH, OutboundStream, Settlement, StagedFrame
 
 PEER = site_key(2).site
 AGREED = frozenset({FEATURE_DEFLATE})

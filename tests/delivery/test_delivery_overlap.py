@@ -11,7 +11,7 @@ from support.pair import Node, Wire, mesh, settle
 from support.records import vouch
 
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS
-from meshnode.store.backlog import backlog
+from meshnode.store.delivery.backlog import backlog
 
 
 def run(wires: list[Wire], choices: list[int]) -> None:

@@ -9,9 +9,10 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import founding, sealed, site_key, vouch
 
-from meshnode.engine import outbox, retention
-from meshnode.engine.links import open_link
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
+from meshnode.features.retention import eviction
 from meshnode.limits import (
     BATCH_BYTES,
     BATCH_EVENTS,
@@ -21,16 +22,17 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
-from meshnode.model.delivery import PATH, Told
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.record import Retirement
 from meshnode.model.scope import Scope
-from meshnode.store import removed, reoffers
-from meshnode.store.backlog import Backlog, backlog, groups_ahead, sites_ahead
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.delivery import resend_queue
+from meshnode.store.delivery.backlog import Backlog, backlog, groups_ahead, sites_ahead
+from meshnode.store.log import removed_ranges
+from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.effects import Advance, NewEpoch, RolledBack
-from meshnode.sync.pace import Pace
+from meshnode.sync.send_window import Pace
+from meshnode.wire.stream_state import PATH, Told
 
 
 def anything(_schema: str, _table: str) -> bool:
@@ -63,7 +65,7 @@ def test_what_a_peer_rejected_is_not_compacted_before_it_got_it(tmp_path: Path) 
     wire = Wire(left, right)
     wire.settle()
     assert right.rows() == {}
-    sweep = retention.compaction(left.context, *NOTES)
+    sweep = eviction.compaction(left.context, *NOTES)
     while sweep.step():
         pass
     assert sweep.events == 0
@@ -73,7 +75,7 @@ def test_what_a_peer_rejected_is_not_compacted_before_it_got_it(tmp_path: Path) 
     assert right.rows() == {"n1": "newest"}
     with right.context.transaction() as tx:
         assert [each.hlc for each in all_watermarks(tx)] == [left.context.clock]
-    sweep = retention.compaction(left.context, *NOTES)
+    sweep = eviction.compaction(left.context, *NOTES)
     while sweep.step():
         pass
     assert sweep.events == 1
@@ -361,7 +363,7 @@ def remove(node: Node, *positions: int) -> None:
     """Take events out of the log on purpose."""
     with node.context.transaction() as tx:
         tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
-        removed.record(tx, positions, removed.TAKEN_BACK)
+        removed_ranges.record(tx, positions, removed_ranges.TAKEN_BACK)
 
 
 def test_positions_recorded_as_removed_are_passed_over(tmp_path: Path) -> None:
@@ -401,14 +403,16 @@ def test_a_reoffer_of_a_removed_event_is_passed_over_and_of_a_lost_one_stops(tmp
     remove(left, 2)
     with left.context.transaction() as tx:
         stream = outbox.stream_of(left.context, tx, right.site, PATH)
-        reoffers.add(tx, stream, reoffers.EVENT, [2, 3], waiting=False)
+        resend_queue.add(tx, stream, resend_queue.EVENT, [2, 3], waiting=False)
     left.write("n4", "x")
     Wire(left, right).settle()
     assert behind(left, right).reoffers == 0
     assert right.rows()["n4"] == "x"
     left.query("DELETE FROM meshnode_log WHERE position = 3")
     with left.context.transaction() as tx:
-        reoffers.add(tx, outbox.stream_of(left.context, tx, right.site, PATH), reoffers.EVENT, [3], waiting=False)
+        resend_queue.add(
+            tx, outbox.stream_of(left.context, tx, right.site, PATH), resend_queue.EVENT, [3], waiting=False
+        )
     left.write("n5", "x")
     Wire(left, right).settle()
     assert "n5" not in right.rows()
@@ -432,7 +436,7 @@ def test_a_retirement_takes_back_on_every_node_whatever_is_in_flight(tmp_path: P
     assert behind(first, second).settled
     assert not any(noticed(node, "unreadable-state") for node in (first, second, third))
     with first.context.transaction() as tx:
-        assert removed.count(tx) == len(late)
+        assert removed_ranges.count(tx) == len(late)
 
 
 def test_many_events_go_in_bounded_batches(tmp_path: Path) -> None:

@@ -15,7 +15,7 @@ from support.pair import Node, Stopped, Wire, mesh
 from support.records import founding, vouch
 
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.model.frames import FEATURES
+from meshnode.wire.frames import FEATURES
 
 ACTIONS = st.one_of(
     st.tuples(st.just("step"), st.integers(0, 5)),

@@ -10,16 +10,25 @@ from support.pair import Node, mesh
 from support.records import site_key
 
 from meshnode.codec.cbor import decode_untrusted
-from meshnode.engine import inbox, outbox
-from meshnode.engine.links import ask_own_history, open_link
-from meshnode.engine.offer import Filter
+from meshnode.engine.delivery import inbox, outbox
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.session_setup import ask_own_history, open_link
 from meshnode.limits import BATCH_BYTES, COUNTER_MAX, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
-from meshnode.model.delivery import PATH, Adopt, Advanced, Committed, OutboundStream, Received, Settlement, StagedFrame
-from meshnode.model.frames import Answered, Batch, Records, Request, digest, encode_frame
-from meshnode.model.frames_untrusted import decode_events_untrusted
 from meshnode.model.scope import Scope
-from meshnode.store import delivery, offers
+from meshnode.store.delivery import offers, outbound_stream
 from meshnode.sync.sender import Sender
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import Answered, Batch, Records, Request, digest, encode_frame
+from meshnode.wire.stream_state import (
+    PATH,
+    Adopt,
+    Advanced,
+    Committed,
+    OutboundStream,
+    Received,
+    Settlement,
+    StagedFrame,
+)
 
 PEER = site_key(2).site
 EPOCH = b"peer-epo"
@@ -234,12 +243,12 @@ def test_a_rewind_is_dated_only_where_something_was_settled(node: Node) -> None:
 def test_acks_of_earlier_epochs_are_known_after_a_restart_and_bounded(node: Node) -> None:
     stream = opened(node)
     first = stream.epoch
-    for _ in range(delivery.PAST_EPOCHS):
+    for _ in range(outbound_stream.PAST_EPOCHS):
         stream = opened(node, expected=stream.epoch)
     node.crash()
     past = open_link(node.context, PEER, PATH).past_epochs
     assert first in past
-    assert len(past) == delivery.PAST_EPOCHS
+    assert len(past) == outbound_stream.PAST_EPOCHS
     opened(node, expected=stream.epoch)
     assert first not in open_link(node.context, PEER, PATH).past_epochs
 

@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 from support.pair import NOTES, End, Node, Wire, mesh
 
-from meshnode.engine.forget import forget
+from meshnode.features.retention.erasure import forget
 from meshnode.limits import GENESIS_REWIND_MS
 from meshnode.sync.effects import SendEvents
 

@@ -6,10 +6,9 @@ from support.records import site_key
 from meshnode import limits
 from meshnode.codec import cbor, cose
 from meshnode.errors import MalformedError, ProtocolError
-from meshnode.model.frames import FEATURE_PROGRESS, Progress, encode_frame
-from meshnode.model.frames_untrusted import decode_control_untrusted
+from meshnode.features.progress.gossip import Gossip
 from meshnode.model.hlc import U64_MAX, Hlc
-from meshnode.model.report import (
+from meshnode.model.progress_report import (
     CONTENT_TYPE,
     NO_VERSION,
     GroupProgress,
@@ -18,7 +17,8 @@ from meshnode.model.report import (
     parse_report_untrusted,
     sign_report,
 )
-from meshnode.sync.gossip import Gossip
+from meshnode.wire.frame_decoder import decode_control_untrusted
+from meshnode.wire.frames import FEATURE_PROGRESS, Progress, encode_frame
 
 MESH, KEY = bytes(16), site_key(3)
 A, B, C = site_key(1).site, site_key(2).site, KEY.site

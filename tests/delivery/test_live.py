@@ -15,11 +15,14 @@ from support.records import site_key, vouch
 from test_delivery_random import ACTIONS, World, check_converged
 
 from meshnode.codec import cbor
-from meshnode.engine import inbox, outbox, staging
-from meshnode.engine.commit import commit_events
-from meshnode.engine.offer import Filter
-from meshnode.engine.verify import verify_untrusted
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.signature_verification import verify_untrusted
+from meshnode.engine.delivery import inbox, outbox, staging
+from meshnode.engine.delivery.peer_filter import Filter
 from meshnode.errors import CloseCode, ProtocolError
+from meshnode.features.replication.peer_status import Heard, peer_views, read_mesh
+from meshnode.features.replication.sync_status import sync_states
+from meshnode.features.retention.erasure_store import streams_in_flight
 from meshnode.limits import (
     BATCH_EVENTS,
     CYCLE_MS,
@@ -30,19 +33,17 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
-from meshnode.model.delivery import PATH, Adopt, Advanced, Received, Settlement, StagedFrame
+from meshnode.model.ack_ranges import was_sent
 from meshnode.model.event import Event, author_event
-from meshnode.model.frames import FEATURES, Batch, Live, Records, digest, encode_frame
-from meshnode.model.frames_untrusted import decode_events_untrusted
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.scope import Scope
-from meshnode.model.taken import was_sent
-from meshnode.node.peering import Heard, peer_views, read_mesh
-from meshnode.node.syncing import sync_states
-from meshnode.store import delivery, log, reoffers, taken, watermarks
-from meshnode.store.database import Tx
-from meshnode.store.traces import streams_in_flight
+from meshnode.store.delivery import ack_history, outbound_stream, resend_queue
+from meshnode.store.log import event_log, watermarks
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import Advance, NewEpoch
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import FEATURES, Batch, Live, Records, digest, encode_frame
+from meshnode.wire.stream_state import PATH, Adopt, Advanced, Received, Settlement, StagedFrame
 
 PEER = site_key(2).site
 AGREED = frozenset(FEATURES)
@@ -175,8 +176,8 @@ def test_many_events_that_a_peer_asked_for_are_a_backlog_too(node: Node) -> None
     stream = Stream(node)
     assert stream.caught_up()
     with node.context.transaction() as tx:
-        key = delivery.Stream(PEER, node.context.sites.number(tx, PEER), PATH)
-        reoffers.add(tx, key, reoffers.EVENT, range(1, LIVE_BACKLOG + 4), waiting=False)
+        key = outbound_stream.Stream(PEER, node.context.sites.number(tx, PEER), PATH)
+        resend_queue.add(tx, key, resend_queue.EVENT, range(1, LIVE_BACKLOG + 4), waiting=False)
     stream.advance(room=1)
     written = node.write("new", "value").data
     (live,) = stream.advance(room=0)
@@ -383,14 +384,17 @@ def test_what_goes_ahead_is_named_and_found_while_it_is_in_flight(tmp_path: Path
     wire.settle()
     with always_behind:  # type: ignore[attr-defined]
         write_many(left, 6)
-        drive(wire, lambda: (delivery.LIVE,) in left.query("SELECT substr(hex(items), 2, 1) + 0 FROM meshnode_staged"))
+        drive(
+            wire,
+            lambda: (outbound_stream.LIVE,) in left.query("SELECT substr(hex(items), 2, 1) + 0 FROM meshnode_staged"),
+        )
     with left.context.transaction() as tx:
         members = [each for each in left.context.membership.members() if each.site == right.site]
         (view,) = sync_states(tx, members, {}, left.time.now_ms)
         assert "live events" in {each.kind for each in view.staged}
-        tx.execute("DELETE FROM meshnode_staged WHERE substr(items, 1, 1) <> ?", (bytes([delivery.LIVE]),))
+        tx.execute("DELETE FROM meshnode_staged WHERE substr(items, 1, 1) <> ?", (bytes([outbound_stream.LIVE]),))
         (items, *_) = tx.execute("SELECT items FROM meshnode_staged").fetchone()
-        ahead = delivery.unpack_items(delivery.Stream(right.site, 0, PATH), items).positions
+        ahead = outbound_stream.unpack_items(outbound_stream.Stream(right.site, 0, PATH), items).positions
         assert [each.peer for each in streams_in_flight(tx, set(ahead), b"no bytes of a frame")] == [right.site]
 
 
@@ -402,7 +406,10 @@ def test_a_peer_that_no_longer_knows_the_feature_gets_what_was_staged_in_plain_f
     wire.settle()
     with always_behind:  # type: ignore[attr-defined]
         write_many(left, 6)
-        drive(wire, lambda: (delivery.LIVE,) in left.query("SELECT substr(hex(items), 2, 1) + 0 FROM meshnode_staged"))
+        drive(
+            wire,
+            lambda: (outbound_stream.LIVE,) in left.query("SELECT substr(hex(items), 2, 1) + 0 FROM meshnode_staged"),
+        )
     wire.cut()
     right.features = right.features[:0]
     again = Wire(left, right)
@@ -492,7 +499,7 @@ def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tm
     wire = Wire(author, node)
     while newest not in node.events():
         wire.steps()[0]()
-    heard = {author.site: Heard(newest=log.parse(newest).hlc, awaits_backlog=wire.right.session.awaits_backlog)}
+    heard = {author.site: Heard(newest=event_log.parse(newest).hlc, awaits_backlog=wire.right.session.awaits_backlog)}
     wire.cut()
     if relayed:
         wire = Wire(relay, node)
@@ -515,4 +522,4 @@ def test_what_went_ahead_was_sent_though_its_ack_tells_no_time(node: Node, rewou
     if rewound:
         outbox.open_epoch(node.context, PEER, PATH, expected=stream.epoch, at="genesis")
     with node.context.transaction() as tx:
-        assert was_sent(taken.of_peer(tx, node.context.sites.number(tx, PEER)), position)
+        assert was_sent(ack_history.of_peer(tx, node.context.sites.number(tx, PEER)), position)

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.mesh_bytes import NODES, Measured, batches, singles
 
-from meshnode.model.frames import FEATURE_OFFER, FEATURES
+from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 
 BATCHES_AT_MOST = 1.35
 SINGLES_AT_MOST = 2.5

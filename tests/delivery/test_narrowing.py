@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from support.compared import SetSide, narrowed
 
 from meshnode.errors import ProtocolError
+from meshnode.features.reconcile.range_search import Narrowing
 from meshnode.limits import COMPARE_NAMED, COMPARE_NAMES_BYTES, MIB
-from meshnode.model import comparison as words
-from meshnode.model.comparison import ITEM_BYTES, EventName, Range, TableTotals, Total
-from meshnode.model.range_tree import CHILDREN_BYTES, DEPTH, FANOUT, RangeTree, divided, pack_total, unpack_totals
-from meshnode.sync.comparing import Narrowing
+from meshnode.wire import comparison as words
+from meshnode.wire.comparison import ITEM_BYTES, EventName, Range, TableTotals, Total
+from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, FANOUT, RangeTree, divided, pack_total, unpack_totals
 
 BYTES_EACH = 900  # bytes of one difference, for each halving of the set: what a level of the tree and a list take
 BYTES_FIRST = 4_000  # bytes that are exchanged in any case

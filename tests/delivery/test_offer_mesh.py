@@ -13,12 +13,12 @@ from support.timed_mesh import TimedMesh, full
 
 from meshnode.codec import cbor
 from meshnode.codec.framing import FrameReader
-from meshnode.engine.outbox import reopen, stream_of
+from meshnode.engine.delivery.outbox import reopen, stream_of
 from meshnode.limits import GENESIS_REWIND_MS, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
-from meshnode.model.delivery import PATH
-from meshnode.model.frames import FEATURE_OFFER, FEATURES, OFFERED_ID_BYTES
-from meshnode.store.backlog import backlog
+from meshnode.store.delivery.backlog import backlog
 from meshnode.sync.effects import RolledBack, SendEvents
+from meshnode.wire.frames import FEATURE_OFFER, FEATURES, OFFERED_ID_BYTES
+from meshnode.wire.stream_state import PATH
 
 LINE = [(0, 1), (1, 2)]
 STAR = [(0, 1), (0, 2), (0, 3), (0, 4)]

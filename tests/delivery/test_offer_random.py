@@ -14,14 +14,14 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.pair import NOTES, Node, Stopped, Wire, mesh, settle
 
-from meshnode.engine import outbox
-from meshnode.engine.retention import compaction
+from meshnode.engine.delivery import outbox
+from meshnode.features.retention.eviction import compaction
 from meshnode.limits import GENESIS_REWIND_MS, OFFER_WAIT_MS
-from meshnode.model.delivery import PATH
-from meshnode.model.frames import FEATURE_OFFER, FEATURES
 from meshnode.model.hlc import Hlc
-from meshnode.store import delivery
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.delivery import outbound_stream
+from meshnode.store.log.watermarks import all_watermarks
+from meshnode.wire.frames import FEATURE_OFFER, FEATURES
+from meshnode.wire.stream_state import PATH
 
 NODES = 4
 PAIRS = tuple(combinations(range(NODES), 2))
@@ -159,13 +159,13 @@ def passed(sender: Node, receiver: Node) -> set[bytes]:
     """What a stream has behind its cursors, and is not about to send again."""
     with sender.context.transaction() as tx:
         stream = outbox.stream_of(sender.context, tx, receiver.site, PATH)
-        outbound = delivery.read_outbound(tx, stream)
+        outbound = outbound_stream.read_outbound(tx, stream)
         if outbound is None:
             return set()
         again = {
             position
-            for row in delivery.read_staged(tx, stream, outbound)
-            if row.items.kind == delivery.EVENTS_AGAIN
+            for row in outbound_stream.read_staged(tx, stream, outbound)
+            if row.items.kind == outbound_stream.EVENTS_AGAIN
             for position in row.items.positions
         }
         again.update(

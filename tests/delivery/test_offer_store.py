@@ -11,34 +11,24 @@ import pytest
 from support.pair import Node, Stopped, mesh
 from support.records import FOUNDER, retirement, site_key
 
-from meshnode.engine import inbox, links, outbox
-from meshnode.engine.forget import forget, unforget
-from meshnode.engine.links import open_link
-from meshnode.engine.offer import Filter
-from meshnode.engine.retention import compaction, evict
+from meshnode.engine.delivery import inbox, outbox, session_setup
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import CorruptStateError
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.features.retention.eviction import compaction, evict
 from meshnode.limits import OFFER_EVENTS, SKEW_MS
-from meshnode.model.delivery import PATH, Adopt, Advanced, OutboundStream, Received, Settlement, StagedFrame
 from meshnode.model.event import Event
-from meshnode.model.frames import (
-    FEATURE_OFFER,
-    Ack,
-    Batch,
-    Frame,
-    Offer,
-    Records,
-    Request,
-    digest,
-    encode_frame,
-)
-from meshnode.model.frames_untrusted import decode_control_untrusted, decode_events_untrusted
 from meshnode.model.hlc import Hlc
-from meshnode.model.offered import Named, pack, unpack
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
-from meshnode.store import delivery, offers
-from meshnode.store.backlog import backlog
-from meshnode.store.formats import MIGRATIONS
+from meshnode.store.delivery import offers, outbound_stream
+from meshnode.store.delivery.backlog import backlog
+from meshnode.store.sqlite.formats import MIGRATIONS
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frames import FEATURE_OFFER, Ack, Batch, Frame, Offer, Records, Request, digest, encode_frame
+from meshnode.wire.offer_encoding import Named, pack, unpack
+from meshnode.wire.stream_state import PATH, Adopt, Advanced, OutboundStream, Received, Settlement, StagedFrame
 
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
 AGREED = frozenset({FEATURE_OFFER})
@@ -722,8 +712,8 @@ def test_a_database_of_the_format_before_goes_on_where_its_streams_stood(tmp_pat
     database.close()
     node = mesh(tmp_path, 1)[0]
     with node.context.transaction() as tx:
-        stored = delivery.read_outbound(tx, outbox.stream_of(node.context, tx, PEER, PATH))
-    assert stored == delivery.Outbound(b"epoch--1", 3, 0, 2, b"d" * 32)
+        stored = outbound_stream.read_outbound(tx, outbox.stream_of(node.context, tx, PEER, PATH))
+    assert stored == outbound_stream.Outbound(b"epoch--1", 3, 0, 2, b"d" * 32)
 
 
 # --- The clock of a batch.
@@ -792,7 +782,7 @@ def test_a_full_hello_still_names_the_peers_own_newest_event(
         events = [each.write("a", text) for text in ("x" if each is peer else "xyz")]
         receive(node, site, batch(site, *events))
     node.write("a", "z")
-    monkeypatch.setattr(links, "MAX_HLC_SITES", 2)
+    monkeypatch.setattr(session_setup, "MAX_HLC_SITES", 2)
     assert {site for site, _ in open_link(node.context, PEER, PATH).max_hlc} == {node.site, PEER}
 
 

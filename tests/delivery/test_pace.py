@@ -7,7 +7,7 @@ from collections import deque
 import pytest
 
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
-from meshnode.sync.pace import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, Pace
+from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, Pace
 
 JOB_MS = 2  # milliseconds that a transaction takes besides its events
 

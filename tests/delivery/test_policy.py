@@ -9,24 +9,25 @@ from typing import Any
 import pytest
 from support.pair import MESH_ID, NOTES, Node, Stopped, Wire, mesh, settle
 
-from meshnode.engine import backfill, outbox
-from meshnode.engine.commit import commit_events
-from meshnode.engine.forget import forget
-from meshnode.engine.links import open_link
-from meshnode.engine.offer import Filter
-from meshnode.engine.verify import verify_untrusted
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.signature_verification import verify_untrusted
+from meshnode.engine.delivery import backfill, outbox
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import NotFoundError
+from meshnode.features.retention.erasure import forget
 from meshnode.limits import SKEW_MS
-from meshnode.model.delivery import PATH
 from meshnode.model.event import author_event
-from meshnode.model.frames import FEATURE_COVERING, FEATURES, Batch, Watermarks
-from meshnode.model.frames_untrusted import decode_control_untrusted, decode_events_untrusted
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.policy import DAY_MS, TableClass
 from meshnode.model.scope import Scope
-from meshnode.store import offers, watermarks
-from meshnode.store.backlog import backlog
+from meshnode.store.delivery import offers
+from meshnode.store.delivery.backlog import backlog
+from meshnode.store.log import watermarks
 from meshnode.sync.effects import Advance, NewEpoch, SendControl, SendEvents
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frames import FEATURE_COVERING, FEATURES, Batch, Watermarks
+from meshnode.wire.stream_state import PATH
 
 OTHER = ("main", "other")
 

@@ -15,10 +15,10 @@ from support.pair import Node, Stopped, Wire, mesh, settle
 from support.records import founding, vouch
 
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.model.frames import FEATURES
 from meshnode.model.hlc import Hlc
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.sender import WATERMARKS_MS
+from meshnode.wire.frames import FEATURES
 
 PAIRS = ((0, 1), (1, 2), (0, 2))
 ACTIONS = st.one_of(

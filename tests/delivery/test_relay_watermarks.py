@@ -9,12 +9,16 @@ import pytest
 from support.pair import Node, Wire, mesh, settle
 from support.records import founding, sealed, site_key, vouch
 
-from meshnode.engine import inbox, links
-from meshnode.engine.registry import TableSpec, register
+from meshnode.engine.delivery import inbox, session_setup
+from meshnode.engine.schema.registry import TableSpec, register
 from meshnode.limits import GENESIS_REWIND_MS, QUIET_WATERMARKS_MS, SKEW_MS
-from meshnode.model.delivery import PATH, Adopt, Committed, Received, Told
 from meshnode.model.event import Event
-from meshnode.model.frames import (
+from meshnode.model.hlc import Hlc
+from meshnode.model.record import Retirement
+from meshnode.model.scope import Scope
+from meshnode.store.log import history_requests, watermarks
+from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, HeardWatermarks
+from meshnode.wire.frames import (
     FEATURES,
     WHAT_SITE,
     WHAT_TABLE,
@@ -27,11 +31,7 @@ from meshnode.model.frames import (
     digest,
     encode_frame,
 )
-from meshnode.model.hlc import Hlc
-from meshnode.model.record import Retirement
-from meshnode.model.scope import Scope
-from meshnode.store import history, watermarks
-from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, HeardWatermarks
+from meshnode.wire.stream_state import PATH, Adopt, Committed, Received, Told
 
 RELAY, AUTHOR = site_key(2), site_key(3)
 EPOCH = b"relay-ep"
@@ -92,7 +92,7 @@ def mark(node: Node, site: bytes = AUTHOR.site, table: str = "notes") -> Hlc | N
 def ask(node: Node, request: Request) -> None:
     with node.context.transaction() as tx:
         number = node.context.sites.number(tx, RELAY.site)
-        history.add_request(tx, request.id, number, encode_frame(request))
+        history_requests.add_request(tx, request.id, number, encode_frame(request))
 
 
 @pytest.mark.parametrize(("features", "told_within_ms"), [((), 2_000), (FEATURES, QUIET_WATERMARKS_MS)])
@@ -164,7 +164,7 @@ def test_what_a_peer_gets_of_a_lost_history_while_it_answers_comes_back_too(tmp_
 def test_who_asks_for_its_own_history_claims_none_of_it_until_the_answer_or_the_retirement(tmp_path: Path) -> None:
     node, peer, liar = mesh(tmp_path, 3)
     written = node.write("a", "x")
-    links.ask_own_history(node.context, liar.site, PATH)
+    session_setup.ask_own_history(node.context, liar.site, PATH)
     wire = Wire(node, peer)
     wire.settle()
     assert node.rows() == peer.rows()

@@ -12,11 +12,11 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 from support.pair import Wire, mesh, settle
 
-from meshnode.model.frames import FEATURE_LIVE
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store.watermarks import all_watermarks
+from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.sender import WATERMARKS_MS
+from meshnode.wire.frames import FEATURE_LIVE
 
 SCOPES = (Scope(), Scope(("*.*", "!main.notes")))
 MEMORY = Path("/dev/shm")  # where there is one: each case makes databases

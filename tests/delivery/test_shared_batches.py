@@ -11,14 +11,14 @@ import pytest
 from support.pair import Node, mesh
 from support.records import site_key
 
-from meshnode.engine import outbox
-from meshnode.engine.forget import forget
-from meshnode.engine.offer import Filter
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.peer_filter import Filter
 from meshnode.errors import CorruptStateError
-from meshnode.model.delivery import PATH, Advanced
-from meshnode.model.frames import FEATURE_DEFLATE, FEATURE_OFFER, Batch
-from meshnode.model.frames_untrusted import decode_events_untrusted
-from meshnode.store import offers
+from meshnode.features.retention.erasure import forget
+from meshnode.store.delivery import offers
+from meshnode.wire.frame_decoder import decode_events_untrusted
+from meshnode.wire.frames import FEATURE_DEFLATE, FEATURE_OFFER, Batch
+from meshnode.wire.stream_state import PATH, Advanced
 
 FEATURES = frozenset({FEATURE_DEFLATE, FEATURE_OFFER})
 ONE, OTHER = site_key(2).site, site_key(3).site

@@ -11,8 +11,13 @@ import pytest
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode
 from meshnode.limits import IDLE_WATERMARKS_MS, LINKED_SITES, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
-from meshnode.model.delivery import Advanced, LinkState, OutboundStream, Settlement, Staged, StagedFrame
-from meshnode.model.frames import (
+from meshnode.model.hlc import Hlc
+from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
+from meshnode.sync.handshake import Greeting
+from meshnode.sync.offer_delay import EVERYTHING
+from meshnode.sync.session import Session
+from meshnode.wire.frame_decoder import decode_control_untrusted
+from meshnode.wire.frames import (
     FEATURES,
     Ack,
     Batch,
@@ -26,12 +31,7 @@ from meshnode.model.frames import (
     digest,
     encode_frame,
 )
-from meshnode.model.frames_untrusted import decode_control_untrusted
-from meshnode.model.hlc import Hlc
-from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
-from meshnode.sync.greeting import Greeting
-from meshnode.sync.session import Session
-from meshnode.sync.waiting import EVERYTHING
+from meshnode.wire.stream_state import Advanced, LinkState, OutboundStream, Settlement, Staged, StagedFrame
 
 NOW = 1_800_000_000_000
 OWN, PEER, THIRD, FOURTH = b"o" * 16, b"p" * 16, b"t" * 16, b"u" * 16

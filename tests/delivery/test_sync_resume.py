@@ -5,9 +5,9 @@ from __future__ import annotations
 import pytest
 
 from meshnode.limits import GENESIS_REWIND_MS
-from meshnode.model.delivery import Replaced, Staged
-from meshnode.model.frames import Inbound
 from meshnode.sync.resume import rewind_wait_ms, same_stream
+from meshnode.wire.frames import Inbound
+from meshnode.wire.stream_state import Replaced, Staged
 
 EPOCH, OTHER = b"e" * 8, b"o" * 8
 SETTLED, ONE, TWO = b"s" * 32, b"1" * 32, b"2" * 32

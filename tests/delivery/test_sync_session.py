@@ -23,38 +23,6 @@ from meshnode.limits import (
     SKEW_MS,
     WINDOW_FRAMES,
 )
-from meshnode.model.delivery import (
-    Adopt,
-    Advanced,
-    Committed,
-    InboundStream,
-    LinkState,
-    OutboundStream,
-    Settlement,
-    Staged,
-    StagedFrame,
-    StoredAck,
-    Told,
-)
-from meshnode.model.frames import (
-    Ack,
-    After,
-    Batch,
-    Bye,
-    Frame,
-    Hello,
-    Inbound,
-    Introduce,
-    Live,
-    Nak,
-    Open,
-    Request,
-    WatermarkEntry,
-    Watermarks,
-    digest,
-    encode_frame,
-)
-from meshnode.model.frames_untrusted import decode_control_untrusted, decode_events_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.sync.effects import (
     Advance,
@@ -73,8 +41,40 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.greeting import Greeting
+from meshnode.sync.handshake import Greeting
 from meshnode.sync.session import Session
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
+from meshnode.wire.frames import (
+    Ack,
+    After,
+    Batch,
+    Bye,
+    Frame,
+    Hello,
+    Inbound,
+    Introduce,
+    Live,
+    Nak,
+    Open,
+    Request,
+    WatermarkEntry,
+    Watermarks,
+    digest,
+    encode_frame,
+)
+from meshnode.wire.stream_state import (
+    Adopt,
+    Advanced,
+    Committed,
+    InboundStream,
+    LinkState,
+    OutboundStream,
+    Settlement,
+    Staged,
+    StagedFrame,
+    StoredAck,
+    Told,
+)
 
 NOW = 1_800_000_000_000
 OWN, PEER, THIRD = b"o" * 16, b"p" * 16, b"t" * 16

@@ -8,19 +8,19 @@ import pytest
 from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
-from meshnode.engine.links import open_link
-from meshnode.engine.offer import Filter
-from meshnode.engine.outbox import stream_of
-from meshnode.engine.syncstate import SyncState, sync_state
+from meshnode.engine.delivery.outbox import stream_of
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.session_setup import open_link
+from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import CorruptStateError
 from meshnode.limits import CYCLE_MS, SKEW_MS
-from meshnode.model.delivery import PATH
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
-from meshnode.store import delivery, reoffers
-from meshnode.store.backfills import Wanted
+from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.delivery.backfills import Wanted
 from meshnode.sync.effects import NewEpoch
+from meshnode.wire.stream_state import PATH
 
 OTHER = ("main", "other")
 
@@ -70,7 +70,7 @@ def test_frames_in_flight_are_named_with_what_they_carry_and_how_often_they_were
     wire = Wire(left, right)
     until_staged(wire, 1)
     (records,) = state(left, right).staged
-    assert (records.no, records.kind, records.items, records.attempts) == (1, delivery.RECORDS, 3, 0)
+    assert (records.no, records.kind, records.items, records.attempts) == (1, outbound_stream.RECORDS, 3, 0)
     wire.settle()
     wire.cut()
     left.write("n1", "x")
@@ -82,7 +82,7 @@ def test_frames_in_flight_are_named_with_what_they_carry_and_how_often_they_were
                 step()
         wire.cut()
         (events,) = state(left, right).staged
-        assert (events.no, events.kind, events.items, events.attempts) == (2, delivery.EVENTS, 1, attempts)
+        assert (events.no, events.kind, events.items, events.attempts) == (2, outbound_stream.EVENTS, 1, attempts)
         assert events.bytes > 100
     Wire(left, right).settle()
     seen = state(left, right)
@@ -112,7 +112,7 @@ def test_requests_reoffers_and_backfills_are_shown(pair: tuple[Node, Node]) -> N
     (asked,) = state(right, left).asked
     assert (asked.what, asked.schema, asked.table, asked.covering) == ("table", *NOTES, True)
     with left.context.transaction() as tx:
-        reoffers.add_answer(tx, stream_of(left.context, tx, right.site, PATH), b"01234567")
+        resend_queue.add_answer(tx, stream_of(left.context, tx, right.site, PATH), b"01234567")
     assert list(state(left, right).unanswered) == [b"01234567"]
 
 
@@ -309,7 +309,7 @@ def test_staged_frames_of_an_earlier_format_are_staged_again_from_the_settled_cu
     until_staged(wire, 1)
     wire.cut()
     before = left.query("SELECT epoch, cursor FROM meshnode_outbound")[0]
-    monkeypatch.setattr(delivery, "FRAME_FORMAT", 2)
+    monkeypatch.setattr(outbound_stream, "FRAME_FORMAT", 2)
     left.crash()
     wire = Wire(left, right)
     assert state(left, right).staged == []

@@ -1,4 +1,4 @@
-"""What acks tell of our own events: by when a peer had them, and what stays unknown (`model/taken.py`)."""
+"""What acks tell of our own events: by when a peer had them, and what stays unknown (`model/ack_ranges.py`)."""
 
 from __future__ import annotations
 
@@ -7,15 +7,15 @@ from random import Random
 
 from support.pair import Node, Wire, mesh
 
-from meshnode.engine import outbox
-from meshnode.engine.links import open_link
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.session_setup import open_link
 from meshnode.limits import TAKEN_RANGES
-from meshnode.model.delivery import PATH
-from meshnode.model.frames import Request
+from meshnode.model.ack_ranges import AGAIN, LIVE, MERGED, ORDERED, SENT, Taken, first_taken, pruned, taken_by, was_sent
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
-from meshnode.model.taken import AGAIN, LIVE, MERGED, ORDERED, SENT, Taken, first_taken, pruned, taken_by, was_sent
-from meshnode.store import taken
+from meshnode.store.delivery import ack_history
+from meshnode.wire.frames import Request
+from meshnode.wire.stream_state import PATH
 
 
 def at(clock: int) -> Hlc:
@@ -24,7 +24,7 @@ def at(clock: int) -> Hlc:
 
 def ranges(node: Node, peer: Node) -> list[Taken]:
     with node.context.transaction() as tx:
-        return taken.of_peer(tx, node.context.sites.number(tx, peer.site))
+        return ack_history.of_peer(tx, node.context.sites.number(tx, peer.site))
 
 
 def test_the_earliest_ack_counts_and_silence_is_no_ack() -> None:

@@ -12,17 +12,18 @@ from support.pair import Node, mesh
 from support.records import site_key
 
 from meshnode import limits
-from meshnode.engine import told as keeping
-from meshnode.engine.told import keep_told_untrusted
-from meshnode.model.delivery import GroupName, Told
-from meshnode.model.frames import After, WatermarkEntry, Watermarks
+from meshnode.engine.delivery import watermark_reports
+from meshnode.engine.delivery.watermark_reports import keep_told_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store import peers, schema, told
-from meshnode.store.database import Database
-from meshnode.store.peers import PeerRow
+from meshnode.store.delivery import peer_watermarks, peers
+from meshnode.store.delivery.peers import PeerRow
+from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.database import Database
 from meshnode.sync import watermarks
 from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, HeardWatermarks
+from meshnode.wire.frames import After, WatermarkEntry, Watermarks
+from meshnode.wire.stream_state import GroupName, Told
 
 PEER, OTHER, STRANGER = site_key(2).site, site_key(3).site, site_key(9).site
 EPOCH = bytes(8)
@@ -48,7 +49,7 @@ def keep(node: Node, words: Mapping[GroupName, Told], *, peer: bytes = PEER, ane
 
 def kept(node: Node, peer: bytes = PEER) -> dict[GroupName, Told]:
     with node.context.transaction() as tx:
-        return told.of_peer(tx, peer)
+        return peer_watermarks.of_peer(tx, peer)
 
 
 def test_it_outlives_a_restart_and_stays_apart_by_peer(node: Node) -> None:
@@ -77,7 +78,7 @@ def test_groups_of_sites_that_are_no_members_are_not_kept(node: Node) -> None:
 
 
 def test_invented_tables_are_bounded_per_peer_and_author(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(keeping, "UNKNOWN_GROUPS_PER_SITE", 3)
+    monkeypatch.setattr(watermark_reports, "UNKNOWN_GROUPS_PER_SITE", 3)
     keep(node, {group(f"u{number}"): at(1) for number in range(5)})
     keep(node, {group(f"v{number}"): at(1) for number in range(5)} | {group("u1"): at(2), group(): at(3)})
     assert kept(node) == {group("u0"): at(1), group("u1"): at(2), group("u2"): at(1), group(): at(3)}
@@ -130,13 +131,17 @@ def test_what_a_peer_wants_is_kept_with_what_it_said(node: Node) -> None:
 def test_a_database_of_the_format_before_is_brought_up(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as old:
-        old.executescript(schema.MIGRATIONS[0])
+        old.executescript(migrations.MIGRATIONS[0])
         old.execute("INSERT INTO meshnode_meta VALUES ('format', 1)")
         old.execute("INSERT INTO meshnode_peers VALUES (?, 'lap', 'test', 5, 0)", (PEER,))
     row = PeerRow(PEER, "lap", "test", 5, 0)
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
-        schema.migrate(tx)
-        schema.check_readable(tx)
-        assert (told.of_peer(tx, PEER), peers.scope_of(tx, PEER), peers.all_heard(tx)) == ({}, Scope(), {PEER: row})
+        migrations.migrate(tx)
+        migrations.check_readable(tx)
+        assert (peer_watermarks.of_peer(tx, PEER), peers.scope_of(tx, PEER), peers.all_heard(tx)) == (
+            {},
+            Scope(),
+            {PEER: row},
+        )
     database.close()

@@ -6,8 +6,8 @@ from pathlib import Path
 
 from support.pair import Node, Wire, mesh
 
-from meshnode.engine import growth
-from meshnode.engine.registry import TableSpec, register
+from meshnode.engine.schema import schema_changes
+from meshnode.engine.schema.registry import TableSpec, register
 
 
 def add_notes(node: Node, key: str) -> None:
@@ -17,13 +17,13 @@ def add_notes(node: Node, key: str) -> None:
 
 def follow_schema(node: Node) -> None:
     node.context.transact(lambda _tx: None)
-    while node.context.transact(lambda tx: growth.step(node.context, tx)):
+    while node.context.transact(lambda tx: schema_changes.step(node.context, tx)):
         pass
 
 
 def test_what_names_a_row_once_its_table_has_the_right_key_reaches_those_behind(tmp_path: Path) -> None:
     author, relay, last = mesh(tmp_path, 3, tables=False)
-    relay.context.on_schema_change = lambda tx: growth.look(relay.context, tx)
+    relay.context.on_schema_change = lambda tx: schema_changes.look(relay.context, tx)
     for node in (author, last):
         add_notes(node, "id")
     author.write("n", "x")

@@ -9,12 +9,18 @@ import pytest
 from support.pair import Node, Wire, mesh
 from support.records import site_key
 
-from meshnode.engine import inbox, judge, progress
-from meshnode.engine.registry import TableSpec, register
+from meshnode.engine.apply import validation, watermark_tracker
+from meshnode.engine.delivery import inbox
+from meshnode.engine.schema.registry import TableSpec, register
 from meshnode.limits import REJECTED_PER_GROUP, SKEW_MS
-from meshnode.model.delivery import PATH, Adopt, Received
 from meshnode.model.event import Event
-from meshnode.model.frames import (
+from meshnode.model.hlc import Hlc
+from meshnode.model.scope import Scope
+from meshnode.store.delivery import backlog
+from meshnode.store.log import history_requests, stalled_groups, watermarks
+from meshnode.store.log.stalled_groups import HELD, HOLE, REJECTED
+from meshnode.sync.effects import Notice
+from meshnode.wire.frames import (
     WHAT_SITE,
     WHAT_TABLE,
     After,
@@ -26,11 +32,7 @@ from meshnode.model.frames import (
     digest,
     encode_frame,
 )
-from meshnode.model.hlc import Hlc
-from meshnode.model.scope import Scope
-from meshnode.store import backlog, history, lagging, watermarks
-from meshnode.store.lagging import HELD, HOLE, REJECTED
-from meshnode.sync.effects import Notice
+from meshnode.wire.stream_state import PATH, Adopt, Received
 
 EPOCH = b"an epoch"
 
@@ -56,7 +58,7 @@ def mark(node: Node, author: Node, table: str = "notes") -> Hlc | None:
 def reasons(node: Node) -> list[tuple[str, str]]:
     """Tables in which the node says that it is behind, and why."""
     with node.context.transaction() as tx:
-        return [(each.group[2], each.reason) for each in lagging.lagging(tx, node.site)]
+        return [(each.group[2], each.reason) for each in stalled_groups.lagging(tx, node.site)]
 
 
 def written(author: Node, ms: int, table: str = "notes") -> Event:
@@ -101,7 +103,7 @@ def test_holes_are_looked_for_among_the_latest_events_of_a_site(
     add_table(here, "other")
     receive(here, author, batch(7, written(author, 7, "other"), written(author, 8)), adopt=Adopt(EPOCH, 7))
     assert reasons(here) == [("notes", HOLE), ("other", HOLE)]
-    monkeypatch.setattr(lagging, "LATEST_LOOKED_AT", 1)
+    monkeypatch.setattr(stalled_groups, "LATEST_LOOKED_AT", 1)
     assert reasons(here) == [("notes", HOLE)]
 
 
@@ -118,7 +120,7 @@ def test_what_the_author_was_asked_to_send_again_is_a_hole_until_it_answered(
 ) -> None:
     asked = REQUESTS[kind]
     with here.context.transaction() as tx:
-        history.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
+        history_requests.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
     early, late, later = (written(author, ms) for ms in (1, 5, 6))
     receive(here, author, batch(1, late), adopt=Adopt(EPOCH, 1))
     assert (mark(here, author), reasons(here)) == (None, [("notes", HOLE)])
@@ -150,7 +152,7 @@ def test_a_scope_that_widens_claims_nothing_before_what_was_skipped_is_here(tmp_
 def test_what_was_rejected_of_a_group_without_a_row_is_remembered_for_the_site(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(progress, "UNKNOWN_GROUPS_PER_SITE", 1)
+    monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 1)
     first, lost, late = written(author, 1, "one"), written(author, 2, "two"), written(author, 3, "two")
     receive(here, author, batch(1, first, lost), adopt=Adopt(EPOCH, 1))
     assert reasons(here) == [("*", REJECTED), ("one", HELD)]
@@ -168,7 +170,7 @@ def test_what_was_rejected_of_a_group_without_a_row_is_remembered_for_the_site(
 def test_a_group_that_claimed_something_goes_on_while_others_have_no_row(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(progress, "UNKNOWN_GROUPS_PER_SITE", 0)
+    monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 0)
     early, lost, late = written(author, 1), written(author, 2, "two"), written(author, 3)
     receive(here, author, batch(1, early), adopt=Adopt(EPOCH, 1))
     receive(here, author, batch(2, lost, late))
@@ -219,7 +221,7 @@ def test_events_that_are_over_quota_and_held_keep_it_below_too(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fits, over = written(author, 1, "later"), written(author, 2, "later")
-    monkeypatch.setattr(judge, "HELD_BYTES_PER_SITE", len(fits.data))
+    monkeypatch.setattr(validation, "HELD_BYTES_PER_SITE", len(fits.data))
     receive(here, author, batch(1, fits, over), adopt=Adopt(EPOCH, 1))
     add_table(here, "later")
     assert (mark(here, author, "later"), reasons(here)) == (None, [("later", REJECTED)])

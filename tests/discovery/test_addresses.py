@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meshnode.errors import UsageError
 from meshnode.limits import ADDRESSES_PER_SITE, HOSTS_PER_ANNOUNCEMENT
-from meshnode.net.addresses import (
+from meshnode.net.host.addresses import (
     Address,
     announced_addresses,
     dialable_untrusted,
@@ -18,7 +18,7 @@ from meshnode.net.addresses import (
     is_own,
     parse_address,
 )
-from meshnode.net.interfaces import Interface
+from meshnode.net.host.interfaces import Interface
 
 
 def interface(name: str, index: int, *addresses: str) -> Interface:

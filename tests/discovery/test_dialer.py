@@ -7,11 +7,11 @@ import contextlib
 from collections.abc import AsyncIterator, Callable
 
 from meshnode.errors import CloseCode, TransportError
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_state import Attempt, DialPolicy
+from meshnode.features.discovery.dialer import Dialer
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.addresses import Address
-from meshnode.node.dialer import Dialer
-from meshnode.node.dialing import DialPlan
-from meshnode.node.dialtarget import Attempt, DialPolicy
+from meshnode.net.host.addresses import Address
 
 OWN, PEER = b"\x01" * 16, b"\x02" * 16
 DEAD, SLOW, LIVE = Address("10.0.0.1", 1), Address("10.0.0.2", 1), Address("10.0.0.3", 1)

@@ -10,11 +10,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import CloseCode
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_state import LASTING, Attempt, Dialing, DialPolicy
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.addresses import Address
-from meshnode.node.dialing import DialPlan
-from meshnode.node.dialreason import Dialing
-from meshnode.node.dialtarget import LASTING, Attempt, DialPolicy
+from meshnode.net.host.addresses import Address
 
 SMALL, OWN, LARGE = b"\x01" * 16, b"\x02" * 16, b"\x03" * 16
 HERE, THERE = Address("10.0.0.1", 4747), Address("10.0.0.2", 4747)

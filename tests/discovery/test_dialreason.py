@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 
 from meshnode.errors import CloseCode
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_state import Attempt, Dialing, DialPolicy, DialReason, Target
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.addresses import Address
-from meshnode.node.dialing import DialPlan
-from meshnode.node.dialreason import Dialing, DialReason
-from meshnode.node.dialtarget import Attempt, DialPolicy, Target
+from meshnode.net.host.addresses import Address
 
 SMALL, OWN, LARGE, OTHER = b"\x01" * 16, b"\x02" * 16, b"\x03" * 16, b"\x04" * 16
 HERE, THERE = Address("10.0.0.1", 4747), Address("10.0.0.2", 4747)

@@ -12,12 +12,12 @@ from support.lan import Lan, lan_available
 from support.quic import PATIENCE_S
 from support.virtual_time import run_virtually
 
+from meshnode.features.discovery.liveness_probe import Doubts, elsewhere
 from meshnode.limits import LINK_ANSWER_S, LINK_DOUBT_S
-from meshnode.net.addresses import Address
-from meshnode.net.changes import LOOK_S, SLEPT_S, TRUSTED_S, KernelNews, Look, Remembered, changed
-from meshnode.net.interfaces import Interface
-from meshnode.net.link import Link
-from meshnode.node.doubting import Doubts, elsewhere
+from meshnode.net.host.addresses import Address
+from meshnode.net.host.interfaces import Interface
+from meshnode.net.host.network_changes import LOOK_S, SLEPT_S, TRUSTED_S, KernelNews, Look, Remembered, changed
+from meshnode.net.quic.link import Link
 
 SITE = b"\x01" * 16
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%3", 4747)

@@ -13,14 +13,14 @@ from support.announcer import MESH_ID, site_key
 
 from meshnode import Config
 from meshnode.errors import TransportError
+from meshnode.features.discovery import peer_discovery
+from meshnode.features.discovery.peer_discovery import Finder
+from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import LINK_ANSWER_S, LINK_SILENT_S
-from meshnode.net.adapters import local_interfaces
-from meshnode.net.addresses import Address
-from meshnode.net.interfaces import Selection
-from meshnode.net.sightings import Sighting
-from meshnode.node import finding
-from meshnode.node.finding import Finder
-from meshnode.node.settings import NetworkSettings
+from meshnode.net.host.adapters import local_interfaces
+from meshnode.net.host.addresses import Address
+from meshnode.net.host.interfaces import Selection
+from meshnode.net.mdns.announcement_cache import Sighting
 
 OWN, PEER = site_key(1), site_key(2)
 OLD, NEW = Address("10.0.0.2", 4747), Address("10.0.0.3", 4747)
@@ -94,7 +94,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
 
 @pytest.mark.parametrize("news", ["start", "address", "network", "silence"])
 async def test_a_dead_link_is_dialed_beside_after_the_news(news: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(finding, "LOOK_S", 0.01)
+    monkeypatch.setattr(peer_discovery, "LOOK_S", 0.01)
     async with running(answers=False) as rig:
         await asyncio.sleep(0)  # the watch took its first look
         if news == "network":
@@ -123,7 +123,7 @@ async def test_a_machine_that_does_not_tell_of_its_interfaces_is_looked_at_again
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As where no file is free for a moment: whatever changed meanwhile shows afterwards."""
-    monkeypatch.setattr(finding, "LOOK_S", 0.01)
+    monkeypatch.setattr(peer_discovery, "LOOK_S", 0.01)
     async with running(answers=True) as rig:
         await asyncio.sleep(0)  # the watch took its first look
         refused = asyncio.Event()

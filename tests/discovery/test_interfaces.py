@@ -9,9 +9,9 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import TransportError
-from meshnode.net import adapters
-from meshnode.net.adapters import linux_device, local_interfaces, loopback_selection, selection_at
-from meshnode.net.interfaces import ALLOW, DENY, UNKNOWN, Device, Interface, Rules, Selection, select, virtual
+from meshnode.net.host import adapters
+from meshnode.net.host.adapters import linux_device, local_interfaces, loopback_selection, selection_at
+from meshnode.net.host.interfaces import ALLOW, DENY, UNKNOWN, Device, Interface, Rules, Selection, select, virtual
 
 CARD, TUNNEL = Device(card=True), Device(tunnel=True)
 

@@ -14,7 +14,7 @@ from support.launch import event
 from support.launch import launch as start
 from support.lines import Lines
 
-from meshnode.net.mdns import ONLY_LOOPBACK
+from meshnode.net.mdns.discovery import ONLY_LOOPBACK
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

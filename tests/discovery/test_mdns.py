@@ -19,17 +19,17 @@ from zeroconf.asyncio import AsyncServiceInfo, AsyncZeroconf
 
 from meshnode.errors import UsageError
 from meshnode.limits import MULTICAST_INTERFACES, REFUSED_ANNOUNCEMENTS, RESOLVES_AT_ONCE, SEEN_SITES
-from meshnode.net.adapters import local_interfaces
-from meshnode.net.announcement import attestation_opener
-from meshnode.net.interfaces import Interface, Rules, Selection, select
-from meshnode.net.mdns import ONLY_LOOPBACK, UNHEARD, Discovery
-from meshnode.net.multicast import Paths, multicast_paths
-from meshnode.net.pace import DiscoveryState, Pace
-from meshnode.net.responder import LABEL_BYTES, SERVICE_TYPE, Resolved, Responder, Service, instance_label
-from meshnode.net.seen import Standing
-from meshnode.net.sightings import Sighting
-from meshnode.net.wifi import Network, Wifi, WifiPolicy
-from meshnode.net.wifi_guard import WifiGuard
+from meshnode.net.host.adapters import local_interfaces
+from meshnode.net.host.interfaces import Interface, Rules, Selection, select
+from meshnode.net.host.wifi_guard import WifiGuard
+from meshnode.net.host.wifi_policy import Network, Wifi, WifiPolicy
+from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_status import Standing
+from meshnode.net.mdns.discovery import ONLY_LOOPBACK, UNHEARD, Discovery
+from meshnode.net.mdns.multicast import Paths, multicast_paths
+from meshnode.net.mdns.responder import LABEL_BYTES, SERVICE_TYPE, Resolved, Responder, Service, instance_label
+from meshnode.net.mdns.timing import DiscoveryState, Pace
 
 LIMIT_S = 5.0
 (LOOPBACK,) = (one for one in local_interfaces() if one.loopback)

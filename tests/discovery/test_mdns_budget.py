@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from meshnode.net.mdns_budget import BURST_S, CORE, HOST, HOSTS, Budget, Paced
+from meshnode.net.mdns.rate_limit import BURST_S, CORE, HOST, HOSTS, Budget, Paced
 
 WORK_S = 0.001  # of one datagram
 

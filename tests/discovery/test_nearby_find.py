@@ -7,10 +7,10 @@ import asyncio
 import pytest
 
 from meshnode.errors import PairingError, UsageError
-from meshnode.net.sightings import Sighting
-from meshnode.node import nearby_join
-from meshnode.node.config import Config
-from meshnode.node.nearby_join import Nearby
+from meshnode.features.pairing import nearby_guest
+from meshnode.features.pairing.nearby_guest import Nearby
+from meshnode.home.config import Config
+from meshnode.net.mdns.announcement_cache import Sighting
 
 ONE, TWO = b"\x01" * 16, b"\x02" * 16
 
@@ -21,7 +21,7 @@ def seen(site: bytes, name: str, port: int = 4748) -> Sighting:
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_join, "SETTLE_S", 0.05)
+    monkeypatch.setattr(nearby_guest, "SETTLE_S", 0.05)
 
 
 async def test_a_name_in_any_case_a_short_id_or_a_site_id(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -46,7 +46,7 @@ async def test_two_of_one_name_are_told_apart_by_their_ids() -> None:
 
 
 async def test_a_second_one_that_shows_just_after_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_join, "SETTLE_S", 5.0)
+    monkeypatch.setattr(nearby_guest, "SETTLE_S", 5.0)
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
     finding = asyncio.create_task(nearby.find("desk", 5.0))

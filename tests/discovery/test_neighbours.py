@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from support.laws import law
 
 from meshnode.errors import CloseCode
-from meshnode.net.addresses import Address
-from meshnode.net.neighbours import beside, surplus, too_many
-from meshnode.node.dialing import DialPlan
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.net.host.addresses import Address
+from meshnode.net.quic.topology import beside, surplus, too_many
 
 SITES = [bytes([number]) * 16 for number in range(1, 8)]
 A, B, C, D, E, F, G = SITES

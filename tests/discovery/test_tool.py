@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import TransportError
-from meshnode.net.tool import run_tool
+from meshnode.net.host.system_commands import run_tool
 
 
 @pytest.fixture

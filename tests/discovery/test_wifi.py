@@ -9,8 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import TransportError
-from meshnode.net import wifi_linux, wifi_macos, wifi_windows
-from meshnode.net.wifi import Network, Unknown, Wifi, WifiPolicy, Wired, refusals, shown
+from meshnode.net.host import wifi_linux, wifi_macos, wifi_windows
+from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, refusals, shown
 
 TRUSTED = frozenset({b"Home Wi-Fi", "Büro".encode()})
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=TRUSTED)

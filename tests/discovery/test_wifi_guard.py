@@ -8,12 +8,12 @@ from ipaddress import IPv4Interface
 import pytest
 
 from meshnode.limits import WIFI_LOOK_S
-from meshnode.net.interfaces import Interface
-from meshnode.net.wifi import Network, Unknown, Wifi, WifiPolicy, Wired
-from meshnode.net.wifi_guard import Quiet, WifiGuard, platform_reader
-from meshnode.net.wifi_linux import read_linux
-from meshnode.net.wifi_macos import read_macos
-from meshnode.net.wifi_windows import read_windows
+from meshnode.net.host.interfaces import Interface
+from meshnode.net.host.wifi_guard import Quiet, WifiGuard, platform_reader
+from meshnode.net.host.wifi_linux import read_linux
+from meshnode.net.host.wifi_macos import read_macos
+from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired
+from meshnode.net.host.wifi_windows import read_windows
 
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({b"Home"}))
 LOOPBACK = Interface("lo", 1, (IPv4Interface("127.0.0.1/8"),))

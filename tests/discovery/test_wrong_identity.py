@@ -8,9 +8,9 @@ from contextlib import suppress
 import pytest
 from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, Station, station
 
-from meshnode.net.addresses import Address
-from meshnode.node.dialer import Dialer
-from meshnode.node.dialing import DialPlan
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dialer import Dialer
+from meshnode.net.host.addresses import Address
 
 SLOWER_S = 60.0  # between two addresses: only a refusal may bring the next one on in time
 

@@ -9,14 +9,14 @@ from enum import Enum
 from pathlib import Path
 
 import meshnode
-from meshnode.cli.commands import all_commands, program
-from meshnode.cli.examples import examples_of
+from meshnode.cli.help.command_tree import all_commands, program
+from meshnode.cli.help.examples import examples_of
+from meshnode.cli.help.formatter import grouped
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
 from meshnode.cli.main import verbs
-from meshnode.cli.manual import grouped
-from meshnode.cli.notes import ENVIRONMENT, EXITS, FILES
-from meshnode.model.logevent import LogEvent
-from meshnode.node.config import SETTINGS
-from meshnode.node.configtext import value_text
+from meshnode.home.config import SETTINGS
+from meshnode.home.config_toml import value_text
+from meshnode.util.log_events import LogEvent
 
 ROOT = Path(__file__).parents[2]
 REFERENCE = ROOT / "docs" / "reference"

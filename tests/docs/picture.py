@@ -18,8 +18,8 @@ from xml.etree import ElementTree
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
-from meshnode.cli.demonstration.screen import Screen, summary
-from meshnode.cli.demonstration.story import Story
+from meshnode.cli.demo.scenario import Story
+from meshnode.cli.demo.screen import Screen, summary
 
 PICTURE = Path(__file__).parents[2] / "docs" / "images" / "demo.svg"
 COLUMNS = 92  # of the terminal

@@ -11,8 +11,8 @@ import pytest
 from support.manual import ROOT, anchors, prose, read
 
 from meshnode import Config, Node
-from meshnode.cli.commands import all_commands, program
-from meshnode.model import frames
+from meshnode.cli.help.command_tree import all_commands, program
+from meshnode.wire import frames
 
 PROTOCOL = "meshnode/PROTOCOL.md"
 MANUAL = sorted(f"docs/{path.name}" for path in ROOT.glob("docs/*.md"))

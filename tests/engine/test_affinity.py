@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshnode.store.affinity import affinity_of, key_survives, strict_accepts
+from meshnode.store.tables.affinity import affinity_of, key_survives, strict_accepts
 
 DECLARED = ["", "TEXT", "VARCHAR(20)", "INTEGER", "INT", "BIGINT", "REAL", "DOUBLE", "FLOAT", "NUMERIC", "DECIMAL(5,2)"]
 DECLARED += ["BLOB", "BOOLEAN", "DATE", "CHARINT", "FLOATING POINT", "STRING", "clob", "any"]

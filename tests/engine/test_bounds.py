@@ -9,10 +9,11 @@ from support.engines import PLAIN, Bench
 from support.records import site_key
 
 from meshnode import limits
-from meshnode.engine import judge, progress, retention
+from meshnode.engine.apply import validation, watermark_tracker
+from meshnode.features.retention import eviction
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store import changes, held, notices
+from meshnode.store.log import changes, held, notices
 
 
 def _watermark(bench: Bench, site: int, table: str = "t") -> Hlc | None:
@@ -77,7 +78,7 @@ def test_a_repeat_of_what_was_claimed_opens_nothing_though_it_was_taken_out(tmp_
     bench.engine.register_table(PLAIN)
     first, delete = bench.event(2, 5, {"id": 1}, {}), bench.event(2, 6, {"id": 1}, None)
     bench.deliver([first, delete])
-    sweep = retention.compaction(bench.engine.context, "main", "t")
+    sweep = eviction.compaction(bench.engine.context, "main", "t")
     while sweep.step():
         pass
     assert sweep.events == 1
@@ -119,7 +120,7 @@ def test_held_bytes_are_bounded_per_site(tmp_path: Path, monkeypatch: pytest.Mon
     events = [bench.event(2, n, {"id": n}, {"a": "x" * 200}, table="unknown") for n in range(4)]
     size = len(events[0].data)
     assert {len(event.data) for event in events} == {size}
-    monkeypatch.setattr(judge, "HELD_BYTES_PER_SITE", 2 * size)
+    monkeypatch.setattr(validation, "HELD_BYTES_PER_SITE", 2 * size)
     assert bench.deliver(events[:3]) == ["held", "held", "rejected:quota"]
     assert bench.deliver(events[1:]) == ["duplicate", "rejected:quota", "rejected:quota"]
     assert bench.deliver([bench.event(3, 1, {"id": 1}, {}, table="unknown")]) == ["held"]
@@ -130,7 +131,7 @@ def test_held_bytes_are_bounded_per_site(tmp_path: Path, monkeypatch: pytest.Mon
 
 def test_groups_of_unknown_tables_are_bounded_per_site(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(tmp_path)
-    monkeypatch.setattr(progress, "UNKNOWN_GROUPS_PER_SITE", 3)
+    monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 3)
     events = [bench.event(2, n, {"id": 1}, {}, table=f"u{n}") for n in range(5)]
     assert bench.deliver(events) == ["held", "held", "held", "rejected:quota", "rejected:quota"]
     assert bench.deliver([bench.event(2, 9, {"id": 2}, {}, table="u0")]) == ["held"]

@@ -10,13 +10,13 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import takeback
-from meshnode.engine.check import check_store
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.standing import take_effect
+from meshnode.engine.members import purge
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
 from meshnode.model.hlc import Hlc
-from meshnode.store import history
-from meshnode.store.database import Tx
+from meshnode.store.log import history_requests
+from meshnode.store.sqlite.database import Tx
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
 
@@ -50,7 +50,7 @@ def judge(bench: Bench, cutoffs: dict[int, int]) -> None:
 def test_standing_that_returns_while_events_are_taken_back_leaves_no_row_on_an_event_that_is_gone(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(takeback, "STEPS_AT_ONCE", 0)
+    monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     kept, gone = bench.event(3, 1, {"id": 1}, {"a": "early"}), bench.event(3, 8, {"id": 2}, {"a": "late"})
@@ -59,12 +59,12 @@ def test_standing_that_returns_while_events_are_taken_back_leaves_no_row_on_an_e
     assert bench.engine.follow_schema()  # the event has left the log, its row stands
     number = bench.sql("SELECT no FROM meshnode_sites WHERE site = ?", site_key(3).site)[0][0]
     bench.sql("INSERT INTO meshnode_inbound (site_no, path, epoch, next, first) VALUES (?, 0, x'00', 2, 0)", number)
-    requests = len(bench.read(history.requests))
+    requests = len(bench.read(history_requests.requests))
     judge(bench, {})
     follow(bench)
     assert bench.sql("SELECT id, a FROM t") == [(1, "early")]
     assert differences(bench) == []
-    assert len(bench.read(history.requests)) > requests  # what was taken out is asked for again
+    assert len(bench.read(history_requests.requests)) > requests  # what was taken out is asked for again
     bench.deliver([gone])
     assert bench.sql("SELECT id, a FROM t ORDER BY id") == [(1, "early"), (2, "late")]
     assert differences(bench) == []

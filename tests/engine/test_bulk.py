@@ -12,10 +12,10 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.hlc import U64_MAX, Hlc, observe, observe_all
-from meshnode.store import bulk
-from meshnode.store.database import Tx, no_fault
+from meshnode.store.sqlite import bulk
+from meshnode.store.sqlite.database import Tx, no_fault
 
 CLOCKS = st.builds(Hlc, st.integers(0, 4), st.integers(0, 3) | st.integers(U64_MAX - 3, U64_MAX))
 

@@ -12,12 +12,13 @@ from typing import Any
 import pytest
 from support.engines import Bench
 
-from meshnode.engine.check import check_store
-from meshnode.engine.findings import Findings
-from meshnode.engine.forget import forget
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
+from meshnode.features.integrity.findings import Findings
+from meshnode.features.retention.erasure import forget
 from meshnode.model.event import Event
-from meshnode.store import capture, changes, log
+from meshnode.store.log import changes, event_log
+from meshnode.store.tables import capture_triggers
 
 T = TableSpec("main", "t")
 
@@ -42,7 +43,7 @@ def authored(bench: Bench, since: int = 0) -> list[tuple[dict[str, Any], dict[st
             "SELECT event FROM meshnode_log WHERE position > ? ORDER BY position", (since,)
         ).fetchall()
     )
-    events: list[Event] = [log.parse(data) for (data,) in found]
+    events: list[Event] = [event_log.parse(data) for (data,) in found]
     own = [event for event in events if event.site == bench.key.site]
     return [(dict(event.key or {}), None if event.columns is None else dict(event.columns)) for event in own]
 
@@ -188,7 +189,7 @@ def test_a_remote_change_in_between_does_not_swallow_the_local_one(tmp_path: Pat
 
 
 def test_a_local_write_by_the_node_comes_after_what_sql_said_before(tmp_path: Path) -> None:
-    from meshnode.engine.write import LocalChange
+    from meshnode.engine.apply.local_writes import LocalChange
 
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('x', 'old', 'old')")
@@ -262,7 +263,7 @@ def test_altered_while_the_node_is_away(change: str, tmp_path: Path) -> None:
         entry = bench.engine.context.tables.entry(tx, "main", "t")
         destination = bench.engine.context.destination(tx, entry)
         assert destination is not None
-        assert capture.is_watched(tx, destination)
+        assert capture_triggers.is_watched(tx, destination)
 
 
 def test_what_waits_to_be_signed_is_not_put_back_when_the_schema_changes(tmp_path: Path) -> None:

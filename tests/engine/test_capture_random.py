@@ -16,11 +16,11 @@ import pytest
 from support.engines import Bench
 from support.mesh_context import TestTime
 
-from meshnode.engine.check import check_store
-from meshnode.engine.findings import Findings
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
+from meshnode.features.integrity.findings import Findings
 from meshnode.model.event import Event
-from meshnode.store import log
+from meshnode.store.log import event_log
 
 TABLES = {
     "rowid": "CREATE TABLE t (id TEXT PRIMARY KEY, a, b INTEGER, c DEFAULT 'new')",
@@ -110,7 +110,7 @@ class Side:
     def events(self, since: int = 0) -> list[tuple[int, Event]]:
         with self.bench.engine.context.transaction() as tx:
             sql = "SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY position"
-            return [(at, log.parse(data)) for at, data in tx.execute(sql, (since,)).fetchall()]
+            return [(at, event_log.parse(data)) for at, data in tx.execute(sql, (since,)).fetchall()]
 
     def pay(self) -> None:
         """Everything is signed: each value that the application left is in an event."""

@@ -10,8 +10,8 @@ from hypothesis import example, given, settings
 from hypothesis import strategies as st
 from support.schema_changes import DISTURBING, FTS, STATEMENTS, TWIN, UNRELATED, T
 
-from meshnode.store.catalog import Catalog, read_now, same_tables
-from meshnode.store.database import Tx, no_fault
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables.catalog import Catalog, read_now, same_tables
 
 
 def prepared(t_last: bool) -> sqlite3.Connection:

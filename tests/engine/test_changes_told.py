@@ -14,15 +14,15 @@ from support.mirror import Mirror, as_rows, follow, told
 from support.records import site_key
 from test_taking_back import judge_anew, retired
 
-from meshnode.engine import retention
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.api.views.common import ChangeView
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.retention import eviction
+from meshnode.features.tables.change_cursor import begin
 from meshnode.model.hlc import Hlc
-from meshnode.node import reading
-from meshnode.node.following import begin
-from meshnode.node.views import ChangeView
-from meshnode.store import changes
-from meshnode.store.changes import RowChange
+from meshnode.runtime import row_queries
+from meshnode.store.log import changes
+from meshnode.store.log.changes import RowChange
 
 ROW = {"id": "x"}
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
@@ -38,7 +38,7 @@ def bench_with(folder: Path, sql: str = "", **more: Any) -> Bench:
 
 
 def evict_all(bench: Bench, before: int) -> None:
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(START_MS + before, 0), everything=True)
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + before, 0), everything=True)
     while sweep.step():
         pass
     sweep.finish()
@@ -283,7 +283,7 @@ def test_what_is_written_between_two_pages_of_rows_is_told_afterwards(tmp_path: 
     bench.deliver([bench.event(2, 3, {"id": 1}, None), bench.event(2, 3, {"id": 3}, {"a": None})])
     for change in following:
         mirror.take(change)
-    assert mirror.rows() == as_rows(bench.read(reading.row_page, "main", "t", 100, None))
+    assert mirror.rows() == as_rows(bench.read(row_queries.row_page, "main", "t", 100, None))
     assert change.seq == 7
 
 
@@ -330,7 +330,7 @@ def test_a_copy_kept_by_the_changes_alone_is_the_table(schema: str, seed: int, t
                 mirror.take(change)
                 since = change.seq
                 seen.add(change.op)
-            assert mirror.rows() == as_rows(bench.read(reading.row_page, "main", "t", 100, None))
+            assert mirror.rows() == as_rows(bench.read(row_queries.row_page, "main", "t", 100, None))
     usual = {"upsert", "delete", "resurrect"} | ({"taken-back"} if seed % 2 else set())
     assert seen >= usual | ({"withhold", "show"} if schema != "plain" else set())
 

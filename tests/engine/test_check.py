@@ -10,10 +10,10 @@ import pytest
 from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 
-from meshnode.engine import check as check_module
-from meshnode.engine.check import check_store
-from meshnode.engine.findings import DIFFERENCES_NAMED, Findings
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity import check as check_module
+from meshnode.features.integrity.check import check_store
+from meshnode.features.integrity.findings import DIFFERENCES_NAMED, Findings
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc
 

@@ -11,18 +11,18 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import retention
-from meshnode.engine.check import check_store
-from meshnode.engine.findings import Findings
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
+from meshnode.features.integrity.findings import Findings
+from meshnode.features.retention import eviction
 from meshnode.limits import SKEW_MS
+from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import short_text
-from meshnode.model.wording import clock_text
-from meshnode.store import watermarks
-from meshnode.store.database import Tx
-from meshnode.store.watermarks import Group
+from meshnode.store.log import watermarks
+from meshnode.store.log.watermarks import Group
+from meshnode.store.sqlite.database import Tx
 
 LATE = TableSpec("main", "late", {"id": ""}, {"a": ""})
 
@@ -139,7 +139,7 @@ def test_one_that_ends_at_no_event_of_the_log_is_taken_as_given(bench: Bench) ->
 
 def test_what_was_taken_out_on_purpose_is_taken_as_given(bench: Bench) -> None:
     bench.time.now_ms += 1000
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
     while sweep.step():
         pass
     sweep.finish()

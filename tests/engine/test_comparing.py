@@ -13,25 +13,26 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.codec import cbor
-from meshnode.engine import compare_side, retention
-from meshnode.engine.asking import ask_site
-from meshnode.engine.compare_side import send_again
-from meshnode.engine.compare_told import tell
-from meshnode.engine.forget import forget
-from meshnode.engine.outbox import stream_of
-from meshnode.engine.policy import classify, take_policy
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.core.backfill_requests import ask_site
+from meshnode.engine.delivery.outbox import stream_of
+from meshnode.engine.delivery.policy import classify, take_policy
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.reconcile import local_side
+from meshnode.features.reconcile.classification import Divergence, schema_note
+from meshnode.features.reconcile.local_side import send_again
+from meshnode.features.reconcile.table_negotiation import tell
+from meshnode.features.retention import eviction
+from meshnode.features.retention.erasure import forget
 from meshnode.merge.rows import RowState
-from meshnode.model import comparison as words
-from meshnode.model.delivery import PATH
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
-from meshnode.store import delivery, reoffers
-from meshnode.store.delivery import Outbound
-from meshnode.sync.diverging import Divergence, schema_note
+from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.delivery.outbound_stream import Outbound
+from meshnode.wire import comparison as words
+from meshnode.wire.stream_state import PATH
 
 NOW = TestTime().now_ms
 OTHER = 4  # the second bench's site
@@ -42,7 +43,7 @@ def settle(bench: Bench, peer: Bench) -> None:
     """As far as this side knows, the other one has got everything."""
     with bench.engine.context.transaction() as tx:
         stream = stream_of(bench.engine.context, tx, peer.key.site, PATH)
-        delivery.write_outbound(tx, stream, Outbound(b"epoch--1", cursor=bench.engine.context.next_position - 1))
+        outbound_stream.write_outbound(tx, stream, Outbound(b"epoch--1", cursor=bench.engine.context.next_position - 1))
 
 
 def both(pair: Pair, events: list[Event]) -> None:
@@ -164,7 +165,7 @@ def test_what_is_missing_is_named_so_that_it_can_be_sent_again(pair: Pair) -> No
         send_again(side.bench.engine.context, side.peer, PATH, positions)
         with side.bench.engine.context.transaction() as tx:
             stream = stream_of(side.bench.engine.context, tx, side.peer, PATH)
-            assert reoffers.due(tx, stream, reoffers.EVENT, 10) == positions
+            assert resend_queue.due(tx, stream, resend_queue.EVENT, 10) == positions
 
 
 def test_what_the_holder_has_not_delivered_is_on_its_way(pair: Pair) -> None:
@@ -197,11 +198,11 @@ def test_what_this_side_asked_for_is_on_its_way(pair: Pair) -> None:
 
 
 def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(NOW + before, 0), everything=everything)
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + before, 0), everything=everything)
     while sweep.step():
         pass
     sweep.finish()
-    retention.evicted(bench.engine.context, "main", "t")
+    eviction.evicted(bench.engine.context, "main", "t")
 
 
 def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart(pair: Pair) -> None:
@@ -222,7 +223,7 @@ def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart
 
 def test_what_was_compacted_is_not_kept_and_what_rows_need_is_missed_all_the_same(pair: Pair) -> None:
     own, other = pair
-    sweep = retention.compaction(other.engine.context, "main", "t")
+    sweep = eviction.compaction(other.engine.context, "main", "t")
     while sweep.step():
         pass
     sweep.finish()
@@ -348,7 +349,7 @@ def test_what_came_while_the_two_were_read_is_on_its_way(pair: Pair) -> None:
 
 
 def test_places_that_are_not_remembered_are_looked_for_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compare_side, "PLACES", 0)
+    monkeypatch.setattr(local_side, "PLACES", 0)
     own, other = pair
     lose(own, "r5")
     lose(other, "r6")

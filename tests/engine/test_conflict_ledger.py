@@ -10,22 +10,21 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import contest
-from meshnode.engine.check import check_store
-from meshnode.engine.conflicts import acknowledge, resolve
-from meshnode.engine.forget import forget
-from meshnode.engine.retention import compaction, evict, rehydrate
-from meshnode.engine.standing import take_effect
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.members.transitions import take_effect
 from meshnode.errors import UsageError
+from meshnode.features.conflicts import conflict_store, detection
+from meshnode.features.conflicts.conflict_store import Conflict
+from meshnode.features.conflicts.resolution import acknowledge, resolve
+from meshnode.features.integrity.check import check_store
+from meshnode.features.retention.erasure import forget
+from meshnode.features.retention.eviction import compaction, evict, rehydrate
 from meshnode.limits import CONFLICT_VALUE_BYTES
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event, Scalar
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
-from meshnode.store import conflicts
-from meshnode.store.conflicts import Conflict
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
 
@@ -45,7 +44,7 @@ def write(bench: Bench, key: object, columns: dict[str, Scalar] | None) -> Event
 
 
 def ledger(bench: Bench) -> list[Conflict]:
-    found: list[Conflict] = bench.read(lambda tx: list(conflicts.all_of(tx)))
+    found: list[Conflict] = bench.read(lambda tx: list(conflict_store.all_of(tx)))
     return found
 
 
@@ -74,10 +73,10 @@ def test_the_number_of_a_change_is_never_used_again(bench: Bench) -> None:
     for number in (1, 2):
         write(bench, number, {"a": 1})
         bench.deliver([bench.event(2, 2000 * number, {"id": number}, {"a": 2})])
-        last = bench.read(conflicts.last_change)
+        last = bench.read(conflict_store.last_change)
         assert [each.change for each in ledger(bench)] == [last]
-        assert bench.read(conflicts.changed_after, last, 9) == []
-        assert len(bench.read(conflicts.changed_after, number - 1, 9)) == 1
+        assert bench.read(conflict_store.changed_after, last, 9) == []
+        assert len(bench.read(conflict_store.changed_after, number - 1, 9)) == 1
         forget(bench.engine.context, "main", "t", {"id": number})
 
 
@@ -184,9 +183,9 @@ def test_a_conflict_with_what_is_taken_back_is_withdrawn(bench: Bench) -> None:
 
 
 def test_one_member_cannot_push_out_what_is_open_with_another(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    for module in (contest, conflicts):
+    for module in (detection, conflict_store):
         monkeypatch.setattr(module, "CONFLICTS_PER_SITE", 3)
-    monkeypatch.setattr(conflicts, "CONFLICTS", 5)
+    monkeypatch.setattr(conflict_store, "CONFLICTS", 5)
     for number in range(8):
         write(bench, number, {"a": 0})
     bench.deliver([bench.event(3, 2000, {"id": number}, {"a": 3}) for number in range(2)])
@@ -203,12 +202,12 @@ def test_one_member_cannot_push_out_what_is_open_with_another(bench: Bench, monk
 
 
 def test_equal_writes_of_two_imports_cost_little(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(contest, "AGREED_PER_BATCH", 2)
+    monkeypatch.setattr(detection, "AGREED_PER_BATCH", 2)
     for number in range(5):
         write(bench, number, {"a": 0})
     bench.deliver([bench.event(2, 2000, {"id": number}, {"a": 0}) for number in range(5)])
     assert [status for *_, status in shown(bench)] == ["agreed"] * 2
-    assert bench.read(lambda tx: conflicts.page(tx, table_no=None, everything=True, limit=9)) == []
+    assert bench.read(lambda tx: conflict_store.page(tx, table_no=None, everything=True, limit=9)) == []
 
 
 def test_a_private_table_has_none(bench: Bench) -> None:

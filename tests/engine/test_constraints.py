@@ -8,8 +8,8 @@ import pytest
 from support.engines import PLAIN, Bench
 from support.records import site_key
 
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import UsageError
 
 NAMED = TableSpec("main", "t")

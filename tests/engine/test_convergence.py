@@ -15,7 +15,7 @@ from support.engines import Bench
 from support.records import MESH_ID, site_key
 
 from meshnode.codec import cose
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import Event
 
 SCHEMAS = {

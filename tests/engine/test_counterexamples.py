@@ -10,12 +10,15 @@ from support.engines import Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import growth, rebuild, retention, takeback
-from meshnode.engine.check import check_store
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.standing import take_effect
+from meshnode.engine.apply import rebuild
+from meshnode.engine.members import purge
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema import schema_changes
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
+from meshnode.features.retention import eviction
 from meshnode.model.hlc import Hlc
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 
 OWN_NUMBERS = TableSpec("main", "t", own_numbers=True)
 
@@ -105,7 +108,7 @@ def test_dropping_the_horizon_brings_back_what_is_still_in_the_log(tmp_path: Pat
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 10, 0))
     migrate(bench, "DROP TABLE t", "CREATE TABLE t (id PRIMARY KEY, a, b)")
     assert bench.rows() == {}
-    retention.rehydrate(bench.engine.context, "main", "t")
+    eviction.rehydrate(bench.engine.context, "main", "t")
     bench.reopen()  # what is due is on disk
     follow(bench)
     assert [row.columns for row in bench.rows().values()] == [{"a": 1, "b": 2}]
@@ -116,12 +119,12 @@ def test_dropping_the_horizon_brings_back_what_is_still_in_the_log(tmp_path: Pat
 def test_dropping_the_horizon_loses_nothing_whose_events_were_evicted(tmp_path: Path) -> None:
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a)")
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1}), bench.event(2, 2, {"id": 2}, None)])
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(START_MS + 10, 0), everything=True)
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 10, 0), everything=True)
     while sweep.step():
         pass
     sweep.finish()
     assert bench.sql("SELECT count(*) FROM meshnode_log") == [(0,)]
-    retention.rehydrate(bench.engine.context, "main", "t")
+    eviction.rehydrate(bench.engine.context, "main", "t")
     migrate(bench, "ALTER TABLE t ADD COLUMN b")
     assert bench.get({"id": 1}) == {"a": 1}
     assert bench.deliver([bench.event(3, 1, {"id": 2}, {"a": 2})]) == ["applied"]
@@ -188,7 +191,7 @@ def test_a_column_added_anew_shows_the_value_and_not_the_default_that_is_like_it
 
 def test_a_take_back_ends_where_a_trigger_rolls_its_rows_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It has many transactions, and each RAISE(ROLLBACK) makes it begin again: the row is known by then."""
-    monkeypatch.setattr(takeback, "STEPS_AT_ONCE", 1)
+    monkeypatch.setattr(purge, "STEPS_AT_ONCE", 1)
     body = "WHEN new.b IS NULL BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
     bench = registered(
         tmp_path,
@@ -211,7 +214,7 @@ def test_a_take_back_ends_where_a_trigger_rolls_its_rows_back(tmp_path: Path, mo
 
 def test_what_was_held_is_in_a_rebuild_that_had_read_past_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The table was dropped, a site retired meanwhile, and its rows are rebuilt in steps once the table is there."""
-    monkeypatch.setattr(growth, "STEPS_AT_ONCE", 2)  # one looks at the rows, the other reads the log
+    monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 2)  # one looks at the rows, the other reads the log
     monkeypatch.setattr(rebuild, "BATCH_EVENTS", 2)
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a, b)")
     bench.deliver([bench.event(3, number, {"id": number}, {"a": number}) for number in range(20)])
@@ -237,8 +240,8 @@ def test_a_withheld_row_is_not_shown_under_a_key_that_does_not_take_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The table is made again with another key, and withheld rows are tried before every row was looked at."""
-    monkeypatch.setattr(growth, "STEPS_AT_ONCE", 1)
-    monkeypatch.setattr(growth, "BATCH_EVENTS", 2)
+    monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 1)
+    monkeypatch.setattr(schema_changes, "BATCH_EVENTS", 2)
     bench = registered(tmp_path, "CREATE TABLE t (id INT NOT NULL PRIMARY KEY, a NOT NULL)")
     bench.deliver([bench.event(2, 1, {"id": number}, {}) for number in range(5)])
     bench.sql("DROP TABLE t")

@@ -9,12 +9,12 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import TestTime
 from support.records import site_key
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 
 
 def _bench(folder: Path) -> Bench:

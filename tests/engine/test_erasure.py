@@ -14,9 +14,9 @@ import pytest
 from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 
-from meshnode.engine.forget import ERASURE_DUE, erase, forget, go_on_erasing
 from meshnode.errors import BusyError, StoreError
-from meshnode.store import traces
+from meshnode.features.retention import erasure_store
+from meshnode.features.retention.erasure import ERASURE_DUE, erase, forget, go_on_erasing
 
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
 WORDS = (b"PRIVATE", b"SECRET")
@@ -53,7 +53,7 @@ def found(bench: Bench) -> list[str]:
 
 
 def due(bench: Bench) -> str | None:
-    stage: str | None = bench.read(traces.erasure_due)
+    stage: str | None = bench.read(erasure_store.erasure_due)
     return stage
 
 
@@ -97,7 +97,7 @@ def test_a_forgetting_that_was_cut_short_is_finished_after_the_restart(bench: Be
     bench.path = image
     assert bool(found(bench)) == (point != POINTS[2])
     bench.reopen()
-    assert due(bench) == (traces.REWRITE if point == "VACUUM" else traces.EMPTY_WAL)
+    assert due(bench) == (erasure_store.REWRITE if point == "VACUUM" else erasure_store.EMPTY_WAL)
     go_on_erasing(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
@@ -151,7 +151,7 @@ def test_a_reader_in_the_way_is_told_and_the_file_is_written_anew_once(bench: Be
         for _ in range(3):
             with pytest.raises(BusyError):
                 go_on_erasing(bench.engine.context, WAIT_MS)
-        assert due(bench) == traces.EMPTY_WAL
+        assert due(bench) == erasure_store.EMPTY_WAL
         assert found(bench)
         notice = bench.notices()[ERASURE_DUE]
         assert "another program reads" in notice.sample
@@ -196,7 +196,7 @@ def test_a_full_disk_is_told_and_tried_again(bench: Bench) -> None:
         forget_row(bench)
     assert "disk is full" in bench.notices()[ERASURE_DUE].sample
     bench.fault = lambda _point: None
-    assert due(bench) == traces.REWRITE
+    assert due(bench) == erasure_store.REWRITE
     erase(bench.engine.context)
     assert_erased(bench)
 

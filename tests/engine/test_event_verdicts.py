@@ -18,7 +18,7 @@ from support.vectors import load
 
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.limits import HELD_BYTES_PER_SITE, SKEW_MS
 from meshnode.merge.rows import RowState
 from meshnode.model import verdict as reasons_of
@@ -27,7 +27,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
-from meshnode.store import watermarks
+from meshnode.store.log import watermarks
 
 VECTORS = load("events")
 SCOPE = Scope(("main.*", "!main.secrets"))

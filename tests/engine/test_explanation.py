@@ -11,15 +11,15 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import retention
-from meshnode.engine.forget import forget
-from meshnode.engine.registry import TableSpec
+from meshnode.api.json_values import to_json_builtins
+from meshnode.api.views.common import ClockView, RowExplanation, RowView
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.retention import eviction
+from meshnode.features.retention.erasure import forget
+from meshnode.features.tables.explain import explanation
 from meshnode.model.hlc import Hlc
-from meshnode.node import reading
-from meshnode.node.explaining import explanation
-from meshnode.node.jsonvalues import to_json_builtins
-from meshnode.node.views import ClockView, RowExplanation, RowView
+from meshnode.runtime import row_queries
 
 ROW = {"id": "x"}
 NO_VALUE = msgspec.UNSET
@@ -55,7 +55,7 @@ def clock(site: int, at: int) -> ClockView:
 
 
 def get(bench: Bench, key: dict[str, Any] = ROW) -> RowView | None:
-    found: RowView | None = bench.read(reading.one_row, "main", "t", key)
+    found: RowView | None = bench.read(row_queries.one_row, "main", "t", key)
     return found
 
 
@@ -96,7 +96,7 @@ def test_an_explicit_null_a_cleared_column_and_one_never_written_are_three_thing
     assert [each.clock for each in found.columns] == [clock(2, 2), clock(2, 3), clock(2, 2)]
     bench.reopen()
     assert explain(bench) == found
-    assert bench.read(reading.row_page, "main", "t", 10, None) == [get(bench)]
+    assert bench.read(row_queries.row_page, "main", "t", 10, None) == [get(bench)]
 
 
 def test_a_cleared_column_is_null_whatever_somebody_put_into_sql(tmp_path: Path) -> None:
@@ -145,7 +145,7 @@ def test_a_withheld_row_is_explained_with_its_reason_and_its_values(tmp_path: Pa
 def test_a_value_whose_event_was_evicted_while_sql_did_not_hold_it_is_not_made_up(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a, b CHECK (b > 0))")
     bench.deliver([bench.event(2, 10, ROW, {"a": "gone", "b": 1})])
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(START_MS + 60, 0), everything=True)
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 60, 0), everything=True)
     while sweep.step():
         pass
     bench.deliver([bench.event(2, 70, ROW, {"b": -1})])
@@ -192,5 +192,5 @@ def test_a_column_view_says_not_null_where_the_table_does(tmp_path: Path) -> Non
     bench = bench_with(
         tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a NOT NULL, b NOT NULL DEFAULT 1, c DEFAULT 2)"
     )
-    (table,) = bench.read(reading.table_views)
+    (table,) = bench.read(row_queries.table_views)
     assert [(each.name, each.not_null) for each in table.columns] == [("a", True), ("b", True), ("c", False)]

@@ -11,15 +11,16 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 from support.records import site_key
 
-from meshnode.engine import outbox
-from meshnode.engine.forget import forget, unforget
-from meshnode.engine.offer import Filter
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
-from meshnode.model.delivery import PATH, Adopt
-from meshnode.store import held, inbound, removed
-from meshnode.store.delivery import Stream
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.store.delivery import inbound
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import held, removed_ranges
+from meshnode.wire.stream_state import PATH, Adopt
 
 NOW = TestTime().now_ms
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
@@ -76,7 +77,7 @@ def test_the_receipts_stay_and_the_positions_are_recorded(bench: Bench) -> None:
     bench.deliver([event, bench.event(2, 11, {"id": "other"}, {"a": 1})])
     forget(bench.engine.context, "main", "t", KEY)
     assert bench.sql("SELECT event_id FROM meshnode_receipts") == [(event.event_id,)]
-    assert bench.read(lambda tx: [removed.is_recorded(tx, position) for position in (1, 2)]) == [True, False]
+    assert bench.read(lambda tx: [removed_ranges.is_recorded(tx, position) for position in (1, 2)]) == [True, False]
 
 
 def test_later_events_are_acknowledged_and_not_kept(bench: Bench) -> None:

@@ -10,10 +10,10 @@ import pytest
 from support.engines import Bench
 
 from meshnode.errors import StoreError
-from meshnode.store import schema
-from meshnode.store.database import Database
-from meshnode.store.formats import MIGRATIONS
-from meshnode.store.reader import Reader
+from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.database import Database
+from meshnode.store.sqlite.formats import MIGRATIONS
+from meshnode.store.sqlite.reader import Reader
 
 
 def of_format(path: Path, number: int) -> None:
@@ -31,7 +31,7 @@ def of_format(path: Path, number: int) -> None:
 
 def read(path: Path) -> None:
     with closing(Reader(path, sqlite=sqlite3)) as reader, reader.snapshot() as tx:
-        schema.check_readable(tx)
+        migrations.check_readable(tx)
 
 
 def test_an_older_format_is_migrated_and_not_misread_before(tmp_path: Path) -> None:
@@ -41,22 +41,22 @@ def test_an_older_format_is_migrated_and_not_misread_before(tmp_path: Path) -> N
         read(path)
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
-        schema.migrate(tx)
+        migrations.migrate(tx)
         assert tx.execute("SELECT class FROM meshnode_tables").fetchall() == [("shared",)]
-        schema.migrate(tx)
+        migrations.migrate(tx)
     read(path)
     database.close()
 
 
 def test_a_migration_ends_in_the_same_tables_as_a_new_database(tmp_path: Path) -> None:
     found = []
-    for number in range(schema.FORMAT + 1):
+    for number in range(migrations.FORMAT + 1):
         path = tmp_path / f"{number}.db"
         if number:
             of_format(path, number)
         database = Database(path, sqlite=sqlite3)
         with database.transaction() as tx:
-            schema.migrate(tx)
+            migrations.migrate(tx)
             tables = [row[0] for row in tx.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY 1")]
             found.append({name: tx.execute(f"PRAGMA table_info({name})").fetchall() for name in tables})
         database.close()
@@ -65,7 +65,7 @@ def test_a_migration_ends_in_the_same_tables_as_a_new_database(tmp_path: Path) -
 
 def test_a_newer_format_is_refused_with_what_to_do(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
-    bench.sql("UPDATE meshnode_meta SET value = ? WHERE name = 'format'", schema.FORMAT + 1)
+    bench.sql("UPDATE meshnode_meta SET value = ? WHERE name = 'format'", migrations.FORMAT + 1)
     with pytest.raises(StoreError, match="upgrade meshnode on this device"):
         bench.reopen()
     with pytest.raises(StoreError, match="upgrade meshnode on this device"):

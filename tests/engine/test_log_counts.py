@@ -14,20 +14,22 @@ from support.engines import PLAIN, Bench
 
 from meshnode.errors import StoreError
 from meshnode.model.hlc import Hlc
-from meshnode.store import backlog, log, logcounts, schema
-from meshnode.store.database import Database, Tx
-from meshnode.store.delivery import Outbound, Stream
-from meshnode.store.formats import MIGRATIONS
-from meshnode.store.reader import Reader
+from meshnode.store.delivery import backlog
+from meshnode.store.delivery.outbound_stream import Outbound, Stream
+from meshnode.store.log import event_counts, event_log
+from meshnode.store.sqlite import migrations
+from meshnode.store.sqlite.database import Database, Tx
+from meshnode.store.sqlite.formats import MIGRATIONS
+from meshnode.store.sqlite.reader import Reader
 
 RECOUNT = "SELECT position >> ?, site_no, table_no, count(*), sum(state = 2) FROM meshnode_log GROUP BY 1, 2, 3"
 KEPT = "SELECT * FROM meshnode_log_counts WHERE events > 0 ORDER BY 1, 2, 3"
 
 
 def assert_counted(bench: Bench) -> None:
-    recounted = bench.sql(f"{RECOUNT} ORDER BY 1, 2, 3", logcounts.CHUNK_BITS)
+    recounted = bench.sql(f"{RECOUNT} ORDER BY 1, 2, 3", event_counts.CHUNK_BITS)
     assert bench.sql(KEPT) == recounted
-    assert bench.read(logcounts.total) == sum(row[3] for row in recounted)
+    assert bench.read(event_counts.total) == sum(row[3] for row in recounted)
 
 
 def test_events_that_come_and_go_are_counted(tmp_path: Path) -> None:
@@ -38,9 +40,9 @@ def test_events_that_come_and_go_are_counted(tmp_path: Path) -> None:
     bench.deliver([bench.event(3, 30, {"id": 1, "more": 2}, {"a": 1})])  # names no row: counts as unresolved or dropped
     assert_counted(bench)
     with bench.engine.context.transaction() as tx:
-        log.remove(tx, [2, 3])
-        log.set_states(tx, log.UNRESOLVED, [4, 5])
-        log.set_states(tx, log.APPLIED, [5])
+        event_log.remove(tx, [2, 3])
+        event_log.set_states(tx, event_log.UNRESOLVED, [4, 5])
+        event_log.set_states(tx, event_log.APPLIED, [5])
     assert_counted(bench)
     assert bench.sql("SELECT sum(unresolved) FROM meshnode_log_counts") == [(1,)]
 
@@ -67,7 +69,7 @@ def test_what_is_undone_is_not_counted(tmp_path: Path) -> None:
 def test_how_far_behind_a_peer_is_is_what_a_count_of_the_log_says(
     tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logcounts, "CHUNK_BITS", 3)
+    monkeypatch.setattr(event_counts, "CHUNK_BITS", 3)
     rng = random.Random(seed)
     bench = Bench(tmp_path)
     with closing(sqlite3.connect(bench.path)) as connection:  # counted in smaller chunks
@@ -80,8 +82,8 @@ def test_how_far_behind_a_peer_is_is_what_a_count_of_the_log_says(
         site, table = rng.choice((1, 2, 3)), rng.choice(("t", "u", "later"))
         bench.deliver([bench.event(site, number, {"id": number % 5}, {"a": number}, table=table)])
     with bench.engine.context.transaction() as tx:
-        log.set_states(tx, log.UNRESOLVED, rng.sample(range(1, 89), 9))
-        log.remove(tx, rng.sample(range(1, 89), 9))
+        event_log.set_states(tx, event_log.UNRESOLVED, rng.sample(range(1, 89), 9))
+        event_log.remove(tx, rng.sample(range(1, 89), 9))
     own = bench.read(backlog.own_number)
     peer = bench.sql("SELECT no, site FROM meshnode_sites WHERE no <> ?", own)[0]
     for _ in range(20):
@@ -111,13 +113,13 @@ def test_a_database_of_the_format_before_is_counted_once(tmp_path: Path) -> None
         rows = [(at, 1 + at % 2, 0, 0, at, 7, 2 if at % 5 == 0 else 0, b"") for at in range(1, 20_001)]
         tx.executemany("INSERT INTO meshnode_log VALUES (?, ?, ?, ?, ?, ?, ?, ?)", rows)
     with database.transaction() as tx:
-        schema.migrate(tx)
+        migrations.migrate(tx)
     database.close()
     with closing(Reader(path, sqlite=sqlite3)) as reader, reader.snapshot() as tx:
-        assert logcounts.total(tx) == 20_000
-        parts = logcounts.parts_after(tx, 9_000, 1, of_author=False)
+        assert event_counts.total(tx) == 20_000
+        parts = event_counts.parts_after(tx, 9_000, 1, of_author=False)
         expected = sum(1 for at in range(9_001, 20_001) if at % 2 and at % 5)
-        assert parts == [logcounts.Part(7, 2, expected)]
+        assert parts == [event_counts.Part(7, 2, expected)]
 
 
 def test_a_horizon_that_takes_events_out_is_counted(tmp_path: Path) -> None:

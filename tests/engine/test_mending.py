@@ -11,12 +11,12 @@ from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 from support.pair import NOTES, Node, Wire, mesh, settle
 
-from meshnode.engine.check import check_store
-from meshnode.engine.findings import Findings
-from meshnode.engine.mending import Mending
+from meshnode.features.integrity.check import check_store
+from meshnode.features.integrity.findings import Findings
+from meshnode.features.integrity.repair import Mending
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc
-from meshnode.store import shapes
+from meshnode.store.tables import shapes
 
 
 def checked(bench: Bench) -> Findings:

@@ -9,12 +9,12 @@ from pathlib import Path
 import pytest
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, StoreError, UsageError
-from meshnode.store import queries
-from meshnode.store.queries import Table
-from meshnode.store.reader import Reader
+from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables import queries
+from meshnode.store.tables.queries import Table
 
 
 def _bench(folder: Path) -> Bench:

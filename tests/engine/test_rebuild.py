@@ -7,8 +7,8 @@ from pathlib import Path
 
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.rebuild import Choice, Rebuild
-from meshnode.engine.registry import required
+from meshnode.engine.apply.rebuild import Choice, Rebuild
+from meshnode.engine.schema.registry import required
 from meshnode.model.hlc import Hlc
 
 

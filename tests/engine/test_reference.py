@@ -20,20 +20,23 @@ from support.records import site_key
 from support.reference import identity
 from support.reference_run import Run, below, split
 
-from meshnode.engine import growth, materialize, rebuild, registry, retention, sweep, takeback
-from meshnode.engine.forget import forget, unforget
-from meshnode.engine.standing import take_effect
-from meshnode.engine.sweep import Sweep
+from meshnode.engine.apply import materialize, rebuild
+from meshnode.engine.members import purge
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema import registry, schema_changes
+from meshnode.features.retention import eviction, sweep
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.features.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 
 PAGES = {
-    growth: ("BATCH_EVENTS", "POSITIONS_A_STEP", "STEPS_AT_ONCE"),
+    schema_changes: ("BATCH_EVENTS", "POSITIONS_A_STEP", "STEPS_AT_ONCE"),
     materialize: ("BATCH_EVENTS",),
     rebuild: ("BATCH_EVENTS", "POSITIONS_A_STEP", "ROWS_LOOKED_AT"),
     registry: ("BATCH_EVENTS",),
     sweep: ("BATCH_EVENTS", "SCAN_ROWS"),
-    takeback: ("EVENTS_A_STEP", "STEPS_AT_ONCE"),
+    purge: ("EVENTS_A_STEP", "STEPS_AT_ONCE"),
 }
 
 
@@ -83,7 +86,7 @@ def end(run: Run) -> None:
         case ("compact",):
             run.log_is_whole = False
             for table in TABLES:
-                run.attempt(lambda table=table: swept(retention.compaction(run.bench.engine.context, *split(table))))
+                run.attempt(lambda table=table: swept(eviction.compaction(run.bench.engine.context, *split(table))))
             go_on(run)
         case ("forget", row):
             forget_rows(run, row)
@@ -141,7 +144,7 @@ def evict(run: Run, at: int, *, everything: bool = False) -> None:
 
 def evict_one(run: Run, table: str, *, everything: bool) -> None:
     context, horizon = run.bench.engine.context, Hlc(*run.horizons[table])
-    swept(retention.evict(context, *split(table), horizon, everything=everything))
+    swept(eviction.evict(context, *split(table), horizon, everything=everything))
 
 
 def go_on_frozen(run: Run, *, quiet: bool = False) -> None:
@@ -158,7 +161,7 @@ def go_on_frozen(run: Run, *, quiet: bool = False) -> None:
     run.check()
     for table in TABLES:
         run.horizons[table], run.given[table] = (0, 0), {}
-        run.attempt(lambda table=table: retention.rehydrate(run.bench.engine.context, *split(table)))
+        run.attempt(lambda table=table: eviction.rehydrate(run.bench.engine.context, *split(table)))
     if run.plan.end[0] == "freeze":  # nothing has left the log
         run.compare()
     run.deliver_all_again()

@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 from support.engines import Bench
 
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
 from meshnode.model.event import Event

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError
 
 T = TableSpec("main", "t")

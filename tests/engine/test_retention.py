@@ -10,17 +10,18 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.codec import cbor
-from meshnode.engine import retention
-from meshnode.engine.links import open_link
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.sweep import Sweep
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.delivery.session_setup import open_link
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.model.delivery import Adopt
+from meshnode.features.retention import eviction
+from meshnode.features.retention.sweep import Sweep
+from meshnode.model.formatting import time_text
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.model.wording import time_text
-from meshnode.store import inbound, removed
-from meshnode.store.delivery import Stream
+from meshnode.store.delivery import inbound
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import removed_ranges
+from meshnode.wire.stream_state import Adopt
 
 NOW = TestTime().now_ms
 ROW = {"id": "x"}
@@ -35,13 +36,13 @@ def run(sweep: Sweep) -> int:
 
 def evict(bench: Bench, before: int, *, everything: bool = False) -> int:
     context = bench.engine.context
-    count = run(retention.evict(context, "main", "t", Hlc(NOW + before, 0), everything=everything))
-    retention.evicted(context, "main", "t")
+    count = run(eviction.evict(context, "main", "t", Hlc(NOW + before, 0), everything=everything))
+    eviction.evicted(context, "main", "t")
     return count
 
 
 def compact(bench: Bench) -> int:
-    return run(retention.compaction(bench.engine.context, "main", "t"))
+    return run(eviction.compaction(bench.engine.context, "main", "t"))
 
 
 def log_size(bench: Bench) -> int:
@@ -139,25 +140,25 @@ def test_arrivals_below_the_horizon_count_as_applied_and_write_nothing(bench: Be
 
 def test_removed_positions_are_recorded(bench: Bench) -> None:
     evict(filled(bench), 60)
-    gone = bench.read(lambda tx: [each for each in range(1, 7) if removed.is_recorded(tx, each)])
+    gone = bench.read(lambda tx: [each for each in range(1, 7) if removed_ranges.is_recorded(tx, each)])
     assert gone == [2, 4]
 
 
 def test_an_interrupted_eviction_goes_on_after_a_restart(bench: Bench) -> None:
     filled(bench)
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(NOW + 60, 0))
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + 60, 0))
     sweep.step()
     assert log_size(bench) == 5
     bench.reopen()
-    ((entry, again),) = retention.pending(bench.engine.context)
+    ((entry, again),) = eviction.pending(bench.engine.context)
     assert (entry.text, run(again), log_size(bench)) == ("t", 2, 3)
-    retention.evicted(bench.engine.context, "main", "t")
-    assert retention.pending(bench.engine.context) == []
+    eviction.evicted(bench.engine.context, "main", "t")
+    assert eviction.pending(bench.engine.context) == []
 
 
 def test_work_between_the_steps_is_not_lost(bench: Bench) -> None:
     filled(bench)
-    sweep = retention.evict(bench.engine.context, "main", "t", Hlc(NOW + 60, 0))
+    sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + 60, 0))
     sweep.step()
     bench.deliver([bench.event(2, 80, ROW, {"a": "meanwhile"})])
     run(sweep)
@@ -172,7 +173,7 @@ def test_a_horizon_only_rises_and_lies_in_the_past(bench: Bench) -> None:
     with pytest.raises(UsageError, match="past"):
         evict(bench, 200_000)
     with pytest.raises(NotFoundError):
-        retention.evict(bench.engine.context, "main", "nowhere", Hlc(1, 0))
+        eviction.evict(bench.engine.context, "main", "nowhere", Hlc(1, 0))
 
 
 def test_a_resurrection_above_a_tombstone_below_the_horizon_is_partial(bench: Bench) -> None:
@@ -216,8 +217,8 @@ def hear_from(bench: Bench, number: int) -> Stream:
 def test_rehydration_drops_the_horizon_and_asks_durably_once(bench: Bench) -> None:
     evict(filled(bench), 60, everything=True)
     stream = hear_from(bench, 2)
-    assert retention.rehydrate(bench.engine.context, "main", "t") == 1
-    assert retention.rehydrate(bench.engine.context, "main", "t") == 1
+    assert eviction.rehydrate(bench.engine.context, "main", "t") == 1
+    assert eviction.rehydrate(bench.engine.context, "main", "t") == 1
     bench.reopen()
     (body,) = bench.read(lambda tx: inbound.requests(tx, stream))
     request = cbor.decode_untrusted(body)
@@ -234,7 +235,7 @@ def test_a_rehydrated_table_takes_its_history_again(bench: Bench) -> None:
     evict(bench, 60, everything=True)
     missed = bench.event(3, 30, ROW, {"c": "missed"})
     assert bench.deliver([missed], peer=3) == ["below-horizon"]
-    retention.rehydrate(bench.engine.context, "main", "t")
+    eviction.rehydrate(bench.engine.context, "main", "t")
     assert bench.deliver(history) == ["applied", "applied"]
     assert bench.digest() == before
     assert bench.deliver([missed], peer=3) == ["applied"]

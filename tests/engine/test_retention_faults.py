@@ -10,12 +10,12 @@ import pytest
 from support.engines import PLAIN, Bench
 from support.mesh_context import TestTime
 
-from meshnode.engine import retention
-from meshnode.engine.check import check_store
-from meshnode.engine.forget import forget
-from meshnode.engine.sweep import Sweep
+from meshnode.features.integrity.check import check_store
+from meshnode.features.retention import eviction
+from meshnode.features.retention.erasure import forget
+from meshnode.features.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
-from meshnode.store import removed
+from meshnode.store.log import removed_ranges
 
 NOW = TestTime().now_ms
 KEY = {"id": "PRIVATE"}
@@ -45,15 +45,15 @@ def run(sweep: Sweep) -> None:
 
 
 def evict(bench: Bench) -> None:
-    run(retention.evict(bench.engine.context, "main", "t", Hlc(NOW + 7, 0)))
+    run(eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + 7, 0)))
 
 
 def evict_all(bench: Bench) -> None:
-    run(retention.evict(bench.engine.context, "main", "t", Hlc(NOW + 7, 0), everything=True))
+    run(eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + 7, 0), everything=True))
 
 
 def compact(bench: Bench) -> None:
-    run(retention.compaction(bench.engine.context, "main", "t"))
+    run(eviction.compaction(bench.engine.context, "main", "t"))
 
 
 def forget_row(bench: Bench) -> None:
@@ -65,7 +65,7 @@ def assert_sound(bench: Bench) -> None:
     found = bench.read(lambda tx: check_store(tx, sqlite3, bench.membership.key_of))
     assert [(each.where, each.what) for each in found.differences] == []
     kept = {each[0] for each in bench.sql("SELECT position FROM meshnode_log")}
-    recorded = bench.read(lambda tx: {each for each in range(1, EVENTS + 1) if removed.is_recorded(tx, each)})
+    recorded = bench.read(lambda tx: {each for each in range(1, EVENTS + 1) if removed_ranges.is_recorded(tx, each)})
     assert kept | recorded == set(range(1, EVENTS + 1))
     assert kept & recorded == set()
 

@@ -15,17 +15,17 @@ from hypothesis import strategies as st
 from support.engines import PLAIN, Bench
 from support.records import site_key
 
-from meshnode.engine import registry
-from meshnode.engine.context import Context
-from meshnode.engine.engine import Engine
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import registry
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
-from meshnode.store import shapes
-from meshnode.store.database import Tx
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import shapes
 
 MANY = BATCH_EVENTS * 9 + 17  # more than one transaction brings up
 Notice = Callable[[Bench, list[str]], None]

@@ -10,8 +10,8 @@ import pytest
 from support.engines import Bench
 from support.schema_changes import DISTURBING, FTS, TWIN, UNRELATED, T
 
-from meshnode.engine.forget import forget
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.retention.erasure import forget
 from meshnode.merge.rows import RowState
 
 ROWS = 40

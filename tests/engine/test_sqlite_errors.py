@@ -11,9 +11,9 @@ from types import SimpleNamespace
 import pytest
 
 from meshnode.errors import DamagedError, NoRoomError, NotAllowedError, NotFoundError, StoreError
-from meshnode.store.database import Database, Tx
-from meshnode.store.materialize import is_row_level
-from meshnode.store.trouble import FULL_BYTES, trouble
+from meshnode.store.sqlite.database import Database, Tx
+from meshnode.store.sqlite.error_mapping import FULL_BYTES, trouble
+from meshnode.store.tables.table_writer import is_row_level
 
 
 def _raised(work: Callable[[sqlite3.Connection], object]) -> sqlite3.Error:

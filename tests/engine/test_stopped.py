@@ -16,20 +16,21 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import outbox, retention
-from meshnode.engine.check import check_store
-from meshnode.engine.forget import forget, unforget
-from meshnode.engine.offer import Filter
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.standing import take_effect
-from meshnode.engine.sweep import Sweep
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.delivery import outbox
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError
-from meshnode.model.delivery import PATH
+from meshnode.features.integrity.check import check_store
+from meshnode.features.retention import eviction
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.features.retention.sweep import Sweep
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store import log
-from meshnode.store.database import Tx
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.stream_state import PATH
 
 Step = Callable[[Bench], object]
 State = tuple[tuple[str, tuple[object, ...]], ...]
@@ -147,8 +148,8 @@ STEPS: tuple[Step, ...] = (
     deliver((3, 30, {"id": 1}, {"z": "after"})),
     lambda bench: bench.engine.set_horizon("main", "t", Hlc(START_MS + 5, 0)),
     deliver((2, 2, {"id": 5}, {"a": 5}), (2, 31, {"id": 2}, {"a": 6}), (3, 32, {"id": 1}, None)),
-    swept(lambda bench: retention.compaction(bench.engine.context, "main", "late")),
-    swept(lambda bench: retention.evict(bench.engine.context, "main", "t", Hlc(START_MS + 5, 0))),
+    swept(lambda bench: eviction.compaction(bench.engine.context, "main", "late")),
+    swept(lambda bench: eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 5, 0))),
     retire,
     stage,
     lambda bench: forget(bench.engine.context, "main", "late", {"id": 2}),
@@ -159,7 +160,7 @@ STEPS: tuple[Step, ...] = (
     deliver((2, 42, {"id": 6}, {"y": "1"})),
     undo_forgetting,
     LATE,
-    lambda bench: retention.rehydrate(bench.engine.context, "main", "t"),
+    lambda bench: eviction.rehydrate(bench.engine.context, "main", "t"),
     follow,
     FIRST,
     SECOND,
@@ -185,7 +186,7 @@ def visible(bench: Bench) -> list[object]:
         if bench.sql("SELECT site FROM meshnode_sites WHERE no = ?", row[0])[0][0] != bench.key.site
     ]
     events = [data for (data,) in bench.sql("SELECT event FROM meshnode_log")]
-    known = sorted(event.event_id for event in map(log.parse, events) if event.site != bench.key.site)
+    known = sorted(event.event_id for event in map(event_log.parse, events) if event.site != bench.key.site)
     return [sums, foreign, known]
 
 

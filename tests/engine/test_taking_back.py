@@ -14,15 +14,16 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import rebuild, takeback
-from meshnode.engine.check import check_store
-from meshnode.engine.standing import take_effect
+from meshnode.engine.apply import rebuild
+from meshnode.engine.members import purge
+from meshnode.engine.members.transitions import take_effect
+from meshnode.features.integrity.check import check_store
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store import log, removed, watermarks
-from meshnode.store.database import no_fault
+from meshnode.store.log import event_log, removed_ranges, watermarks
+from meshnode.store.sqlite.database import no_fault
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
 
@@ -47,8 +48,8 @@ def judge_anew(bench: Bench, after: Membership) -> None:
 def step_by_step(bench: Bench, after: Membership, killed_after: int) -> None:
     """The same where it is long: nothing at once, one event and one row at a time, and a restart after some step."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(takeback, "STEPS_AT_ONCE", 0)
-        for module, name in ((takeback, "EVENTS_A_STEP"), (rebuild, "BYTES_A_STEP")):
+        patch.setattr(purge, "STEPS_AT_ONCE", 0)
+        for module, name in ((purge, "EVENTS_A_STEP"), (rebuild, "BYTES_A_STEP")):
             patch.setattr(module, name, 1)
         judge_anew(bench, after)
         for number in range(1000):
@@ -90,8 +91,8 @@ def test_a_retired_sites_later_events_go_and_its_earlier_ones_stay(tmp_path: Pat
     assert bench.sql("SELECT id, a, b FROM t ORDER BY id") == [(1, "early", None), (3, "kept", None)]
     assert bench.sql("SELECT position FROM meshnode_log ORDER BY position") == [(1,), (4,)]
     assert bench.sql("SELECT first, last, why FROM meshnode_removed") == [
-        (2, 3, removed.TAKEN_BACK),
-        (5, 5, removed.TAKEN_BACK),
+        (2, 3, removed_ranges.TAKEN_BACK),
+        (5, 5, removed_ranges.TAKEN_BACK),
     ]
     notice = bench.notices()["taken-back"]
     assert (notice.count, notice.site) == (1, site_key(2).site)
@@ -157,8 +158,8 @@ def test_values_from_below_the_horizon_go_although_their_events_are_not_in_the_l
     bench.deliver([bench.event(2, 4, {"id": 1}, {"a": "forged"}), bench.event(2, 4, {"id": 2}, None)])
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 5, 0))
     with bench.engine.context.transaction() as tx:
-        log.remove(tx, [1, 2])
-        removed.record(tx, [1, 2], removed.EVICTED)
+        event_log.remove(tx, [1, 2])
+        removed_ranges.record(tx, [1, 2], removed_ranges.EVICTED)
     judge_anew(bench, retired(2))
     assert state(bench) == ([], [], [])
     assert "taken-back" not in bench.notices()

@@ -15,20 +15,22 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine import rebuild, retention, takeback
-from meshnode.engine.check import check_store
-from meshnode.engine.forget import forget
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.standing import take_effect
-from meshnode.engine.sweep import Sweep
-from meshnode.engine.takeback import TAKING_BACK
+from meshnode.engine.apply import rebuild
+from meshnode.engine.members import purge
+from meshnode.engine.members.purge import TAKING_BACK
+from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.features.integrity.check import check_store
+from meshnode.features.retention import eviction
+from meshnode.features.retention.erasure import forget
+from meshnode.features.retention.sweep import Sweep
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store import shapes
-from meshnode.store.database import Tx, no_fault
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import shapes
 
 KEYS = [site_key(number).public_key for number in (1, 2, 3)]
 CUTOFF = 1000
@@ -40,8 +42,8 @@ RETIRED = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + CUTOFF, 0)})
 @pytest.fixture
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing at once, and few events, rows and positions at a time."""
-    monkeypatch.setattr(takeback, "STEPS_AT_ONCE", 0)
-    monkeypatch.setattr(takeback, "EVENTS_A_STEP", 7)
+    monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
+    monkeypatch.setattr(purge, "EVENTS_A_STEP", 7)
     monkeypatch.setattr(rebuild, "ROWS_LOOKED_AT", 11)
     monkeypatch.setattr(rebuild, "POSITIONS_A_STEP", 13)
     monkeypatch.setattr(rebuild, "BATCH_EVENTS", 5)
@@ -190,7 +192,7 @@ def test_no_step_holds_the_writer_for_long_whatever_there_is(tmp_path: Path) -> 
     assert bench.sql("SELECT count(*) FROM meshnode_log") == [(0,)]
     assert bench.sql("SELECT count(*) FROM t") == [(0,)]
     assert len(worst) > 15
-    assert worst[0] < 1.2 * 2 * takeback.STEPS_AT_ONCE * takeback.EVENTS_A_STEP  # each event is counted out as well
+    assert worst[0] < 1.2 * 2 * purge.STEPS_AT_ONCE * purge.EVENTS_A_STEP  # each event is counted out as well
     assert max(worst[1:]) <= 3 * BATCH_EVENTS + 10  # a batch of rows, with its clocks and its changes
 
 
@@ -298,7 +300,7 @@ def test_an_error_in_one_step_lets_the_living_process_go_on(bench: Bench) -> Non
 @pytest.mark.usefixtures("small_steps")
 def test_compaction_meanwhile_drops_nothing_that_comes_back(bench: Bench) -> None:
     def compact() -> None:
-        sweep: Sweep = retention.compaction(bench.engine.context, "main", "t")
+        sweep: Sweep = eviction.compaction(bench.engine.context, "main", "t")
         while sweep.step():
             pass
         sweep.finish()
@@ -376,7 +378,7 @@ def test_a_table_that_cannot_be_used_meanwhile_is_right_once_it_can_be(bench: Be
 @pytest.mark.parametrize("after", [1, 8, 15, 20, 28])
 def test_a_horizon_that_is_dropped_meanwhile_loses_nothing(bench: Bench, after: int) -> None:
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 50, 0))
-    meanwhile(bench, {after: lambda: retention.rehydrate(bench.engine.context, "main", "t")})
+    meanwhile(bench, {after: lambda: eviction.rehydrate(bench.engine.context, "main", "t")})
     bench.deliver(written(bench), author_stream=False)
     assert state(bench)[:2] == state(never_wrote(bench, written(bench)))[:2]
     assert sound(bench) == []
@@ -405,7 +407,7 @@ def lose(bench: Bench) -> None:
 def test_a_table_is_recomputed_step_by_step_and_goes_on_after_a_kill(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, killed_after: int
 ) -> None:
-    monkeypatch.setattr("meshnode.engine.growth.STEPS_AT_ONCE", 0)
+    monkeypatch.setattr("meshnode.engine.schema.schema_changes.STEPS_AT_ONCE", 0)
     lose(bench)
     events = [each for each in acceptable(written(bench)) if each.table == "t"]
     total = 0
@@ -429,7 +431,7 @@ def test_a_table_is_recomputed_step_by_step_and_goes_on_after_a_kill(
 def test_after_a_kill_rows_that_were_recomputed_are_not_recomputed_again(
     bench: Bench, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshnode.engine.growth.STEPS_AT_ONCE", 0)
+    monkeypatch.setattr("meshnode.engine.schema.schema_changes.STEPS_AT_ONCE", 0)
     lose(bench)
     bench.engine.write([])
     number = bench.sql("SELECT no FROM meshnode_tables WHERE name = 't'")[0][0]
@@ -471,8 +473,8 @@ def test_any_events_before_and_between_the_steps(
 ) -> None:
     after = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + cutoff, 0)})
     with tempfile.TemporaryDirectory() as name, pytest.MonkeyPatch.context() as patch:
-        patch.setattr(takeback, "STEPS_AT_ONCE", 0)
-        patch.setattr(takeback, "EVENTS_A_STEP", 2)
+        patch.setattr(purge, "STEPS_AT_ONCE", 0)
+        patch.setattr(purge, "EVENTS_A_STEP", 2)
         patch.setattr(rebuild, "BYTES_A_STEP", 1)
         left, right = Bench(Path(name), name="left.db"), Bench(Path(name), name="right.db", membership=after)
         batches = [[left.event(by, at, {"id": key}, columns) for by, at, key, columns in each] for each in drawn]

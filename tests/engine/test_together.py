@@ -10,9 +10,9 @@ from typing import Any
 import pytest
 from support.engines import PLAIN, Bench
 
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.errors import CorruptStateError, StoreError, UsageError
-from meshnode.store.writer import Job
+from meshnode.store.sqlite.writer import Job
 
 
 @pytest.fixture

@@ -12,7 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.store.writer import OWN, InlineExecutor, Turns, Writer
+from meshnode.store.sqlite.writer import OWN, InlineExecutor, Turns, Writer
 
 PEERS = [bytes([number]) * 16 for number in range(1, 6)]
 LANES = st.sampled_from([OWN, *PEERS])

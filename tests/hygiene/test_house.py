@@ -11,7 +11,7 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
-PRIVATE_MODULE = ROOT / "meshnode" / "net" / "aioquic_private.py"
+PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
 FUNCTION_LINES = 50  # a screen
 ALLOWED = re.compile("__|hiddenimports$")  # the second is what PyInstaller reads in a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}

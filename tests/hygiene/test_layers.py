@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import subprocess
 import sys
+import tomllib
 from pathlib import Path
 
 import pytest
@@ -24,10 +25,20 @@ def imported_with(module: str) -> set[str]:
     return set(subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split())
 
 
-@pytest.mark.parametrize("module", ["meshnode", "meshnode.cli.main", "meshnode.cli.connect", "meshnode.cli.put"])
+@pytest.mark.parametrize(
+    "module", ["meshnode", "meshnode.cli.main", "meshnode.cli.connect", "meshnode.cli.commands.tables.put"]
+)
 def test_the_start_of_a_verb_imports_nothing_heavy(module: str) -> None:
     assert not set(HEAVY) & imported_with(module)
 
 
 def test_a_verb_that_opens_the_store_itself_imports_no_network() -> None:
     assert not {"aioquic", "cryptography", "rich", "starlette", "zeroconf"} & imported_with("meshnode.node.local")
+
+
+def test_every_module_belongs_to_a_layer() -> None:
+    config = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))
+    layers = [*config["tool"]["importlinter"]["contracts"][0]["layers"], "meshnode._pyinstaller"]
+    prefixes = tuple(f"{layer}." for layer in layers)
+    files = [".".join(path.relative_to(ROOT).parts) for path in (ROOT / "meshnode").rglob("[!_]*.py")]
+    assert [file for file in files if not file.startswith(prefixes)] == []

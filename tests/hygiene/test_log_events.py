@@ -7,12 +7,15 @@ from collections import Counter
 from collections.abc import Iterator
 from pathlib import Path
 
-from meshnode.model.logevent import LogEvent
+from meshnode.util.log_events import LogEvent
 
 PACKAGE = Path(__file__).parents[2] / "meshnode"
 LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}
-HOME = {"logevent.py", "logs.py"}  # where lines are made and written
-AT = {("drive.py", "self._say"): 0, ("logs.py", "Line"): 0}  # where the event stands in other calls that say one
+HOME = {"log_events.py", "logs.py"}  # where lines are made and written
+AT = {
+    ("session_driver.py", "self._say"): 0,
+    ("logs.py", "Line"): 0,
+}  # where the event stands in other calls that say one
 
 
 def calls() -> Iterator[tuple[str, ast.Call]]:

@@ -12,9 +12,9 @@ from typing import Any
 import msgspec
 
 import meshnode
-from meshnode.node.storage import Storage
-from meshnode.node.writing import Write
-from meshnode.store.database import Tx
+from meshnode.features.tables.row_writes import Write
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
 
 BETWEEN_CLASSES = {
     "Node": {

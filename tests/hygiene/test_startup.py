@@ -4,16 +4,22 @@ from __future__ import annotations
 
 import subprocess
 import sys
+from importlib.util import find_spec
 from pathlib import Path
 
 import pytest
 
 from meshnode.cli.main import main
 
-WRITING = {"meshnode.engine.engine", "meshnode.engine.context", "meshnode.node.local", "meshnode.node.founding"}
-NETWORK = {"aioquic", "zeroconf", "cryptography", "meshnode.net.endpoint", "meshnode.net.mdns"}
+WRITING = {
+    "meshnode.runtime.engine",
+    "meshnode.engine.core.context",
+    "meshnode.node.local",
+    "meshnode.runtime.bootstrap",
+}
+NETWORK = {"aioquic", "zeroconf", "cryptography", "meshnode.net.quic.endpoint", "meshnode.net.mdns.discovery"}
 SERVING = {"uvicorn", "starlette", "h11", "meshnode.control.client"}
-REST = {"rich", "platformdirs", "importlib.metadata", "prometheus_client", "meshnode.node.discovering"}
+REST = {"rich", "platformdirs", "importlib.metadata", "prometheus_client", "meshnode.features.status.discovery_report"}
 DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
 
 
@@ -28,20 +34,22 @@ def loaded_by(code: str) -> set[str]:
 @pytest.mark.parametrize(
     ("loads", "unused"),
     [
-        ("import meshnode.cli.main, meshnode.cli.connect, meshnode.node.reads", WRITING | NETWORK | SERVING | REST),
+        ("import meshnode.cli.main, meshnode.cli.connect, meshnode.node.read_only", WRITING | NETWORK | SERVING | REST),
         (
             "import meshnode.cli.main, meshnode.cli.connect, meshnode.control.client",
             WRITING | NETWORK | REST | {"uvicorn", "starlette", "sqlite3", "meshnode.store"},
         ),
         (
-            "import meshnode.cli.main, meshnode.cli.dashboard, meshnode.control.client",
+            "import meshnode.cli.main, meshnode.cli.commands.monitor.dashboard, meshnode.control.client",
             WRITING | NETWORK | REST | DASHBOARD | {"uvicorn", "starlette", "sqlite3", "meshnode.store"},
         ),
-        ("import meshnode.cli.up, meshnode.node.node, meshnode.control.server", DASHBOARD),
+        ("import meshnode.cli.commands.start.up, meshnode.node.node, meshnode.control.server", DASHBOARD),
     ],
     ids=["without-a-node", "with-a-node", "dashboard", "a-node-before-its-dashboard-was-opened"],
 )
 def test_a_verb_that_reads_loads_what_it_needs(loads: str, unused: set[str]) -> None:
+    # A stale name is never loaded, so it would pass unnoticed. An alias has no origin.
+    assert [name for name in unused if not getattr(find_spec(name), "origin", None)] == []
     assert loaded_by(loads) & unused == set()
 
 

@@ -13,9 +13,9 @@ from support.lan import Lan, lan_available
 from support.lan_mesh import PORT, LanMesh, links_to, row_at
 from support.nodes import TABLE
 
+from meshnode.home.directory import Home
 from meshnode.model.site import short_text
-from meshnode.net.announcement import attestation_opener, parse_txt_untrusted
-from meshnode.node.home import Home
+from meshnode.net.mdns.announcement import attestation_opener, parse_txt_untrusted
 
 pytestmark = pytest.mark.skipif(
     not (lan_available() and avahi_available()), reason="needs root, iproute2, avahi-daemon, avahi-utils and dbus"

@@ -12,7 +12,7 @@ from support.lan_mesh import PORT, LanMesh, eventually, links_to, row_at, starte
 from support.lines import Lines
 from support.nodes import TABLE, Process
 
-from meshnode.net.mdns import UNHEARD
+from meshnode.net.mdns.discovery import UNHEARD
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

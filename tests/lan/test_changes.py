@@ -14,7 +14,7 @@ from support.lan import Lan, lan_available
 from support.lan_mesh import LanMesh, links_to, row_at
 from support.nodes import TABLE
 
-from meshnode.node.api import Operations
+from meshnode.api.interface import Operations
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
@@ -27,7 +27,10 @@ CHANGE_S = 5.0  # from a change of addresses to the next row, with the usual lim
 
 CABLE, INTERFACE, MACHINE = 1, 2, 3
 WRITER, READER = 0, 1
-UP = "from meshnode.net.adapters import *; print([one.device.up for one in local_interfaces() if one.name == 'eth0'])"
+UP = (
+    "from meshnode.net.host.adapters import *; print([one.device.up for one in local_interfaces() if one.name == "
+    "'eth0'])"
+)
 
 
 async def test_a_cable_an_interface_and_a_machine_that_sleeps(homes: list[Path], tmp_path: Path) -> None:

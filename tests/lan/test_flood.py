@@ -16,9 +16,9 @@ from support.lines import Lines
 from support.nodes import TABLE, Process
 from support.spoofer import MEMBER_PORT
 
+from meshnode.home.directory import Home
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag, short_text
-from meshnode.node.home import Home
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

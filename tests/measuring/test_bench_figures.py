@@ -12,7 +12,10 @@ from pathlib import Path
 import pytest
 
 from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.figures import (
+from meshnode.bench.plan import FULL, QUICK
+from meshnode.bench.plot import svg
+from meshnode.bench.report import as_object, head, lines, number
+from meshnode.bench.results import (
     Apply,
     Author,
     CatchUp,
@@ -29,10 +32,7 @@ from meshnode.bench.figures import (
     percentile,
     ratios,
 )
-from meshnode.bench.pair import windows
-from meshnode.bench.plan import FULL, QUICK
-from meshnode.bench.plot import svg
-from meshnode.bench.report import as_object, head, lines, number
+from meshnode.bench.two_nodes import windows
 
 MACHINE = Machine(cores=2, platform="Linux x86_64", python="3.11.7", sqlite="3.40.1", meshnode="0.1.0", load=0.25)
 CATCH_UP = CatchUp(

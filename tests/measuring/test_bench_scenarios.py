@@ -8,11 +8,11 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from meshnode.bench.figures import Figure, Figures, ratios
 from meshnode.bench.homes import founded
 from meshnode.bench.nodes import NodeProcess, free_port
 from meshnode.bench.plan import Plan
-from meshnode.bench.running import SCENARIOS, measure
+from meshnode.bench.results import Figure, Figures, ratios
+from meshnode.bench.runner import SCENARIOS, measure
 from meshnode.errors import UsageError
 
 TINY = Plan(

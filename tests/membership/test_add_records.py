@@ -17,8 +17,8 @@ from meshnode import limits
 from meshnode.codec import cbor, cose
 from meshnode.codec.cose_key import public_from_cose
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch
-from meshnode.engine.membership import (
+from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
+from meshnode.engine.members.membership import (
     RecordsOutcome,
     accept_introduction_untrusted,
     add_records,
@@ -27,14 +27,14 @@ from meshnode.engine.membership import (
     load_membership,
 )
 from meshnode.errors import CorruptStateError, StoreError, UsageError
-from meshnode.model.frames import Request, encode_frame
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import walk
 from meshnode.model.record import VOUCH, EndpointAttestation, Record, Vouch
 from meshnode.model.site import SiteKey
-from meshnode.store import log
-from meshnode.store.database import Tx
-from meshnode.store.u64 import to_sql
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.u64 import to_sql
+from meshnode.wire.frames import Request, encode_frame
 
 FIRST, SECOND, THIRD, FOURTH = (site_key(number) for number in range(1, 5))
 
@@ -205,7 +205,7 @@ def test_what_does_not_count_is_bounded_per_signer(make: Callable[[], Device], m
     noise = [vouch(SECOND, FOURTH, issued) for issued in (5, 6, 7)]
     assert device.add(*noise) == RecordsOutcome(added=2, rejected=(2,))
     with monkeypatch.context() as patch:
-        patch.setattr("meshnode.engine.membership.walk", None)  # a record that cannot count costs no walk
+        patch.setattr("meshnode.engine.members.membership.walk", None)  # a record that cannot count costs no walk
         assert device.add(noise[2]) == RecordsOutcome(rejected=(0,))
     assert device.add(vouch(THIRD, FOURTH, 5)) == RecordsOutcome(added=1)
     # An authority's records count and are not bounded; what was rejected is taken now that it does.
@@ -360,7 +360,7 @@ def test_events_that_no_longer_stand_are_taken_back_and_surfaced_with_their_coun
             tx.execute(
                 "INSERT INTO meshnode_log (position, site_no, physical, logical, id_prefix, table_no, state, event)"
                 " VALUES (?, ?, ?, ?, 0, 1, ?, x'')",
-                (device.context.take_position(), number, to_sql(physical), 0, log.UNRESOLVED),
+                (device.context.take_position(), number, to_sql(physical), 0, event_log.UNRESOLVED),
             )
 
     device.run(fill)

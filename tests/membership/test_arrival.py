@@ -15,12 +15,12 @@ import pytest
 from support.mesh_context import TestTime
 from support.records import site_key
 
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
-from meshnode.engine.membership import add_records
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.members.membership import add_records
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.database import Database
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite.database import Database
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "membership.json").read_text())
 MESH, FOUNDER = bytes.fromhex(VECTORS["mesh_id"]), bytes.fromhex(VECTORS["founder_public_key"])

@@ -16,22 +16,20 @@ from support.records import FOUNDER, MESH_ID, site_key, vouch
 
 from meshnode import limits
 from meshnode.codec.framing import FrameReader, frame
-from meshnode.engine import invites
-from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch
-from meshnode.engine.invites import Admission
+from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.errors import CloseCode, MeshError, NotFoundError, PairingError, StoreError, UsageError
-from meshnode.model.frames import Pair, Paired, PairHello, PairOpen, encode_frame
-from meshnode.model.frames_untrusted import decode_pairing_untrusted
+from meshnode.features.pairing import invite_handshake, invite_store, invite_validation
+from meshnode.features.pairing.invite_format import Invite
+from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_protocol import Joined
+from meshnode.features.pairing.invite_store import answered_until
+from meshnode.features.pairing.invite_validation import Admission
+from meshnode.features.pairing.proofs import Ends, Proof, joiner_mac, joiner_signature, transcript
 from meshnode.model.introduction import walk_untrusted
-from meshnode.model.invite import Invite
-from meshnode.model.pairing import Ends, Proof, joiner_mac, joiner_signature, transcript
 from meshnode.model.site import SiteKey, short_text
-from meshnode.net.endpoint_ports import Ending
-from meshnode.node import ceremony
-from meshnode.node.ceremony import UnknownInvites, invite_over, join_over
-from meshnode.node.pairing import Joined
-from meshnode.store import invites as stored_invites
-from meshnode.store.invites import answered_until
+from meshnode.net.quic.protocols import Ending
+from meshnode.wire.frame_decoder import decode_pairing_untrusted
+from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 SPKI_I, SPKI_J = b"a" * 32, b"d" * 32
@@ -42,7 +40,9 @@ Hostile = Callable[["RawJoiner"], Coroutine[Any, Any, None]]
 
 
 def make_invite(device: Device, ttl_ms: int = limits.INVITE_TTL_MS) -> Invite:
-    return device.run(lambda tx: invites.create_invite(device.context, tx, addrs=["192.0.2.1:4747"], ttl_ms=ttl_ms))
+    return device.run(
+        lambda tx: invite_validation.create_invite(device.context, tx, addrs=["192.0.2.1:4747"], ttl_ms=ttl_ms)
+    )
 
 
 def ends_for(joiner: SiteKey) -> Ends:
@@ -50,7 +50,7 @@ def ends_for(joiner: SiteKey) -> Ends:
 
 
 def tries(device: Device, invite: Invite) -> int:
-    stored = device.run(lambda tx: stored_invites.get(tx, invite.invite_id))
+    stored = device.run(lambda tx: invite_store.get(tx, invite.invite_id))
     assert stored is not None
     return stored.tries
 
@@ -198,8 +198,8 @@ async def test_expired_used_burnt_withdrawn_and_unknown_look_alike(inviter: Devi
     unknown = replace(used, secret=bytes(16))
     await pair(inviter, used, LAPTOP)
     for _ in range(limits.INVITE_TRIES):
-        inviter.run(lambda tx: stored_invites.burn_try(tx, burnt.invite_id))
-    inviter.run(lambda tx: invites.withdraw(inviter.context, tx, withdrawn.invite_id))
+        inviter.run(lambda tx: invite_store.burn_try(tx, burnt.invite_id))
+    inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, withdrawn.invite_id))
     time.now_ms += 2
     seen = []
     for invite in (expired, used, burnt, withdrawn, unknown):
@@ -237,7 +237,7 @@ async def test_wrong_proofs_burn_the_invite(inviter: Device) -> None:
 async def test_four_wrong_proofs_leave_one(inviter: Device) -> None:
     invite = make_invite(inviter)
     for _ in range(limits.INVITE_TRIES - 1):
-        inviter.run(lambda tx: stored_invites.burn_try(tx, invite.invite_id))
+        inviter.run(lambda tx: invite_store.burn_try(tx, invite.invite_id))
     admitted, _, _ = await pair(inviter, invite, PHONE)
     assert admitted == PHONE.public_key
 
@@ -358,7 +358,7 @@ async def test_paired_without_the_secret_is_not_believed(inviter: Device) -> Non
         raw.say(encode_frame(PairOpen(nonce=bytes(16))))
         await raw.hear()
         t = transcript(ends_for(PHONE), bytes(16), hello.nonce)
-        answer = invites.Admission(invites.inviter_mac(forger.secret, t), ())
+        answer = invite_validation.Admission(invite_validation.inviter_mac(forger.secret, t), ())
         raw.say(encode_frame(Paired(mac=answer.mac, records=answer.records, name="x")))
         assert await raw.hear() is None
 
@@ -394,7 +394,7 @@ async def test_a_frame_that_is_too_large_is_refused_by_its_length(inviter: Devic
 
 
 async def test_a_silent_joiner_is_let_go(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ceremony, "HANDSHAKE_S", 0.01)
+    monkeypatch.setattr(invite_handshake, "HANDSHAKE_S", 0.01)
     make_invite(inviter)
 
     async def silent(raw: RawJoiner) -> None:
@@ -405,7 +405,7 @@ async def test_a_silent_joiner_is_let_go(inviter: Device, monkeypatch: pytest.Mo
 
 
 async def test_a_silent_inviter_is_given_up(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(ceremony, "PAIRING_S", 0.01)
+    monkeypatch.setattr(invite_handshake, "PAIRING_S", 0.01)
     _, ours = memory_links(FIRST, PHONE)
     with pytest.raises(PairingError, match="in time"):
         await joining(inviter, ours, make_invite(inviter), PHONE)
@@ -509,7 +509,7 @@ async def test_consuming_and_vouching_are_one_transaction(inviter: Device, monke
         raise StoreError("the disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(invites, "issue_vouch", fail)
+        patch.setattr(invite_validation, "issue_vouch", fail)
         admitted, refused, link = await pair(inviter, invite, PHONE)
     assert isinstance(admitted, MeshError)
     assert isinstance(refused, PairingError)
@@ -528,9 +528,9 @@ def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) ->
     time.now_ms = made[0].expires_ms
     with pytest.raises(UsageError, match="open already: withdraw one"):
         make_invite(inviter)
-    inviter.run(lambda tx: invites.withdraw(inviter.context, tx, made[1].invite_id))
+    inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, made[1].invite_id))
     again = make_invite(inviter, 1)
-    inviter.run(lambda tx: invites.withdraw(inviter.context, tx, again.invite_id))
+    inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, again.invite_id))
     time.now_ms += 1
     make_invite(inviter)
     assert inviter.run(answered_until) == time.now_ms + limits.INVITE_TTL_MS
@@ -541,10 +541,10 @@ async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, ti
     await pair(inviter, used, LAPTOP)
 
     def withdraw(invite: Invite) -> object:
-        return inviter.run(lambda tx: invites.withdraw(inviter.context, tx, invite.invite_id))
+        return inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, invite.invite_id))
 
     withdraw(withdrawn)
-    assert [each.invite_id for each in inviter.run(lambda tx: stored_invites.every_open(tx, time.now_ms))] == [
+    assert [each.invite_id for each in inviter.run(lambda tx: invite_store.every_open(tx, time.now_ms))] == [
         expired.invite_id
     ]
     with pytest.raises(NotFoundError, match=f"used by .* already: `meshnode retire {short_text(LAPTOP.site)}`"):
@@ -560,7 +560,7 @@ async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, ti
 def test_an_invite_survives_a_restart(inviter: Device) -> None:
     invite = make_invite(inviter)
     again = inviter.reopened()
-    refusal = again.run(lambda tx: invites.refusal(again.context, tx, invite.invite_id, PHONE.public_key))
+    refusal = again.run(lambda tx: invite_validation.refusal(again.context, tx, invite.invite_id, PHONE.public_key))
     assert refusal is None
     again.context.db.close()
 
@@ -571,8 +571,8 @@ def test_paired_carries_what_fits_and_what_counts_first(inviter: Device, monkeyp
     t = transcript(ends_for(PHONE), bytes(16), bytes(16))
     proof = Proof(ends_for(PHONE), t, PHONE.public_key, joiner_mac(invite.secret, t), joiner_signature(PHONE, t))
     inviter.add(*(vouch(site_key(number), PHONE, 5) for number in range(50, 60)))
-    monkeypatch.setattr(invites, "PAIRED_RECORDS_BYTES", 1_000)
-    answer = inviter.run(lambda tx: invites.settle(context, tx, invite.invite_id, proof, "phone"))
+    monkeypatch.setattr(invite_validation, "PAIRED_RECORDS_BYTES", 1_000)
+    answer = inviter.run(lambda tx: invite_validation.settle(context, tx, invite.invite_id, proof, "phone"))
     assert isinstance(answer, Admission)
     assert 3 <= len(answer.records) < 13
     assert sum(map(len, answer.records)) <= 1_000

@@ -14,21 +14,19 @@ from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode import limits
-from meshnode.engine import candidates, invites
-from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch
+from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.errors import CloseCode, NotFoundError, PairingError, UnansweredError, UsageError
-from meshnode.model.invite import Invite
+from meshnode.features.pairing import approval, invite_handshake, invite_store, invite_validation
+from meshnode.features.pairing.invite_format import Invite
+from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.model.site import SiteKey, short_text, site_text
-from meshnode.node import ceremony
-from meshnode.node.ceremony import UnknownInvites, invite_over, join_over
-from meshnode.node.pairing import Joined
-from meshnode.store import invites as stored_invites
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
 
 def make_invite(device: Device) -> Invite:
-    return device.run(lambda tx: invites.create_invite(device.context, tx, addrs=[], confirm=True))
+    return device.run(lambda tx: invite_validation.create_invite(device.context, tx, addrs=[], confirm=True))
 
 
 class Ceremony:
@@ -72,8 +70,8 @@ async def asked(desk: StoreDesk, invite: Invite, key: SiteKey, **how: Any) -> Ce
     return ceremony
 
 
-def waiting(device: Device) -> list[candidates.Candidate]:
-    return device.run(lambda tx: candidates.candidates(tx, device.time.now_ms))
+def waiting(device: Device) -> list[approval.Candidate]:
+    return device.run(lambda tx: approval.candidates(tx, device.time.now_ms))
 
 
 async def test_nobody_is_a_member_before_yes(inviter: Device, time: TestTime) -> None:
@@ -111,7 +109,7 @@ async def test_no_ends_the_invite_for_everybody(inviter: Device) -> None:
 async def test_the_link_is_let_go_and_the_same_key_comes_again(
     inviter: Device, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ceremony, "CONFIRM_HOLD_S", 0.01)
+    monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.01)
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     for _ in range(2):
         paired = await asked(desk, invite, PHONE)
@@ -142,7 +140,7 @@ async def test_without_the_secret_nobody_is_asked_about(inviter: Device) -> None
     for _ in range(limits.INVITE_TRIES + 1):
         await Ceremony(desk, replace(invite, secret=bytes(16)), LAPTOP).both
     assert waiting(inviter) == []
-    stored = inviter.run(lambda tx: stored_invites.get(tx, invite.invite_id))
+    stored = inviter.run(lambda tx: invite_store.get(tx, invite.invite_id))
     assert stored is not None
     assert stored.tries == 0
     paired = await asked(desk, invite, PHONE)

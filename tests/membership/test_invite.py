@@ -14,8 +14,8 @@ from hypothesis import strategies as st
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import InviteError
-from meshnode.model.invite import PREFIX, Invite, invite_id, parse_invite_untrusted
-from meshnode.model.pairing import (
+from meshnode.features.pairing.invite_format import PREFIX, Invite, invite_id, parse_invite_untrusted
+from meshnode.features.pairing.proofs import (
     Ends,
     Proof,
     inviter_mac,

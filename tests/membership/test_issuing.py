@@ -12,11 +12,11 @@ from support.mesh_context import Device, TestTime
 from support.record_sets import SITES, record_sets
 from support.records import FOUNDER, MESH_ID, founding, parsed, role, site_key, vouch
 
-from meshnode.engine.authority import honoured, issue_retirement, issue_role, issue_vouch
+from meshnode.engine.members.authority import honoured, issue_retirement, issue_role, issue_vouch
 from meshnode.errors import MembershipError
 from meshnode.limits import HONOURED_RECORDS, RECORD_BYTES
+from meshnode.model.authorization import Issued, objection, who_could
 from meshnode.model.hlc import Hlc
-from meshnode.model.issuing import Issued, objection, who_could
 from meshnode.model.membership import Membership, walk
 from meshnode.model.record import Record, Retirement, Role, Vouch, seal_record
 from meshnode.model.site import SiteKey

@@ -15,17 +15,16 @@ from support.mesh_context import Device
 from support.records import FOUNDER, MESH_ID, site_key
 
 from meshnode.codec.framing import FrameReader, frame
-from meshnode.engine import invites
-from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch
+from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.errors import CloseCode, PairingError, ProtocolError, StoreError
-from meshnode.model.frames import NearHello, NearOpen, NearReveal, NearWelcome, NearYes, encode_frame
-from meshnode.model.frames_untrusted import decode_nearby_untrusted
+from meshnode.features.pairing import invite_validation, nearby_handshake
+from meshnode.features.pairing.nearby_handshake import Hosting, Visit, host_over, visit_over
+from meshnode.features.pairing.nearby_protocol import Comparison, Welcome
 from meshnode.model.introduction import walk_untrusted
-from meshnode.model.nearby import NONCE_BYTES, End, NearbyEnds, Role, commitment, comparison_code, reveals
 from meshnode.model.site import SiteKey
-from meshnode.node import nearby_ceremony
-from meshnode.node.nearby import Comparison, Welcome
-from meshnode.node.nearby_ceremony import Hosting, Visit, host_over, visit_over
+from meshnode.wire.frame_decoder import decode_nearby_untrusted
+from meshnode.wire.frames import NearHello, NearOpen, NearReveal, NearWelcome, NearYes, encode_frame
+from meshnode.wire.pairing_code import NONCE_BYTES, End, NearbyEnds, Role, commitment, comparison_code, reveals
 
 FIRST, PHONE, MALLORY = site_key(1), site_key(2), site_key(66)
 PORT = 4747
@@ -43,14 +42,14 @@ class HostDesk:
         self.device = device
 
     async def nearby_refusal(self, public_key: bytes) -> CloseCode | None:
-        return self.device.run(lambda tx: invites.cannot_admit(self.device.context, public_key))
+        return self.device.run(lambda tx: invite_validation.cannot_admit(self.device.context, public_key))
 
     async def let_in(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
         context = self.device.context
 
         def vouch(tx: Any) -> tuple[bytes, ...]:
-            invites.admit(context, tx, public_key, name, "nearby")
-            return invites.records_for(context, tx, public_key)
+            invite_validation.admit(context, tx, public_key, name, "nearby")
+            return invite_validation.records_for(context, tx, public_key)
 
         return self.device.run(vouch)
 
@@ -178,7 +177,7 @@ async def test_yes_and_then_the_other_says_no(host: Device) -> None:
 
 
 async def test_people_have_a_bounded_time(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_ceremony, "NEARBY_CONFIRM_S", 0.05)
+    monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
     assert visit == Visit("phone", True, reason="nobody confirmed in time")
     assert isinstance(late, PairingError)
@@ -187,7 +186,7 @@ async def test_people_have_a_bounded_time(host: Device, monkeypatch: pytest.Monk
 
 
 async def test_a_silent_guest_is_let_go_and_leaves_the_opening(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_ceremony, "HANDSHAKE_S", 0.01)
+    monkeypatch.setattr(nearby_handshake, "HANDSHAKE_S", 0.01)
     theirs, _ = memory_links(FIRST, PHONE)
     visit = await hosting(host, theirs, Person())
     assert (visit.compared, visit.joined) == (False, False)
@@ -242,7 +241,7 @@ async def test_a_host_whose_disk_fails_lets_nobody_in(host: Device, monkeypatch:
         raise StoreError("the disk is full")
 
     with monkeypatch.context() as patch:
-        patch.setattr(invites, "issue_vouch", fail)
+        patch.setattr(invite_validation, "issue_vouch", fail)
         failed, refused = await both(host, memory_links(FIRST, PHONE), Person(), Person())
     assert isinstance(failed, StoreError)
     assert isinstance(refused, PairingError)

@@ -9,8 +9,8 @@ from support.mesh_context import Device, TestTime
 from support.record_sets import record_sets
 from support.records import FOUNDER, MESH_ID, founding, retirement, role, sealed, site_key, vouch
 
-from meshnode.engine.authority import issue_retirement
-from meshnode.engine.membership import accept_own_end_untrusted, proof_of_end_of
+from meshnode.engine.members.authority import issue_retirement
+from meshnode.engine.members.membership import accept_own_end_untrusted, proof_of_end_of
 from meshnode.model.hlc import Hlc
 from meshnode.model.introduction import proof_of_end, walk_untrusted
 from meshnode.model.membership import walk

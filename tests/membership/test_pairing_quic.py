@@ -14,16 +14,16 @@ from support.memory_link import inviter_ends, joiner_ends
 from support.mesh_context import Device, TestTime
 from support.records import MESH_ID, site_key
 
-from meshnode.engine import invites
-from meshnode.engine.authority import issue_retirement
+from meshnode.engine.members.authority import issue_retirement
 from meshnode.errors import CloseCode, MeshError, PairingError, TransportError
-from meshnode.model.invite import Invite, parse_invite_untrusted
+from meshnode.features.pairing import invite_validation
+from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
+from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import ALPN_PAIRING, ALPN_SYNC, Endpoint, EndpointIdentity, Link
-from meshnode.net.endpoint import Admission as Admitted
-from meshnode.node.ceremony import UnknownInvites, invite_over, join_over
-from meshnode.node.pairing import Joined
+from meshnode.net.quic.endpoint import ALPN_PAIRING, ALPN_SYNC, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.endpoint import Admission as Admitted
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
@@ -95,7 +95,7 @@ async def inviting(tmp_path: Path) -> AsyncIterator[Inviting]:
 
 def invite_of(inviting: Inviting) -> Invite:
     device, port = inviting.device, inviting.endpoint.port
-    made = device.run(lambda tx: invites.create_invite(device.context, tx, addrs=[f"127.0.0.1:{port}"]))
+    made = device.run(lambda tx: invite_validation.create_invite(device.context, tx, addrs=[f"127.0.0.1:{port}"]))
     return parse_invite_untrusted(made.text())
 
 

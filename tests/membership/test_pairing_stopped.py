@@ -20,20 +20,20 @@ from support.memory_link import inviter_ends, joiner_ends, memory_links
 from support.mesh_context import Device, TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 
-from meshnode.engine import candidates, invites
-from meshnode.engine.invites import Admission
 from meshnode.errors import CloseCode, PairingError
-from meshnode.model.invite import Invite
-from meshnode.model.pairing import Ends, Proof, joiner_mac, joiner_signature, transcript
+from meshnode.features.pairing import approval, invite_join, invite_validation
+from meshnode.features.pairing.invite_format import Invite
+from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_protocol import Joined, admitting_untrusted
+from meshnode.features.pairing.invite_validation import Admission
+from meshnode.features.pairing.proofs import Ends, Proof, joiner_mac, joiner_signature, transcript
+from meshnode.home import database_file
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey
-from meshnode.node import databases, joining
-from meshnode.node.ceremony import UnknownInvites, invite_over, join_over
-from meshnode.node.config import Config
-from meshnode.node.home import Home
-from meshnode.node.pairing import Joined, admitting_untrusted
-from meshnode.node.storage import Storage, wall_ms
-from meshnode.store import meta
-from meshnode.store.database import Database
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Database
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
@@ -43,7 +43,7 @@ class StoppedError(Exception):
 
 
 def make_invite(device: Device, *, confirm: bool = False) -> Invite:
-    return device.run(lambda tx: invites.create_invite(device.context, tx, addrs=[], confirm=confirm))
+    return device.run(lambda tx: invite_validation.create_invite(device.context, tx, addrs=[], confirm=confirm))
 
 
 def proof(invite: Invite, key: SiteKey = PHONE) -> Proof:
@@ -59,21 +59,21 @@ Step = Callable[[Device, Invite], Any]
 
 def settle(device: Device, invite: Invite) -> Any:
     context = device.context
-    return device.run(lambda tx: invites.settle(context, tx, invite.invite_id, proof(invite), "phone"))
+    return device.run(lambda tx: invite_validation.settle(context, tx, invite.invite_id, proof(invite), "phone"))
 
 
 def say_yes(device: Device, _invite: Invite) -> Any:
     context = device.context
-    if device.run(lambda tx: candidates.candidates(tx, device.time.now_ms)):
-        device.run(lambda tx: candidates.decide(context, tx, "phone", approve=True))
+    if device.run(lambda tx: approval.candidates(tx, device.time.now_ms)):
+        device.run(lambda tx: approval.decide(context, tx, "phone", approve=True))
 
 
 def let_in(device: Device, _invite: Invite) -> Any:
     context = device.context
 
     def vouch(tx: Any) -> tuple[bytes, ...]:
-        invites.admit(context, tx, PHONE.public_key, "phone", "nearby")
-        return invites.records_for(context, tx, PHONE.public_key)
+        invite_validation.admit(context, tx, PHONE.public_key, "phone", "nearby")
+        return invite_validation.records_for(context, tx, PHONE.public_key)
 
     return device.run(vouch)
 
@@ -276,7 +276,7 @@ class Answers:
         self, invite: Invite, key: SiteKey, _config: Config, name: str, *_: object
     ) -> tuple[Joined, str]:
         device, told = self._device, proof(invite, key)
-        answer = device.run(lambda tx: invites.settle(device.context, tx, invite.invite_id, told, name))
+        answer = device.run(lambda tx: invite_validation.settle(device.context, tx, invite.invite_id, told, name))
         assert not isinstance(answer, CloseCode), "the joiner came back with another key"
         assert isinstance(answer, Admission)
         self.key, self._watching.vouched = key, True
@@ -295,10 +295,10 @@ async def test_a_joiner_that_is_stopped_at_any_step_starts_again(
     answers = Answers(inviter, watching)
     hooks: list[Callable[[str, tuple[Any, ...]], None]] = [watching.audit]
     sys.addaudithook(lambda event, arguments: [hook(event, arguments) for hook in hooks] and None)
-    monkeypatch.setattr(joining, "pair", answers)
+    monkeypatch.setattr(invite_join, "pair", answers)
     with monkeypatch.context() as patch:
-        patch.setattr(databases, "Database", partial(Database, fault=watching.step))
-        await joining.join(home, invite.text(), name="phone")
+        patch.setattr(database_file, "Database", partial(Database, fault=watching.step))
+        await invite_join.join(home, invite.text(), name="phone")
     hooks.clear()
     assert_whole(home, answers)
     assert len([image for image in watching.images if not image.vouched]) >= 2
@@ -308,7 +308,7 @@ async def test_a_joiner_that_is_stopped_at_any_step_starts_again(
             assert image.vouched
         else:
             again = make_invite(inviter) if not image.vouched and not _has_key(image.path) else invite
-            await joining.join(image.path, again.text(), name="phone")
+            await invite_join.join(image.path, again.text(), name="phone")
         assert_whole(image.path, answers)
     inviter.context.db.close()
 
@@ -322,7 +322,7 @@ def assert_whole(path: Path, answers: Answers) -> None:
     home = Home.load(path)
     key = home.site_key()
     assert key == answers.key or key.site != FIRST.site
-    storage = Storage.open(databases.database_of(home, key), key)
+    storage = Storage.open(database_file.database_of(home, key), key)
     try:
         assert storage.engine.context.membership.is_peer(key.site, key.public_key)
         with storage.engine.context.transaction() as tx:

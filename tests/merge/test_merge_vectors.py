@@ -15,13 +15,13 @@ from support.mesh_context import TestTime
 from support.vectors import load, value_of
 
 from meshnode.codec import cbor
-from meshnode.engine.commit import commit_events
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.store.database import Tx
-from meshnode.store.queries import Table
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.queries import Table
 
 VECTORS = load("merge")
 SCENARIOS = VECTORS["scenarios"]

@@ -1,4 +1,4 @@
-"""What compaction leaves out never decides anything: the proof of `merge/needed.py`, tried on random rows."""
+"""What compaction leaves out never decides anything: the proof of `merge/covering_set.py`, tried on random rows."""
 
 from __future__ import annotations
 
@@ -8,9 +8,9 @@ from typing import Any, TypeAlias
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshnode.merge.needed import Needed
+from meshnode.merge.covering_set import Needed
 from meshnode.merge.rows import RowFold
-from meshnode.store.affinity import acceptance, strict_accepts
+from meshnode.store.tables.affinity import acceptance, strict_accepts
 
 Event: TypeAlias = tuple[int, dict[str, Any] | None]
 

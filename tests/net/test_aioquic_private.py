@@ -1,4 +1,4 @@
-"""Fails loudly when a release of aioquic changes what net/aioquic_private.py leans on."""
+"""Fails loudly when a release of aioquic changes what net/quic/aioquic_private.py leans on."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from aioquic.quic.stream import QuicStream
 from support.quic import ALICE, bare_configuration, identity
 
 import meshnode.net
-from meshnode.net.aioquic_private import PEER_STREAMS, MutualConnection, ReceiveWindow, configuration
+from meshnode.net.quic.aioquic_private import PEER_STREAMS, MutualConnection, ReceiveWindow, configuration
 
 _PRIVATE = re.compile(r"\b(?:tls|quic|connection|stream|sender|receiver|_quic)\._[a-z]\w*")
 

@@ -6,8 +6,8 @@ import pytest
 from aioquic.quic.recovery import QuicPacketPacer
 from support.quic_wire import Wire
 
-from meshnode.net import aioquic_private
-from meshnode.net.aioquic_private import _ACK_PACKETS, _ACK_S, _BURST_BYTES, _LanPacer
+from meshnode.net.quic import aioquic_private
+from meshnode.net.quic.aioquic_private import _ACK_PACKETS, _ACK_S, _BURST_BYTES, _LanPacer
 
 DELAY_S = 0.002  # one way: less than an acknowledgement waits
 

@@ -12,8 +12,8 @@ from support.quic import ALICE, BOB, CAROL, PATIENCE_S, STRANGER, Bare, Station,
 from meshnode import limits
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import EndpointConfig
-from meshnode.net.endpoint_notices import NoticeBoard
+from meshnode.net.quic.endpoint import EndpointConfig
+from meshnode.net.quic.notice_throttle import NoticeBoard
 
 CROWD = [SiteKey.from_seed(bytes([n]) * 32) for n in range(1, 8)]
 

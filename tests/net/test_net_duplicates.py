@@ -11,11 +11,11 @@ from support.quic import ALICE, BOB, CAROL, PATIENCE_S, Seen, Station, bare_clie
 
 from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, TransportError
-from meshnode.model.frames import Hello, encode_frame
 from meshnode.model.hlc import ZERO
 from meshnode.model.site import SiteKey
-from meshnode.net.duplicates import Keep, decide
-from meshnode.net.endpoint import Link
+from meshnode.net.quic.duplicate_links import Keep, decide
+from meshnode.net.quic.endpoint import Link
+from meshnode.wire.frames import Hello, encode_frame
 
 HELLO = Hello(bytes(16), "", "", bytes(16), bytes(8), 0, ZERO, (), (), None, {})
 SMALL, LARGE = sorted((ALICE, BOB), key=lambda key: key.site)

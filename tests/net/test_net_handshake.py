@@ -23,8 +23,8 @@ from support.quic import (
 )
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.net.endpoint import ALPN_PAIRING, ALPN_SYNC
-from meshnode.net.quic_words import quic_words
+from meshnode.net.quic.endpoint import ALPN_PAIRING, ALPN_SYNC
+from meshnode.net.quic.error_messages import quic_words
 
 BAD_CERTIFICATES = [
     "no-binding",

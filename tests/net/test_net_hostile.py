@@ -15,8 +15,8 @@ from cryptography.hazmat.primitives.serialization import Encoding
 from support.quic import ALICE, BOB, PATIENCE_S, Bare, Station, bare_client, bare_configuration, station
 
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.net.endpoint import Admission, Link
-from meshnode.net.endpoint_connection import Connection
+from meshnode.net.quic.connection import Connection
+from meshnode.net.quic.endpoint import Admission, Link
 
 
 async def still_listens(here: Station) -> None:

@@ -10,8 +10,8 @@ from aioquic.quic import events
 from support.quic import ALICE, BOB, CAROL, FAST, PATIENCE_S, bare_client, cut_off, identity, mute, station
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.net.endpoint import Endpoint
-from meshnode.net.endpoint_ports import TOO_MANY_PEERS, Ending, in_words
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.quic.protocols import TOO_MANY_PEERS, Ending, in_words
 
 
 async def test_bytes_of_both_streams_arrive_in_order_in_both_directions() -> None:

@@ -7,7 +7,7 @@ import asyncio
 import pytest
 from support.quic import ALICE, BOB, PATIENCE_S, Station, station
 
-from meshnode.net.endpoint import Link
+from meshnode.net.quic.endpoint import Link
 
 SMALL, LARGE = sorted((ALICE, BOB), key=lambda key: key.site)
 ROUNDS = 10

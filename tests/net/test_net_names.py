@@ -13,7 +13,7 @@ from support.quic import ALICE, CAROL, station
 
 from meshnode.errors import TransportError
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.names import Names
+from meshnode.net.host.resolver import Names
 
 THREADS = 40  # more than any event loop has of its own
 

@@ -16,9 +16,9 @@ import pytest
 from support.virtual_time import run_virtually
 
 from meshnode.errors import CloseCode
-from meshnode.net.endpoint_config import EndpointConfig
-from meshnode.net.endpoint_links import LinkRegistry
-from meshnode.net.endpoint_notices import NoticeBoard
+from meshnode.net.quic.config import EndpointConfig
+from meshnode.net.quic.link_registry import LinkRegistry
+from meshnode.net.quic.notice_throttle import NoticeBoard
 
 SITES = (b"\x01" * 16, b"\x02" * 16)
 REPLACED_S = 3.0

@@ -13,8 +13,9 @@ from typing import Any
 import pytest
 from support.quic import ALICE, CAROL, PATIENCE_S, Station, station
 
-from meshnode.net import endpoint_segments
-from meshnode.net.endpoint_segments import (
+from meshnode.net.udp import segmentation
+from meshnode.net.udp.datagram_socket import DRAIN_DATAGRAMS, DatagramSocket, open_socket
+from meshnode.net.udp.segmentation import (
     SEGMENTED_BYTES,
     SEGMENTS,
     Datagram,
@@ -23,8 +24,7 @@ from meshnode.net.endpoint_segments import (
     segment_size,
     taken_apart_untrusted,
 )
-from meshnode.net.endpoint_socket import DRAIN_DATAGRAMS, DatagramSocket, open_socket
-from meshnode.net.endpoint_source import Address
+from meshnode.net.udp.source_address import Address
 
 HERE: Address = ("127.0.0.1", 1)
 THERE: Address = ("127.0.0.1", 2)
@@ -198,8 +198,8 @@ async def test_a_burst_that_is_too_large_says_which_sizes_are() -> None:
 
 
 async def test_a_kernel_without_either_option(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(endpoint_segments, "_UDP_SEGMENT", 10_103)
-    monkeypatch.setattr(endpoint_segments, "_UDP_GRO", 10_104)
+    monkeypatch.setattr(segmentation, "_UDP_SEGMENT", 10_103)
+    monkeypatch.setattr(segmentation, "_UDP_GRO", 10_104)
     async with station(CAROL) as carol, station(ALICE) as alice:
         for here in (carol, alice):
             assert not here.endpoint._socket._segmentation.sends

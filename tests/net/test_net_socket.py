@@ -11,17 +11,11 @@ from support.quic import ALICE, CAROL, FAST, PATIENCE_S, Station, identity, stat
 
 from meshnode.errors import TransportError
 from meshnode.limits import ANSWERED_ADDRESSES, DATAGRAM_SIZES
-from meshnode.net import endpoint_socket, endpoint_source
-from meshnode.net.endpoint import Endpoint
-from meshnode.net.endpoint_segments import Datagram
-from meshnode.net.endpoint_socket import (
-    DatagramSocket,
-    address_text,
-    host_of,
-    open_socket,
-    resolve,
-)
-from meshnode.net.endpoint_source import Address, Sources
+from meshnode.net.quic.endpoint import Endpoint
+from meshnode.net.udp import datagram_socket, source_address
+from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, host_of, open_socket, resolve
+from meshnode.net.udp.segmentation import Datagram
+from meshnode.net.udp.source_address import Address, Sources
 
 
 def ipv6_works() -> bool:
@@ -72,7 +66,7 @@ async def test_both_families_on_one_socket_for_dialing_and_accepting(host: str) 
 async def test_answers_leave_from_the_address_that_was_dialed(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """To a peer at 127.0.0.1 the kernel would answer from 127.0.0.1, whichever address the peer spoke to."""
     if bound:
-        monkeypatch.setattr("meshnode.net.endpoint.open_socket", lambda host, port: plain_ipv4())
+        monkeypatch.setattr("meshnode.net.quic.endpoint.open_socket", lambda host, port: plain_ipv4())
     here = Station({ALICE.site, CAROL.site})
     carol = await everywhere(here)
     try:
@@ -86,7 +80,7 @@ async def test_answers_leave_from_the_address_that_was_dialed(bound: str, monkey
 
 def plain_ipv4() -> socket.socket:
     """Every interface, IPv4 only."""
-    return endpoint_socket._bind(socket.AF_INET, "0.0.0.0", 0)
+    return datagram_socket._bind(socket.AF_INET, "0.0.0.0", 0)
 
 
 async def test_remembered_sources_are_bounded_and_forgotten_when_they_fail() -> None:
@@ -110,23 +104,23 @@ async def test_remembered_sources_are_bounded_and_forgotten_when_they_fail() -> 
 
 def test_an_interface_is_pinned_only_for_link_local_addresses() -> None:
     link_local = bytes.fromhex("fe80") + bytes(14) + b"\3\0\0\0"
-    assert endpoint_source._pin_of(link_local) == link_local
+    assert source_address._pin_of(link_local) == link_local
     wide = bytes.fromhex("2001") + bytes(14)
-    assert endpoint_source._pin_of(wide + b"\3\0\0\0") == wide + bytes(4)
-    assert endpoint_source._pin_of(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
+    assert source_address._pin_of(wide + b"\3\0\0\0") == wide + bytes(4)
+    assert source_address._pin_of(b"\1\0\0\0" + bytes([10, 0, 0, 1]) + b"\xff" * 4) == bytes(4) + bytes(
         [10, 0, 0, 1]
     ) + bytes(4)
 
 
 async def test_without_ipv6_the_endpoint_is_ipv4(monkeypatch: pytest.MonkeyPatch) -> None:
-    bind = endpoint_socket._bind
+    bind = datagram_socket._bind
 
     def no_ipv6(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
         if family == socket.AF_INET6:
             raise OSError("Address family not supported by protocol")
         return bind(family, host, port)
 
-    monkeypatch.setattr(endpoint_socket, "_bind", no_ipv6)
+    monkeypatch.setattr(datagram_socket, "_bind", no_ipv6)
     here = Station({ALICE.site, CAROL.site})
     carol = await everywhere(here)
     try:

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from support.quic_wire import Wire
 
 from meshnode.limits import DATAGRAM_BYTES, DATAGRAM_SIZES
-from meshnode.net.path_size import AGAIN_S, LOSSES, RAISE_S, TRIES, PathSize
+from meshnode.net.quic.path_mtu import AGAIN_S, LOSSES, RAISE_S, TRIES, PathSize
 
 PATIENCE_S = 0.5
 PATHS = st.integers(DATAGRAM_BYTES, 10_000)

@@ -11,7 +11,7 @@ from support.lan import Lan, lan_available
 from support.quic import ALICE, BOB, FAST, PATIENCE_S, Station, identity
 
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import Endpoint, Link
+from meshnode.net.quic.endpoint import Endpoint, Link
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

@@ -17,6 +17,7 @@ from support.nodes import PATIENCE_S, free_port, linked, loopback, take
 from support.verbs import call
 
 from meshnode import Attached, BlockingAttached, Home, Node, Where, attach, join
+from meshnode.api.views.apps import ProjectionPage, RowWrite
 from meshnode.control.address import control_address
 from meshnode.control.attached.follower import Follower
 from meshnode.control.client import ControlClient
@@ -29,10 +30,10 @@ from meshnode.errors import (
     TransportError,
     UsageError,
 )
-from meshnode.node import changefeed, projecting
-from meshnode.node.databases import DatabaseFile
-from meshnode.node.projection import Projection
-from meshnode.node.projectionviews import ProjectionPage, RowWrite
+from meshnode.features.apps import service as apps_service
+from meshnode.features.apps.projection import Projection
+from meshnode.features.tables import change_feed
+from meshnode.home.database_file import DatabaseFile
 
 
 @pytest.fixture
@@ -191,13 +192,13 @@ def _lose(folder: Path) -> None:
         file.unlink()
 
 
-async def _so_far(app: Attached, since: int = 0) -> AsyncIterator[changefeed.ChangeView]:
+async def _so_far(app: Attached, since: int = 0) -> AsyncIterator[change_feed.ChangeView]:
     """The changes that there are."""
     async with aclosing(app.change_pages(since=since, table=None)) as pages:  # type: ignore[type-var]
         async for page in pages:
             for change, _ in page:
                 yield change
-            if len(page) < changefeed.CHANGE_PAGE:
+            if len(page) < change_feed.CHANGE_PAGE:
                 return
 
 
@@ -378,7 +379,7 @@ async def test_a_row_that_is_forgotten_leaves_the_copy(node: Node, tmp_path: Pat
 async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It reads nothing: pages are made as they are read, peers get their acknowledgements, other apps their rows."""
     told: list[int] = []
-    page_of = projecting._next_page
+    page_of = apps_service._next_page
 
     def counted(*arguments: object) -> tuple[ProjectionPage | None, object]:
         page, reached = page_of(*arguments)  # type: ignore[arg-type]
@@ -392,7 +393,7 @@ async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypa
             await linked(a, b)
             for node in (a, b):
                 await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT", "number": "INTEGER"})
-            monkeypatch.setattr(projecting, "_next_page", counted)
+            monkeypatch.setattr(apps_service, "_next_page", counted)
             reader, writer = await asyncio.open_unix_connection(str(a.home.socket_path))
             body = b'{"schema": "notes"}'
             writer.write(
@@ -407,7 +408,7 @@ async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypa
                 await b.put("notes.items", {"id": f"{number:03}"}, {"title": "x" * 200_000, "number": number})
             await b.wait_synced("a", timeout_s=PATIENCE_S)
             assert sum(told[before:]) < 20  # what the buffers of a socket take, and a page
-            monkeypatch.setattr(projecting, "_next_page", page_of)
+            monkeypatch.setattr(apps_service, "_next_page", page_of)
             async with attached(tmp_path, a.home.path) as app:
                 assert len(await rows_of(app)) == 40
                 await app.table("items", Item).upsert(Item("one more"))

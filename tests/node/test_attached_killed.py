@@ -13,11 +13,11 @@ from support.attached import Item, attached, serving_node
 from support.nodes import PATIENCE_S
 
 from meshnode import Node, RowChange
-from meshnode.node.bell import Bell
-from meshnode.node.databases import DatabaseFile
-from meshnode.node.projection import Projection
-from meshnode.node.projectionviews import ProjectionPage
-from meshnode.store import changes
+from meshnode.api.views.apps import ProjectionPage
+from meshnode.features.apps.projection import Projection
+from meshnode.home.database_file import DatabaseFile
+from meshnode.store.log import changes
+from meshnode.util.notifier import Bell
 
 APP = """
 import asyncio, sys

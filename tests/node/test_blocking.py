@@ -22,7 +22,7 @@ from support.nodes import free_port
 from meshnode import BlockingNode, CallQueue
 from meshnode.errors import ClosedError, NotFoundError, RowError, UsageError
 from meshnode.node.blocking_table import BlockingTable
-from meshnode.node.opening import Settings
+from meshnode.node.open_options import Settings
 
 PATIENCE_S = 30.0
 

@@ -16,12 +16,12 @@ from typing import Any
 import pytest
 
 from meshnode import open_database
-from meshnode.node.config import Config
-from meshnode.node.databases import database_of, is_encrypted
-from meshnode.node.doctor.look_database import read_through
-from meshnode.node.doctor.patient import Patient
-from meshnode.node.founding import found
-from meshnode.node.home import Home
+from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.probe_database import read_through
+from meshnode.home.config import Config
+from meshnode.home.database_file import database_of, is_encrypted
+from meshnode.home.directory import Home
+from meshnode.runtime.bootstrap import found
 
 LOOKS: dict[str, Callable[[Home], Any]] = {
     "is_encrypted": lambda home: is_encrypted(home.database_path),

@@ -15,10 +15,10 @@ from support.launch import launch
 from support.nodes import PATIENCE_S, Process, free_port, pair_of_homes
 
 from meshnode import Home
-from meshnode.net.interfaces import OFF_LINE
-from meshnode.net.mdns import NO_NETWORK
-from meshnode.node.api import Operations
-from meshnode.node.discoverviews import DiscoverView
+from meshnode.api.interface import Operations
+from meshnode.api.views.discovery import DiscoverView
+from meshnode.net.host.interfaces import OFF_LINE
+from meshnode.net.mdns.discovery import NO_NETWORK
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

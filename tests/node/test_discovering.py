@@ -11,15 +11,15 @@ import pytest
 from support.nodes import free_port, linked, loopback, pair_of_homes, until
 
 from meshnode import Home, Node
+from meshnode.features.discovery.dial_state import Dialing, DialReason
+from meshnode.features.discovery.snapshot import TOLD_OFF, Surroundings
+from meshnode.features.replication.peer_status import Heard
+from meshnode.features.status.discovery_report import dial_words, discover_view, strangers_around
 from meshnode.model.site import SiteKey
-from meshnode.net.addresses import Address
-from meshnode.net.interfaces import Selection
-from meshnode.net.seen import Seen, Standing
-from meshnode.node.dialreason import Dialing, DialReason
-from meshnode.node.discovering import dial_words, discover_view, strangers_around
+from meshnode.net.host.addresses import Address
+from meshnode.net.host.interfaces import Selection
+from meshnode.net.mdns.announcement_status import Seen, Standing
 from meshnode.node.local import open_local
-from meshnode.node.peering import Heard
-from meshnode.node.surroundings import TOLD_OFF, Surroundings
 
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%2", 4747)
 LINKED = Heard(linked=True, address="10.0.0.1:4747", opened_by_us=True)

@@ -20,22 +20,22 @@ from support.nodes import COLUMNS, KEY, TABLE, add_notes, free_port, linked, loo
 from support.seeded import random_bytes
 
 from meshnode import Home, Node
+from meshnode.api.views.common import Status
+from meshnode.api.views.doctor import DoctorView, FindingView, worst
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
-from meshnode.node.config import Config
-from meshnode.node.databases import database_of
-from meshnode.node.doctor import look_database, look_network
-from meshnode.node.doctor.checks import CHECKS, Check, diagnose
-from meshnode.node.doctor.database import judge_database
-from meshnode.node.doctor.examine import examine
-from meshnode.node.doctor.look_database import read_through
-from meshnode.node.doctor.patient import Patient
-from meshnode.node.doctorviews import DoctorView, FindingView, worst
-from meshnode.node.founding import found
+from meshnode.features.doctor import probe_database, probe_network
+from meshnode.features.doctor.checks import CHECKS, Check, diagnose
+from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.database import judge_database
+from meshnode.features.doctor.offline import examine
+from meshnode.features.doctor.probe_database import read_through
+from meshnode.home.config import Config
+from meshnode.home.database_file import database_of
+from meshnode.home.move_marker import Mark, mark_moved
+from meshnode.home.passphrase import Passphrase
 from meshnode.node.local import LocalNode, open_local
-from meshnode.node.moved import Mark, mark_moved
-from meshnode.node.passphrase import Passphrase
-from meshnode.node.storage import Storage
-from meshnode.node.views import Status
+from meshnode.runtime.bootstrap import found
+from meshnode.runtime.storage import Storage
 
 NOBODY = 65534  # the user that owns nothing
 HEALTHY_S = 2.0  # seconds of processor time, which the other load of a machine does not change much
@@ -329,7 +329,7 @@ async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) ->
 
 
 async def test_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(look_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
+    monkeypatch.setattr(probe_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
     view = await examine(path, ["disk"])
     assert of(view, "disk")[0] == "fail"
 
@@ -398,7 +398,7 @@ async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch:
         return []
 
     checks = (Check("disk", broken, silent), *(check for check in CHECKS if check.name != "disk"))
-    monkeypatch.setattr("meshnode.node.doctor.checks.CHECKS", checks)
+    monkeypatch.setattr("meshnode.features.doctor.checks.CHECKS", checks)
     home = Home(path)
     view = await diagnose(Patient(home, 0, home.config), ["disk", "config"])
     assert [(each.check, each.verdict) for each in view.findings] == [("disk", "fail"), ("config", "pass")]
@@ -459,12 +459,12 @@ def test_a_process_is_found_by_its_port() -> None:
         taking.bind(("::", 0))
         port = taking.getsockname()[1]
         expected = os.getpid() if Path("/proc/net/udp6").exists() else None
-        assert look_network.process_at(port) == expected
-    assert look_network.process_at(port) is None
+        assert probe_network.process_at(port) == expected
+    assert probe_network.process_at(port) is None
 
 
 def test_who_holds_a_lock_is_read_of_the_kernel_s_list() -> None:
     lines = ["1: FLOCK  ADVISORY  WRITE 3817 08:01:4711 0 EOF", "2: POSIX", ""]
-    assert look_network.locks_file(lines, 3817, 4711)
-    assert not look_network.locks_file(lines, 3817, 711)
-    assert not look_network.locks_file(lines, 817, 4711)
+    assert probe_network.locks_file(lines, 3817, 4711)
+    assert not probe_network.locks_file(lines, 3817, 711)
+    assert not probe_network.locks_file(lines, 817, 4711)

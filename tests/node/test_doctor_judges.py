@@ -9,13 +9,13 @@ from typing import Any
 import pytest
 from msgspec.structs import replace as changed
 
+from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, PeerView, TableView
+from meshnode.api.views.doctor import FindingView, worst
+from meshnode.api.views.members import MemberView
+from meshnode.api.views.replication import SyncStateView
+from meshnode.features.doctor import adopted, database, home, keys, mesh, network, rows, software
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
-from meshnode.node.doctor import adopted, database, home, keys, mesh, network, rows, software
-from meshnode.node.doctorviews import FindingView, worst
-from meshnode.node.memberviews import MemberView
-from meshnode.node.syncviews import SyncStateView
-from meshnode.node.views import ConflictCounts, LaggingView, NoticeView, PeerView, TableView
-from meshnode.store.log import HOW_TO_GO_ON
+from meshnode.store.log.event_log import HOW_TO_GO_ON
 
 Judge = Callable[[Any], Sequence[FindingView]]
 NOW = 1_800_000_000_000

@@ -29,7 +29,7 @@ def test_what_the_node_logs_goes_where_the_program_says_and_nowhere_else(tmp_pat
 
 def test_a_verb_warns_on_standard_error_all_the_same() -> None:
     code = (
-        "import logging; import meshnode.model.logevent; from meshnode.cli import connect\n"
+        "import logging; import meshnode.util.log_events; from meshnode.cli import connect\n"
         "async def work(): logging.getLogger('meshnode.notices').warning('clock')\n"
         "connect.run(work()); logging.getLogger('meshnode.notices').warning('later')\n"
     )

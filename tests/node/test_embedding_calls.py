@@ -16,10 +16,10 @@ from support.nodes import free_port
 
 from meshnode import BlockingNode, Node, TableClass
 from meshnode.errors import BehindError, ClosedError, ConfigError, RowError, UsageError
-from meshnode.node.embedding import Embedding
-from meshnode.node.opening import Settings
-from meshnode.node.table import Table
-from meshnode.node.where import Where
+from meshnode.features.tables.table import Table
+from meshnode.features.tables.where import Where
+from meshnode.node.embedded_api import Embedding
+from meshnode.node.open_options import Settings
 
 PATIENCE_S = 60.0
 

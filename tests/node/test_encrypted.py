@@ -16,11 +16,11 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 
 from meshnode import Home, Node, join, open_database
 from meshnode.errors import IdentityError, NotFoundError, StoreError
+from meshnode.features.identity import renewal
+from meshnode.features.identity.transfer import export_device, import_device
+from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.model.site import SiteKey
-from meshnode.node import identity
-from meshnode.node.databases import database_of, is_encrypted
-from meshnode.node.moving import export_device, import_device
-from meshnode.store.database import Database
+from meshnode.store.sqlite.database import Database
 
 WORD = "correct horse"
 pytestmark = pytest.mark.usefixtures("cheap_passphrases")
@@ -219,8 +219,8 @@ async def test_an_application_opens_its_tables_through_the_package(tmp_path: Pat
 DIES = """
 import os, sys, asyncio
 from meshnode import Home
-from meshnode.node import identity
-from meshnode.store.database import Database
+from meshnode.features.identity import renewal as identity
+from meshnode.store.sqlite.database import Database
 when, folder, invite = sys.argv[1:]
 wanted = Database.rekey
 def dies(database, key):
@@ -241,7 +241,7 @@ async def test_another_device_has_another_key(tmp_path: Path, when: str) -> None
         await join(home, (await a.invite()).invite, name="b")
         before, invite = home.site_key(), (await a.invite()).invite
         if when == "never":
-            await identity.renew(home, invite)
+            await renewal.renew(home, invite)
         else:
             assert (await run_code(DIES, when, str(home.path), invite)).code == 9
             assert (await meshnode("status", home=home.path)).code == 0  # reading settles nothing, and reads

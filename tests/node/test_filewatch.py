@@ -7,14 +7,14 @@ from pathlib import Path
 
 import pytest
 
-from meshnode.node import filewatch
-from meshnode.node.filewatch import FileWatch
+from meshnode.util import file_watch
+from meshnode.util.file_watch import FileWatch
 
 
 @pytest.mark.parametrize("way", ["told", "looking"])
 async def test_a_write_is_noticed_once(way: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     if way == "looking":
-        monkeypatch.setattr(filewatch, "_inotify", lambda _path: -1)
+        monkeypatch.setattr(file_watch, "_inotify", lambda _path: -1)
     path = tmp_path / "wal"
     path.write_bytes(b"1")
     before = len(os.listdir("/proc/self/fd"))

@@ -18,17 +18,16 @@ from support.nodes import PATIENCE_S
 from support.seeded import random_bytes
 
 from meshnode.errors import PairingError
-from meshnode.node import ceremony
-from meshnode.node.nearby import Comparison
-from meshnode.node.nearby_ceremony import STRANGERS
-from meshnode.node.nearby_join import pair_nearby
-from meshnode.store import invites
+from meshnode.features.pairing import invite_handshake, invite_store
+from meshnode.features.pairing.nearby_guest import pair_nearby
+from meshnode.features.pairing.nearby_handshake import STRANGERS
+from meshnode.features.pairing.nearby_protocol import Comparison
 
 # --- invites
 
 
 async def tries_of(here: Here, invite_id: str) -> int:
-    stored = await here.node.storage.read(lambda tx: invites.get(tx, bytes.fromhex(invite_id)))
+    stored = await here.node.storage.read(lambda tx: invite_store.get(tx, bytes.fromhex(invite_id)))
     assert stored is not None
     return stored.tries
 
@@ -55,7 +54,7 @@ async def test_a_peer_of_the_plain_profile_is_confirmed_too(tmp_path: Path) -> N
 async def test_who_is_not_confirmed_in_time_is_told_with_code_2(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ceremony, "CONFIRM_HOLD_S", 0.05)
+    monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.05)
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
         peer = Foreigner.create()

@@ -13,10 +13,10 @@ from support.foreign_peer import Foreigner, Link
 from support.nodes import until
 from support.seeded import random_bytes
 
+from meshnode.api.views.common import PeerView, Status
+from meshnode.home.directory import Home
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
-from meshnode.node.home import Home
 from meshnode.node.local import open_local
-from meshnode.node.views import PeerView, Status
 
 
 def tell(link: Link, *entries: list[Any], no: int = 0) -> None:

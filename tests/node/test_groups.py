@@ -6,12 +6,20 @@ from collections.abc import Mapping
 
 from support.records import site_key
 
-from meshnode.model.delivery import GroupName, Told
+from meshnode.api.views.common import GroupView, LaggingView
+from meshnode.features.replication.lag import (
+    AHEAD,
+    BEHIND,
+    GROUPS_SHOWN,
+    MISSING,
+    PeerGroups,
+    lagging_views,
+    peer_groups,
+)
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import site_text
-from meshnode.node.groups import AHEAD, BEHIND, GROUPS_SHOWN, MISSING, PeerGroups, lagging_views, peer_groups
-from meshnode.node.views import GroupView, LaggingView
-from meshnode.store.lagging import HELD, HOLE, Lagging
+from meshnode.store.log.stalled_groups import HELD, HOLE, Lagging
+from meshnode.wire.stream_state import GroupName, Told
 
 DESK, LAP = site_key(1).site, site_key(2).site
 NAMES = {DESK: "desk", LAP: "lap"}

@@ -8,10 +8,10 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.node.config import Config
-from meshnode.node.configtext import said_in
-from meshnode.node.inforce import InForce, digest_of
-from meshnode.node.watching import Settling
+from meshnode.features.settings.effective_config import InForce, digest_of
+from meshnode.home.config import Config
+from meshnode.home.config_toml import said_in
+from meshnode.util.file_poll import Settling
 
 FILE = said_in("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 

@@ -14,8 +14,8 @@ import pytest
 from support.embedded import embedded
 
 from meshnode.errors import RowError, UsageError
-from meshnode.node import live
-from meshnode.node.embedding import Embedding
+from meshnode.features.tables import live_query
+from meshnode.node.embedded_api import Embedding
 
 PATIENCE_S = 30.0
 
@@ -58,7 +58,7 @@ async def test_a_result_is_told_at_once_and_again_when_it_differs(node: Embeddin
 
 
 async def test_what_is_not_read_is_not_looked_at_again(node: Embedding, monkeypatch: pytest.MonkeyPatch) -> None:
-    query = live.LiveQuery(node.storage.file, "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
+    query = live_query.LiveQuery(node.storage.file, "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
     runs = []
     run = query._run
     monkeypatch.setattr(query, "_run", lambda tx: runs.append(1) or run(tx))
@@ -73,7 +73,7 @@ async def test_what_is_not_read_is_not_looked_at_again(node: Embedding, monkeypa
 
 
 async def test_tables_of_the_program_are_looked_at_too(node: Embedding, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "LOOK_S", 0.01)
+    monkeypatch.setattr(live_query, "LOOK_S", 0.01)
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as own:
         own.execute("CREATE TABLE own (label TEXT)")
         results = node.live("SELECT count(*) AS n, max(label) AS label FROM own", row=Total)
@@ -85,7 +85,7 @@ async def test_tables_of_the_program_are_looked_at_too(node: Embedding, monkeypa
 
 
 async def test_only_a_select_can_be_live(node: Embedding, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(live, "LIVE_ROWS", 3)
+    monkeypatch.setattr(live_query, "LIVE_ROWS", 3)
     for text, why in (
         ("DELETE FROM t", "only a SELECT can be run"),
         ("PRAGMA user_version", "only a SELECT can be run"),

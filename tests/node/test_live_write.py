@@ -14,11 +14,11 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loopback, note, take
 
 from meshnode import Node, join
-from meshnode.node import storage
-from meshnode.node.drive import PeerDriver
-from meshnode.node.readahead import FEW_CHANGES, FEW_READERS
-from meshnode.store.database import Tx
-from meshnode.store.queries import last_change
+from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.runtime import storage
+from meshnode.runtime.read_ahead import FEW_CHANGES, FEW_READERS
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.queries import last_change
 from meshnode.sync.effects import Advance, RolledBack
 
 

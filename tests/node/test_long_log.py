@@ -15,12 +15,13 @@ import pytest
 from support.nodes import TABLE, add_notes, note
 from support.records import site_key
 
-from meshnode.model.metering import Counts
-from meshnode.node.founding import found
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
+from meshnode.model.counters import Counts
 from meshnode.node.local import LocalNode, open_local
-from meshnode.store import logcounts, queries
-from meshnode.store.database import Tx, no_fault
+from meshnode.runtime.bootstrap import found
+from meshnode.store.log import event_counts
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import queries
 
 STEP = 100  # instructions between two counts
 SHORT, LONG = 20_000, 60_000  # events: both beyond every bound on what is looked at
@@ -61,7 +62,7 @@ async def of_length(folder: Path, events: int) -> Home:
         )
         connection.execute(f"INSERT INTO {TABLE} {numbers} SELECT 'more' || i, 'title', 0 FROM n")
         connection.execute("UPDATE meshnode_meta SET value = value + ? WHERE name = 'next_position'", (events,))
-        logcounts.count_again(Tx(connection, no_fault))
+        event_counts.count_again(Tx(connection, no_fault))
         connection.commit()
     return home
 
@@ -95,7 +96,7 @@ async def test_no_verb_does_more_for_a_longer_log(tmp_path: Path, monkeypatch: p
     homes = [await of_length(tmp_path / str(each), each) for each in (SHORT, LONG)]
     (short, _), (long, statements) = [await work_of(home, monkeypatch) for home in homes]
     for verb in VERBS:
-        allowed = short.get(verb, 0) * 1.2 + 10 * STEP + 20 * (LONG >> logcounts.CHUNK_BITS)
+        allowed = short.get(verb, 0) * 1.2 + 10 * STEP + 20 * (LONG >> event_counts.CHUNK_BITS)
         assert long.get(verb, 0) <= allowed, (verb, short, long)
     assert walks(homes[0], statements) == []
 

@@ -17,16 +17,16 @@ from support.memory_node import MemoryNode
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Node
+from meshnode.api.views.metrics import MetricView, Sample, exposition, histogram, labelled
 from meshnode.codec.framing import frame
 from meshnode.control.metrics_port import metrics_port
 from meshnode.errors import CloseCode, MeshError, TransportError
-from meshnode.model.frames import Bye, Links, Open, encode_frame
-from meshnode.model.metering import OTHER, Counts, Histogram
-from meshnode.net.addresses import parse_address
+from meshnode.model.counters import OTHER, Counts, Histogram
+from meshnode.net.host.addresses import parse_address
 from meshnode.node.local import open_local
-from meshnode.node.meter import Meter
-from meshnode.node.metricviews import MetricView, Sample, exposition, histogram, labelled
-from meshnode.sync.framecounts import KINDS, FrameCounts
+from meshnode.runtime.meter import Meter
+from meshnode.sync.frame_counts import KINDS, FrameCounts
+from meshnode.wire.frames import Bye, Links, Open, encode_frame
 
 CLOSED = {
     "direction": {"received", "sent", "incoming", "outgoing"},

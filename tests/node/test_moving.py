@@ -15,10 +15,10 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 
 from meshnode import Home, Node, join
 from meshnode.errors import IdentityError, MeshError, NotFoundError, StoreError, UsageError
-from meshnode.node import moving
-from meshnode.node.keyfile import is_protected
-from meshnode.node.moving import export_device, import_device
-from meshnode.store import schema
+from meshnode.features.identity import transfer
+from meshnode.features.identity.transfer import export_device, import_device
+from meshnode.home.key_file import is_protected
+from meshnode.store.sqlite import migrations
 
 WORD = "correct horse"
 FD = ("--passphrase-fd", "0")
@@ -204,7 +204,7 @@ async def test_a_name_that_may_not_be_on_disk_yet_is_no_error(tmp_path: Path, mo
         if error is not None:
             raise error
 
-    monkeypatch.setattr(moving, "sync_folder", sync)
+    monkeypatch.setattr(transfer, "sync_folder", sync)
     assert export_device(Home(tmp_path / "old"), tmp_path / "file", WORD).bytes == (tmp_path / "file").stat().st_size
     with pytest.raises(IdentityError, match="moved"):
         await titles(tmp_path / "old")
@@ -240,7 +240,9 @@ DIES = """
 import os, sys
 from pathlib import Path
 from meshnode import Home
-from meshnode.node import archive, home, moving, unpacking
+from meshnode.features.backup import archive, unpack as unpacking
+from meshnode.home import directory as home
+from meshnode.features.identity import transfer as moving
 place, count, what, folder, file = sys.argv[1:]
 owner, _, name = place.rpartition(".")
 owner = {"archive": archive, "moving": moving, "unpacking": unpacking, "Path": Path, "Home": home.Home}[owner]
@@ -355,7 +357,9 @@ async def test_a_device_that_an_earlier_program_exported_is_taken(
 ) -> None:
     await device(tmp_path / "old")
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
-    monkeypatch.setattr(schema, "MIGRATIONS", (*schema.MIGRATIONS, "ALTER TABLE meshnode_peers ADD COLUMN later"))
-    monkeypatch.setattr(schema, "FORMAT", schema.FORMAT + 1)
+    monkeypatch.setattr(
+        migrations, "MIGRATIONS", (*migrations.MIGRATIONS, "ALTER TABLE meshnode_peers ADD COLUMN later")
+    )
+    monkeypatch.setattr(migrations, "FORMAT", migrations.FORMAT + 1)
     taken(tmp_path / "new", tmp_path / "file")
     assert await titles(tmp_path / "new") == ["kept", "new"]

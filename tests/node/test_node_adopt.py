@@ -19,8 +19,8 @@ from support.verbs import call, done
 
 from meshnode import Home, Node, join
 from meshnode.errors import RegistrationError
-from meshnode.node import adopting
-from meshnode.store.database import Database
+from meshnode.features.adoption import service as adoption_service
+from meshnode.store.sqlite.database import Database
 
 SCHEMA = """
 CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT NULL DEFAULT 0);
@@ -310,7 +310,7 @@ async def test_long_work_tells_how_far_it_is(tmp_path: Path) -> None:
         connection.execute("INSERT INTO tags VALUES ('n1', 'a')")
         connection.commit()
     await asyncio.to_thread(done, tmp_path / "n", "init")
-    view = await adopting.adopt(Home.load(tmp_path / "n"), app, tell=lambda *each: told.append(each))
+    view = await adoption_service.adopt(Home.load(tmp_path / "n"), app, tell=lambda *each: told.append(each))
     assert view.signed == 301
     assert (told[0], told[-1], told) == ((0, 301), (301, 301), sorted(told))
     assert len(told) > 3
@@ -326,7 +326,9 @@ def test_an_application_has_its_turns_while_its_rows_are_signed(
         connection.executemany("INSERT INTO notes (id) VALUES (?)", [(f"n{number}",) for number in range(300)])
         connection.commit()
     seconds = itertools.count()
-    monkeypatch.setattr(adopting, "time", SimpleNamespace(monotonic=lambda: next(seconds) * 0.02, sleep=slept.append))
+    monkeypatch.setattr(
+        adoption_service, "time", SimpleNamespace(monotonic=lambda: next(seconds) * 0.02, sleep=slept.append)
+    )
     durable = list[int]()
 
     def commit_durably(database: Database) -> None:
@@ -364,7 +366,7 @@ def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None
         raise KeyboardInterrupt
 
     with monkeypatch.context() as patch:
-        patch.setattr(f"meshnode.node.adopting.{name}", die)
+        patch.setattr(f"meshnode.features.adoption.service.{name}", die)
         assert call(*arguments).code == 130
 
 

@@ -13,17 +13,18 @@ from support.nodes import PATIENCE_S, Process, free_port, loopback, until
 
 from meshnode import Node
 from meshnode.errors import ConfigError, NotFoundError, StoreError
-from meshnode.node import reloading, watching
-from meshnode.node.config import Config
-from meshnode.node.configfile import load_config
-from meshnode.node.inforce import digest_of
-from meshnode.node.reloading import REFUSED
+from meshnode.features.settings import reload
+from meshnode.features.settings.effective_config import digest_of
+from meshnode.features.settings.reload import REFUSED
+from meshnode.home.config import Config
+from meshnode.home.config_file import load_config
+from meshnode.util import file_poll
 
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nodes of this process look at their files often."""
-    monkeypatch.setattr(reloading, "watch_file", partial(watching.watch_file, look_s=0.02))
+    monkeypatch.setattr(reload, "watch_file", partial(file_poll.watch_file, look_s=0.02))
 
 
 async def test_a_change_is_in_force_or_waits_for_a_new_start(tmp_path: Path) -> None:

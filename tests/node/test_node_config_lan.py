@@ -9,8 +9,8 @@ from support.lan import DEVICE, Lan, lan_available
 from support.launch import launch
 from support.nodes import TABLE, Process, changes_until, free_port, pair_of_homes
 
-from meshnode.node.config import Config
-from meshnode.node.configfile import change_settings
+from meshnode.home.config import Config
+from meshnode.home.config_file import change_settings
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

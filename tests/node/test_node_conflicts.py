@@ -10,8 +10,8 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, 
 
 from meshnode import Node
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.node import contested
-from meshnode.node.home import Home
+from meshnode.features.conflicts import conflict_queries
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
 
@@ -75,7 +75,7 @@ async def test_large_values_are_listed_as_far_as_there_is_room_and_told_one_by_o
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member that overwrites with a mebibyte each would fill the memory of whoever lists a thousand conflicts."""
-    monkeypatch.setattr(contested, "CONFLICT_LIST_BYTES", 50_000)
+    monkeypatch.setattr(conflict_queries, "CONFLICT_LIST_BYTES", 50_000)
     ports, rows, large = (free_port(), free_port()), 4, "x" * 30_000
     homes = await pair_of_homes(tmp_path, ports)
     for home, title in zip(homes, ("small", large), strict=True):

@@ -10,9 +10,9 @@ import pytest
 from support.nodes import TABLE, add_notes, loopback, note, until
 
 from meshnode import Node
-from meshnode.engine.forget import ERASURE_DUE
 from meshnode.errors import BusyError, StoreError
-from meshnode.node.home import Home
+from meshnode.features.retention.erasure import ERASURE_DUE
+from meshnode.home.directory import Home
 from meshnode.node.local import LocalNode, open_local
 
 KEY = {"id": "n000001"}

@@ -13,13 +13,13 @@ from support.nodes import loopback
 
 from meshnode import Node, join
 from meshnode.errors import PairingError, StoreError, UsageError
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
 from meshnode.model.site import site_text
-from meshnode.node.databases import database_of
-from meshnode.node.founding import found
-from meshnode.node.home import Home
-from meshnode.node.noticelog import EVERY_S, NoticeLog
-from meshnode.node.storage import Storage
-from meshnode.store.notices import Notice
+from meshnode.runtime.bootstrap import found
+from meshnode.runtime.notice_log import EVERY_S, NoticeLog
+from meshnode.runtime.storage import Storage
+from meshnode.store.log.notices import Notice
 
 
 async def founded(path: Path) -> Home:

@@ -10,10 +10,10 @@ from support.command import meshnode
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
 
 from meshnode import Node, join
+from meshnode.api.views.common import HOW_TO_CHOOSE
 from meshnode.errors import ConfigError, InviteError, PairingError, UsageError
-from meshnode.node import identity
-from meshnode.node.home import Home
-from meshnode.node.views import HOW_TO_CHOOSE
+from meshnode.features.identity import renewal
+from meshnode.home.directory import Home
 
 
 async def pair_of_nodes(folder: Path, ports: tuple[int, int]) -> None:
@@ -139,7 +139,7 @@ async def test_a_renewal_that_is_cut_short_is_finished_by_the_next_start(
         with monkeypatch.context() as patched:
             patched.setattr(Home, "write_incarnation", full_disk)
             with pytest.raises(ConfigError, match="full"):
-                await identity.renew(home, invite)
+                await renewal.renew(home, invite)
         assert home.site_key().site == before
         async with Node(tmp_path / "b", config=loopback(port)) as b:
             status = await b.status()
@@ -160,11 +160,11 @@ async def test_a_renewal_that_fails_before_changes_nothing(tmp_path: Path) -> No
         )
         for text, kind, says in cases:
             with pytest.raises(kind, match=says):
-                await identity.renew(home, text, timeout_s=1)
+                await renewal.renew(home, text, timeout_s=1)
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         invite = (await a.invite()).invite
     with pytest.raises(PairingError, match="cannot be reached"):
-        await identity.renew(home, invite, timeout_s=1)
+        await renewal.renew(home, invite, timeout_s=1)
     assert home.site_key().site == before
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         assert (await a.status()).publishing

@@ -9,10 +9,10 @@ import pytest
 from support.command import meshnode
 from support.nodes import PATIENCE_S, TABLE, Load, Process, free_port, ids, note, pair_of_homes, take
 
+from meshnode.api.views.common import ChangeView
 from meshnode.errors import MeshError
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
-from meshnode.node.views import ChangeView
 
 LAST = "n999999"
 

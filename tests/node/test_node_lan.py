@@ -12,8 +12,8 @@ import pytest
 from support.lan import Lan, lan_available
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, take
 
-from meshnode.model.invite import parse_invite_untrusted
-from meshnode.node.api import Operations
+from meshnode.api.interface import Operations
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

@@ -12,11 +12,11 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 from support.records import site_key
 
 from meshnode import Node, join
+from meshnode.api.views.members import MemberView
 from meshnode.errors import IdentityError, MembershipError, NotFoundError, UsageError
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
-from meshnode.node.memberviews import MemberView
-from meshnode.node.storage import wall_ms
+from meshnode.runtime.storage import wall_ms
 
 
 @asynccontextmanager

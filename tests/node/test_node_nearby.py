@@ -13,17 +13,17 @@ from cryptography.x509 import Certificate, UnrecognizedExtension
 from support.nodes import PATIENCE_S, add_notes, linked, loopback, until
 
 from meshnode import Node, limits
-from meshnode.engine.authority import issue_retirement, issue_role
+from meshnode.api.views.pairing import JoinView, NearbyView
+from meshnode.engine.members.authority import issue_retirement, issue_role
 from meshnode.errors import CloseCode, NotFoundError, PairingError, TransportError, UsageError
-from meshnode.model.nearby import NO_MESH
+from meshnode.features.pairing import nearby_guest, nearby_handshake, nearby_host
+from meshnode.features.pairing.nearby_guest import pair_nearby
+from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission, Endpoint, EndpointIdentity, Link
-from meshnode.net.identity import BINDING_OID, self_signed
-from meshnode.node import nearby_ceremony, nearby_join, nearby_mode
-from meshnode.node.home import Home
-from meshnode.node.nearby import Comparison
-from meshnode.node.nearby_join import pair_nearby
-from meshnode.node.pairing_views import JoinView, NearbyView
+from meshnode.net.quic.certificates import BINDING_OID, self_signed
+from meshnode.net.quic.endpoint import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission, Endpoint, EndpointIdentity, Link
+from meshnode.wire.pairing_code import NO_MESH
 
 GUEST = SiteKey.from_seed(b"a guest without a mesh anywhere ")
 
@@ -99,7 +99,7 @@ async def test_one_opening_shows_digits_once(desk: Node, tmp_path: Path, monkeyp
     closed = await desk.nearby(seen="asks", timeout_s=PATIENCE_S)
     assert (closed.state, closed.reason, closed.code) == ("closed", "declined here", "")
     with monkeypatch.context() as patch:
-        patch.setattr(nearby_join, "DIAL_S", 0.2)  # only for the dial that must fail
+        patch.setattr(nearby_guest, "DIAL_S", 0.2)  # only for the dial that must fail
         assert "cannot be reached (tried " in await refused(pairing(tmp_path / "lap", opened))
     with pytest.raises(NotFoundError, match="not to be compared any more"):
         await desk.nearby_answer(view.code, yes=True)
@@ -137,7 +137,7 @@ async def test_an_answer_about_other_digits_counts_for_nothing(desk: Node, tmp_p
 
 
 async def test_it_closes_by_itself(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_join, "DIAL_S", 0.2)  # nobody listens there any more
+    monkeypatch.setattr(nearby_guest, "DIAL_S", 0.2)  # nobody listens there any more
     opened = await desk.nearby_open(50)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
     assert (closed.state, closed.reason) == ("closed", "nobody came in time")
@@ -311,16 +311,16 @@ async def test_an_opening_may_be_closed_at_any_moment(desk: Node, tmp_path: Path
 
 
 def test_both_endpoints_wait_for_people_to_compare() -> None:
-    config = nearby_ceremony.endpoint_config()
+    config = nearby_handshake.endpoint_config()
     assert config.pairing_s > limits.HANDSHAKE_S + limits.NEARBY_CONFIRM_S
     assert config.keep_alive_s < config.idle_s  # nobody says anything meanwhile
 
 
-@pytest.mark.parametrize("side", [nearby_join, nearby_mode], ids=["guest", "host"])
+@pytest.mark.parametrize("side", [nearby_guest, nearby_host], ids=["guest", "host"])
 async def test_each_endpoint_ends_what_takes_longer_than_that(
     desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, side: ModuleType
 ) -> None:
-    short = replace(nearby_ceremony.endpoint_config(), pairing_s=0.2)
+    short = replace(nearby_handshake.endpoint_config(), pairing_s=0.2)
     monkeypatch.setattr(side, "endpoint_config", lambda: short)
 
     async def never(_: Comparison) -> bool:

@@ -16,12 +16,12 @@ from support.forks import Running
 from support.nodes import PATIENCE_S, Process, free_port, loopback
 
 from meshnode import MeshError, Node, join
-from meshnode.engine.authority import issue_retirement
-from meshnode.engine.engine import Engine
+from meshnode.api.views.pairing import JoinView
+from meshnode.engine.members.authority import issue_retirement
 from meshnode.errors import PairingError
-from meshnode.model.invite import Invite, parse_invite_untrusted
-from meshnode.node import ceremony
-from meshnode.node.pairing_views import JoinView
+from meshnode.features.pairing import invite_handshake
+from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
+from meshnode.runtime.engine import Engine
 
 
 class Asking:
@@ -288,10 +288,10 @@ async def test_a_person_may_take_longer_than_looking_for_the_inviter(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """`--timeout` is of looking alone; the question lasts as long as the invite, over one link and over several."""
-    monkeypatch.setattr(ceremony, "ASKED_S", 0.0)
+    monkeypatch.setattr(invite_handshake, "ASKED_S", 0.0)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         for name, hold_s in (("one", 15.0), ("several", 0.1)):
-            monkeypatch.setattr(ceremony, "CONFIRM_HOLD_S", hold_s)
+            monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", hold_s)
             told: list[str] = []
             view = await desk.invite(confirm=True)
             started = asyncio.get_running_loop().time()
@@ -308,7 +308,7 @@ async def test_a_person_may_take_longer_than_looking_for_the_inviter(
 async def test_a_question_that_nobody_answered_ends_with_the_invite(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(ceremony, "CONFIRM_HOLD_S", 0.1)
+    monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.1)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         view = await desk.invite(1_000, confirm=True)
         either = r"nobody confirmed at the inviter while the invite lived|is used, expired"  # whose clock says so first

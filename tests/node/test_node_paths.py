@@ -14,10 +14,10 @@ from support.lan import Lan, lan_available
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Config, Node
-from meshnode.net.adapters import selection
-from meshnode.net.interfaces import Selection
-from meshnode.net.link import Link
-from meshnode.node.finding import Finder
+from meshnode.features.discovery.peer_discovery import Finder
+from meshnode.net.host.adapters import selection
+from meshnode.net.host.interfaces import Selection
+from meshnode.net.quic.link import Link
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 

@@ -10,10 +10,10 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Node
-from meshnode.engine import retention
 from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.retention import eviction
 from meshnode.model.hlc import Hlc
-from meshnode.node.storage import wall_ms
+from meshnode.runtime.storage import wall_ms
 
 KEY = {"id": "n000001"}
 
@@ -107,9 +107,7 @@ async def test_an_eviction_that_was_cut_short_is_finished_by_the_next_start(tmp_
         await node.add_table(TABLE, {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"})
         await node.import_rows(TABLE, [note(number) for number in range(10)])
         horizon = Hlc(wall_ms(), 0)
-        await node.storage.write(
-            lambda engine: retention.evict(engine.context, "main", TABLE, horizon, everything=True)
-        )
+        await node.storage.write(lambda engine: eviction.evict(engine.context, "main", TABLE, horizon, everything=True))
         before = await events(node)
     assert before == 10
     async with Node(tmp_path / "n", config=loopback()) as node:

@@ -10,7 +10,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note, until
 
 from meshnode import Node
 from meshnode.limits import BATCH_EVENTS
-from meshnode.node.bell import Bell
+from meshnode.util.notifier import Bell
 
 ROWS = BATCH_EVENTS * 10
 

@@ -19,7 +19,7 @@ from support.nodes import LOOK_S, PATIENCE_S, TABLE, Process, add_notes, free_po
 from meshnode import Node, join
 from meshnode.control.client import ControlClient
 from meshnode.errors import MembershipError
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
 

@@ -11,9 +11,9 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Node, join
-from meshnode.engine.engine import Engine
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.store import removed
+from meshnode.runtime.engine import Engine
+from meshnode.store.log import removed_ranges
 
 
 @asynccontextmanager
@@ -118,7 +118,7 @@ async def test_what_is_missing_is_asked_for_and_comes_at_once(tmp_path: Path) ->
             with engine.context.transaction() as tx:
                 (position,) = tx.execute("SELECT position FROM meshnode_log WHERE site_no <> 1 LIMIT 1").fetchone()
                 tx.execute("DELETE FROM meshnode_log")
-                removed.record(tx, range(1, engine.context.next_position), removed.EVICTED)
+                removed_ranges.record(tx, range(1, engine.context.next_position), removed_ranges.EVICTED)
                 tx.execute("DELETE FROM meshnode_rows")
                 tx.execute(f"DELETE FROM {TABLE}")
                 assert position

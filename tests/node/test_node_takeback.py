@@ -9,14 +9,14 @@ from support.nodes import TABLE, add_notes, loopback, note, until
 from support.records import site_key
 
 from meshnode import Node
-from meshnode.engine import takeback
-from meshnode.engine.authority import issue_retirement, issue_vouch
-from meshnode.engine.commit import commit_events
-from meshnode.engine.engine import Engine
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.members import purge
+from meshnode.engine.members.authority import issue_retirement, issue_vouch
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
-from meshnode.node.storage import wall_ms
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import wall_ms
 
 MEMBER = site_key(2)
 EVENTS = 1500
@@ -58,7 +58,7 @@ async def kinds(node: Node) -> set[str]:
 async def test_it_is_told_and_comes_to_its_end_by_itself(
     restarted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(takeback, "STEPS_AT_ONCE", 0)
+    monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
 
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
@@ -70,7 +70,7 @@ async def test_it_is_told_and_comes_to_its_end_by_itself(
             monkeypatch.setattr(node.storage, "_follow_schema", lambda *_: None)  # it is left before it goes on
         await node.storage.write(retire)
         if restarted:
-            assert takeback.TAKING_BACK in await kinds(node)
+            assert purge.TAKING_BACK in await kinds(node)
             assert await node.digest() != before
         else:
             await until(node, lambda: done(node))
@@ -83,4 +83,4 @@ async def test_it_is_told_and_comes_to_its_end_by_itself(
 
 async def done(node: Node) -> bool:
     found = await kinds(node)
-    return "taken-back" in found and takeback.TAKING_BACK not in found
+    return "taken-back" in found and purge.TAKING_BACK not in found

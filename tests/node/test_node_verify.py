@@ -12,15 +12,16 @@ import pytest
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Node
+from meshnode.api.views.reconcile import VerifyProgress
 from meshnode.errors import CloseCode, TransportError, UsageError
-from meshnode.model import comparison as words
-from meshnode.model.comparison import Range
-from meshnode.model.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell
+from meshnode.features.reconcile import initiator, responder
+from meshnode.features.reconcile import service as reconcile_service
+from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.model.formatting import key_text
 from meshnode.model.hlc import ZERO, Hlc
-from meshnode.model.wording import key_text
-from meshnode.node import compare_asking, compare_serving, verifying
-from meshnode.node.drive import PeerDriver
-from meshnode.node.verifyviews import VerifyProgress
+from meshnode.wire import comparison as words
+from meshnode.wire.comparison import Range
+from meshnode.wire.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell
 
 ROWS = 300
 
@@ -134,7 +135,7 @@ async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with two(tmp_path) as (a, b):
-        real, reading = compare_serving.answered, asyncio.Event()
+        real, reading = responder.answered, asyncio.Event()
 
         async def never(*_: object) -> tuple[object, ...]:
             reading.set()
@@ -144,15 +145,15 @@ async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
         async def cut() -> None:
             """The link ends while the other side reads; on the next one it answers."""
             reading.clear()
-            monkeypatch.setattr(compare_serving, "answered", never)
+            monkeypatch.setattr(responder, "answered", never)
             await reading.wait()
-            monkeypatch.setattr(compare_serving, "answered", real)
+            monkeypatch.setattr(responder, "answered", real)
             driver(b, a).link.close(CloseCode.DONE, "a test")
 
-        monkeypatch.setattr(verifying, "RELINK_S", 20.0)
+        monkeypatch.setattr(reconcile_service, "RELINK_S", 20.0)
         report, _ = await asyncio.gather(a.verify("b"), cut())
         assert report.equal
-        monkeypatch.setattr(verifying, "RELINK_S", 0.0)
+        monkeypatch.setattr(reconcile_service, "RELINK_S", 0.0)
         ended, _ = await asyncio.gather(a.verify("b"), cut(), return_exceptions=True)
         assert isinstance(ended, TransportError)
         await until(b, lambda: _served(b))
@@ -246,7 +247,7 @@ async def test_one_comparison_at_a_time_is_answered_and_what_is_unknown_is_said_
 
 
 async def test_questions_without_end_are_not_answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compare_serving, "COMPARE_WORK_S", 0.0)
+    monkeypatch.setattr(responder, "COMPARE_WORK_S", 0.0)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN)
@@ -259,14 +260,14 @@ async def test_questions_without_end_are_not_answered(tmp_path: Path, monkeypatc
 async def test_a_peer_that_is_slow_each_time_is_not_waited_for_all_day(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(compare_asking, "COMPARE_WAIT_S", 0.0)
+    monkeypatch.setattr(initiator, "COMPARE_WAIT_S", 0.0)
     async with two(tmp_path) as (a, _):
         with pytest.raises(TransportError, match="for all questions"):
             await a.verify("b")
 
 
 async def test_a_peer_that_asks_nothing_more_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(compare_serving, "COMPARE_IDLE_S", 0.05)
+    monkeypatch.setattr(responder, "COMPARE_IDLE_S", 0.05)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN)

@@ -17,11 +17,11 @@ from support.nodes import free_port, linked, until
 
 from meshnode import Config, Node
 from meshnode.errors import BehindError, BusyError, ClosedError, ConfigError, InviteError, NotFoundError, UsageError
-from meshnode.node import home
-from meshnode.node.opening import Settings
-from meshnode.node.table import Table
-from meshnode.node.where import Where
-from meshnode.store.database import Tx
+from meshnode.features.tables.table import Table
+from meshnode.features.tables.where import Where
+from meshnode.home import directory
+from meshnode.node.open_options import Settings
+from meshnode.store.sqlite.database import Tx
 
 
 def alone(*peers: int) -> Settings:
@@ -170,7 +170,13 @@ async def test_nothing_of_the_disk_is_waited_for_on_the_loop(tmp_path: Path, mon
 
         monkeypatch.setattr(owner, name, call)
 
-    for owner, name in ((Tx, "execute"), (Tx, "executemany"), (sqlite3, "connect"), (os, "fsync"), (home, "write_key")):
+    for owner, name in (
+        (Tx, "execute"),
+        (Tx, "executemany"),
+        (sqlite3, "connect"),
+        (os, "fsync"),
+        (directory, "write_key"),
+    ):
         watched(owner, name)
     async with Node.open(tmp_path / "n", **alone()) as node:
         notes = node.table("t")

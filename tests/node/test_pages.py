@@ -9,13 +9,13 @@ from pathlib import Path
 import pytest
 from support.nodes import loopback
 
+from meshnode.api.interface import PAGE_BYTES
+from meshnode.api.views.common import RowChange, RowView
+from meshnode.api.views.events import EventPage, EventQuery
 from meshnode.errors import UsageError
-from meshnode.node import following
-from meshnode.node.api import PAGE_BYTES
-from meshnode.node.eventviews import EventPage, EventQuery
+from meshnode.features.tables import change_cursor
 from meshnode.node.local import LocalNode, open_local
 from meshnode.node.node import Node
-from meshnode.node.views import RowChange, RowView
 
 LARGE, ROWS = PAGE_BYTES // 4, 11  # bytes of a value, and how many rows have one
 IDS = [f"n{number:02}" for number in range(ROWS)]
@@ -57,11 +57,13 @@ async def test_rows_go_back_from_a_key(node: LocalNode) -> None:
 
 async def test_changes_and_rows_in_their_stead_are_read_so_many_bytes_at_a_time(node: LocalNode) -> None:
     for since in (0, -2):  # from the changes; as one who was away for too long
-        place, sizes, told = following.Place(since), [], []
+        place, sizes, told = change_cursor.Place(since), [], []
         if since < 0:
-            place = following.Place(0, following.RowPlace(0, 0, b""))
+            place = change_cursor.Place(0, change_cursor.RowPlace(0, 0, b""))
         for _ in range(20):
-            page, after = await node.storage.read(lambda tx, at=place: following.read_on(tx, at, lambda _: True, 256))  # type: ignore[misc]
+            page, after = await node.storage.read(
+                lambda tx, at=place: change_cursor.read_on(tx, at, lambda _: True, 256)
+            )  # type: ignore[misc]
             sizes.append(len(page))
             told += [change.key["id"] for change in page]
             if after == place or (after.rows is None and since < 0):

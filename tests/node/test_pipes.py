@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 
 from meshnode.errors import ConfigError, IdentityError, StoreError, UsageError
-from meshnode.node.bundlefile import BundleReader
-from meshnode.node.configfile import load_config
-from meshnode.node.databases import is_encrypted
-from meshnode.node.private import open_file, read_private
-from meshnode.node.watching import stamp_of
+from meshnode.features.bundles.bundle_file import BundleReader
+from meshnode.home.config_file import load_config
+from meshnode.home.database_file import is_encrypted
+from meshnode.util.file_poll import stamp_of
+from meshnode.util.private_files import open_file, read_private
 
 
 @pytest.fixture

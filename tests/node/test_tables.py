@@ -16,9 +16,9 @@ import pytest
 from support.embedded import embedded
 
 from meshnode.errors import NotFoundError, RegistrationError, RowError, UsageError
-from meshnode.node.embedding import Embedding
-from meshnode.node.table import Table
-from meshnode.node.where import Where
+from meshnode.features.tables.table import Table
+from meshnode.features.tables.where import Where
+from meshnode.node.embedded_api import Embedding
 
 NOON = datetime(2026, 12, 1, 12, 0, tzinfo=UTC)
 

@@ -11,11 +11,11 @@ from typing import Any
 import pytest
 
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.node.config import Config
-from meshnode.node.founding import found
-from meshnode.node.home import Home
+from meshnode.features.tables.transaction import Transaction
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
 from meshnode.node.local import LocalNode, open_local
-from meshnode.node.transaction import Transaction
+from meshnode.runtime.bootstrap import found
 
 
 @pytest.fixture

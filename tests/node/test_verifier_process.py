@@ -16,13 +16,13 @@ import pytest
 from support.engines import members
 from support.records import MESH_ID, site_key
 
-from meshnode.engine.verify import Checked, Verified, verify_untrusted
+from meshnode.engine.core.signature_verification import Checked, Verified, verify_untrusted
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
-from meshnode.node import verifier, verifiers
-from meshnode.node.verifier import VerifierProcess, command
-from meshnode.node.verifierprocess import Asked, encode
-from meshnode.node.verifiers import MANY_EVENTS, SOME_EVENTS, Door, Verifiers
+from meshnode.runtime import verifier_client, verifier_pool
+from meshnode.runtime.verifier_client import VerifierProcess, command
+from meshnode.runtime.verifier_pool import MANY_EVENTS, SOME_EVENTS, Door, Verifiers
+from meshnode.runtime.verifier_worker import Asked, encode
 
 AUTHOR, STRANGER = site_key(1), site_key(9)
 DOOR = Door(MESH_ID, members([AUTHOR.public_key]), 7)
@@ -63,7 +63,7 @@ def ordinary() -> VerifierProcess:
     return VerifierProcess(line)
 
 
-def saying(program: str, answer_s: float = verifier.ANSWER_S) -> VerifierProcess:
+def saying(program: str, answer_s: float = verifier_client.ANSWER_S) -> VerifierProcess:
     """A process that runs another program."""
     return VerifierProcess([sys.executable, "-I", "-S", "-c", program], answer_s=answer_s)
 
@@ -152,7 +152,7 @@ def test_a_program_that_is_no_python_starts_none(
 ) -> None:
     monkeypatch.setattr(sys, name, value, raising=False)
     assert command() is None
-    with closing(Verifiers(verifiers.start)) as pool:
+    with closing(Verifiers(verifier_pool.start)) as pool:
         pool.verify(rush, DOOR).result()
         assert not pool.pids
 
@@ -186,12 +186,12 @@ def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) 
         for _ in range(2):
             assert pool.verify(rush, DOOR).result() == here(rush)
         assert not pool.pids
-        seconds[0] += verifiers.AGAIN_S
+        seconds[0] += verifier_pool.AGAIN_S
         pool.verify(rush, DOOR).result()
         assert pool.pids
 
 
-@pytest.mark.parametrize(("cores", "processes"), [(1, 1), (2, 2), (64, verifiers.MOST_PROCESSES)])
+@pytest.mark.parametrize(("cores", "processes"), [(1, 1), (2, 2), (64, verifier_pool.MOST_PROCESSES)])
 def test_batches_that_wait_have_a_process_for_each_core(cores: int, processes: int, rush: list[bytes]) -> None:
     side_by_side = threading.Barrier(processes, timeout=60)
 
@@ -210,8 +210,8 @@ def test_a_process_ends_with_the_node_that_was_killed() -> None:
     """Nobody is left to end it: its input ends."""
     program = (
         "import sys\n"
-        "from meshnode.node.verifier import VerifierProcess, command\n"
-        "from meshnode.node.verifierprocess import Asked\n"
+        "from meshnode.runtime.verifier_client import VerifierProcess, command\n"
+        "from meshnode.runtime.verifier_worker import Asked\n"
         "process = VerifierProcess(command())\n"
         "process.opened(Asked(b'', [], [b'']))\n"
         "print(process.pid, flush=True)\n"

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Sequence
 from concurrent.futures import Future
 
-from meshnode.engine.verify import Checked
-from meshnode.model.delivery import Received
-from meshnode.model.frames import Answered, Batch
-from meshnode.node.verifyahead import VerifyAhead, verified
+from meshnode.engine.core.signature_verification import Checked
+from meshnode.features.replication.verify_ahead import VerifyAhead, verified
+from meshnode.wire.frames import Answered, Batch
+from meshnode.wire.stream_state import Received
 
 
 def frame(no: int, epoch: bytes = b"epoch..1") -> Received:

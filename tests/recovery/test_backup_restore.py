@@ -28,11 +28,11 @@ from meshnode import (
     restore,
 )
 from meshnode.codec.digest import blake3_256
-from meshnode.node import storage
-from meshnode.node.databases import is_encrypted
-from meshnode.node.keyfile import is_protected
-from meshnode.node.moving import export_device
-from meshnode.node.outputfile import OutputFile
+from meshnode.features.identity.transfer import export_device
+from meshnode.home.database_file import is_encrypted
+from meshnode.home.key_file import is_protected
+from meshnode.home.output_file import OutputFile
+from meshnode.runtime import storage
 
 pytestmark = pytest.mark.usefixtures("cheap_passphrases")
 
@@ -255,7 +255,7 @@ def test_a_failure_at_any_step_of_the_swap_is_undone(home, file, monkeypatch):
             if next(calls) == failing * 2:
                 raise OSError(5, "Input/output error")
 
-        monkeypatch.setattr("meshnode.node.homeswap.sync_folder", sync)
+        monkeypatch.setattr("meshnode.features.backup.home_swap.sync_folder", sync)
         try:
             restore(file, home, force=True)
             break
@@ -266,7 +266,7 @@ def test_a_failure_at_any_step_of_the_swap_is_undone(home, file, monkeypatch):
 
 KILLED = """
 import os, sys, meshnode
-from meshnode.node import homeswap
+from meshnode.features.backup import home_swap as homeswap
 rename = homeswap._rename
 homeswap._rename = lambda old, new, undo: os._exit(9) if str(new) == sys.argv[3] else rename(old, new, undo)
 meshnode.restore(sys.argv[1], sys.argv[2], force=True)

@@ -10,8 +10,9 @@ from support.nodes import TABLE, add_notes, free_port, linked, loopback, pair_of
 
 from meshnode import Node, join
 from meshnode.errors import MembershipError, UsageError
-from meshnode.model import frames
-from meshnode.node import clock_monitor, network
+from meshnode.features.clock import monitor
+from meshnode.features.replication import network
+from meshnode.wire import frames
 
 DAY_S = 86_400
 YEAR_S = 365 * DAY_S
@@ -28,7 +29,7 @@ def clock_shifted(seconds):
 @pytest.fixture
 async def device(tmp_path, monkeypatch):
     """Open device "a" (the authority), "b" or, once it has joined, "c"."""
-    monkeypatch.setattr(clock_monitor, "POLL_S", 0.1)
+    monkeypatch.setattr(monitor, "POLL_S", 0.1)
     ports = {name: free_port() for name in "abc"}
     await pair_of_homes(tmp_path, list(ports.values()))
 

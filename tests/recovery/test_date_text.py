@@ -2,7 +2,7 @@
 
 import pytest
 
-from meshnode.model.wording import date_text
+from meshnode.model.formatting import date_text
 
 NEW_YEAR_2027_MS = 1_798_761_600_000
 

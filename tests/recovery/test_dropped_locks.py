@@ -13,15 +13,15 @@ from support.embedded import in_a_fork
 from support.nodes import loopback
 
 from meshnode import IdentityError, Node, StoreError, UsageError
-from meshnode.node import filelocks
-from meshnode.node.cipher import sqlcipher
-from meshnode.node.databases import DatabaseFile
-from meshnode.node.lock import try_lock
-from meshnode.node.members import recovery_signer
+from meshnode.features.members.administration import recovery_signer
+from meshnode.home.database_file import DatabaseFile
+from meshnode.home.lock import try_lock
+from meshnode.home.sqlcipher import sqlcipher
+from meshnode.util import file_locks
 
 OUTSIDER = """
 import sys
-from meshnode.store.connection import connect
+from meshnode.store.sqlite.connection import connect
 path, sql, key = sys.argv[1:]
 connection = connect(__import__("sqlcipher3" if key else "sqlite3"), path, bytes.fromhex(key) or None, timeout=0)
 connection.execute(sql).fetchall()
@@ -93,7 +93,7 @@ def test_a_copy_during_a_transaction_lets_no_second_writer_in(file, database):
 
 @pytest.mark.parametrize("step", ["lock_writer", "_holder"])
 def test_a_writer_that_gets_in_right_after_begin_is_not_overwritten(file, database, monkeypatch, step):
-    owner = filelocks.FileLocks if step == "lock_writer" else filelocks
+    owner = file_locks.FileLocks if step == "lock_writer" else file_locks
     original = getattr(owner, step)
 
     def intrude(*arguments):
@@ -109,7 +109,7 @@ def test_a_writer_that_gets_in_right_after_begin_is_not_overwritten(file, databa
 
 
 def test_without_ofd_locks_writes_fail_until_the_database_is_reopened(file, monkeypatch):
-    monkeypatch.setattr(filelocks, "HAS_OFD_LOCKS", False)
+    monkeypatch.setattr(file_locks, "HAS_OFD_LOCKS", False)
     with closing(file.writer()) as database:
         write(database, 1)
         on_disk(file)

@@ -9,8 +9,8 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopb
 from support.verbs import call, done
 
 from meshnode import Node, join
-from meshnode.engine import takeback
-from meshnode.node.storage import wall_ms
+from meshnode.engine.members import purge
+from meshnode.runtime.storage import wall_ms
 
 KEY = {"id": "r"}
 
@@ -111,7 +111,7 @@ async def test_own_event_returns_from_a_peer_that_was_offline(devices, how):
 
 
 async def test_a_long_purge_requests_history_over_an_open_connection(devices, monkeypatch):
-    monkeypatch.setattr(takeback, "STEPS_AT_ONCE", 0)
+    monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
     a, cutoff = await devices.theft("b")
     await devices.start("b")
     await devices.all_show("bad")

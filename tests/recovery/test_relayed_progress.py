@@ -8,14 +8,15 @@ import pytest
 from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, add_notes, linked, loopback, note, until
 
 from meshnode import Node, join
-from meshnode.cli.lag import peer_lines
-from meshnode.cli.members import print_acknowledgements
-from meshnode.engine import reporting
-from meshnode.model.frames import FEATURE_PROGRESS, FEATURES
-from meshnode.model.report import Arrival, ReportJob, sign_report, table_tag
-from meshnode.node import network
-from meshnode.node.reads import open_reading
-from meshnode.store import delivery, logcounts, logsums, reoffers, reports
+from meshnode.cli.commands.members.members import print_acknowledgements
+from meshnode.cli.lag_report import peer_lines
+from meshnode.features.progress import log_checksums, report_jobs, report_store
+from meshnode.features.replication import network
+from meshnode.model.progress_report import Arrival, ReportJob, sign_report, table_tag
+from meshnode.node.read_only import open_reading
+from meshnode.store.delivery import outbound_stream, resend_queue
+from meshnode.store.log import event_counts
+from meshnode.wire.frames import FEATURE_PROGRESS, FEATURES
 
 
 class Devices:
@@ -55,7 +56,7 @@ def site(node):
 
 
 async def stored(node):
-    return {key: each.signed for key, each in (await node.storage.read(reports.read_all)).items()}
+    return {key: each.signed for key, each in (await node.storage.read(report_store.read_all)).items()}
 
 
 @asynccontextmanager
@@ -95,7 +96,7 @@ async def write(node, *numbers, table=TABLE):
 
 async def deliver(node, about, data):
     job = ReportJob((Arrival(about, site(node), data, relayed=True),), refresh=False)
-    await node.storage.write(lambda engine: reporting.update_reports(engine.context, job))
+    await node.storage.write(lambda engine: report_jobs.update_reports(engine.context, job))
 
 
 async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
@@ -210,20 +211,20 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
 
     def skip_to_next_chunk(engine):
         with engine.context.transaction():
-            engine.context.next_position += 1 << logcounts.CHUNK_BITS
+            engine.context.next_position += 1 << event_counts.CHUNK_BITS
 
     await write(a, 1, 2)
     await a.storage.write(skip_to_next_chunk)
     await write(a, 3)
 
     def check(tx):
-        uncached = logsums.by_group(tx)
-        assert logsums.update_cache(tx)
+        uncached = log_checksums.by_group(tx)
+        assert log_checksums.update_cache(tx)
         assert tx.execute("SELECT events FROM meshnode_log_sums").fetchall() == [(2,)]
-        assert logsums.by_group(tx) == uncached
+        assert log_checksums.by_group(tx) == uncached
         for position, left in ((1, 2), (2, 1)):
             tx.execute("DELETE FROM meshnode_log WHERE position = ?", (position,))
-            assert [each.events for each in logsums.by_group(tx).values()] == [left]
+            assert [each.events for each in log_checksums.by_group(tx).values()] == [left]
 
     await a.storage.write(lambda engine: engine.context.transact(check))
 
@@ -251,7 +252,7 @@ async def test_acks_count_without_reports_unless_the_record_was_rejected(devices
 
     def reject(tx):
         last = tx.execute("SELECT max(position) FROM meshnode_records").fetchone()
-        reoffers.add(tx, delivery.streams(tx)[0], reoffers.RECORD, last, waiting=True)
+        resend_queue.add(tx, outbound_stream.streams(tx)[0], resend_queue.RECORD, last, waiting=True)
 
     await a.storage.write(lambda engine: engine.context.transact(reject))
     assert (await member(a, "d")).unacknowledged == ("b", "c")

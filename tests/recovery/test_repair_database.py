@@ -15,8 +15,8 @@ from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
 
 from meshnode import DamagedError, Node
-from meshnode.node import storage
-from meshnode.node.lock import try_lock
+from meshnode.home.lock import try_lock
+from meshnode.runtime import storage
 
 OWN_EVENTS = (
     "SELECT event FROM meshnode_log JOIN meshnode_sites ON no = site_no"

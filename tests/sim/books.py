@@ -6,12 +6,12 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from meshnode.merge.needed import Needed
+from meshnode.merge.covering_set import Needed
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store import log
-from meshnode.store.affinity import acceptance
+from meshnode.store.log import event_log
+from meshnode.store.tables.affinity import acceptance
 from sim.tables import SHAPES
 
 if TYPE_CHECKING:
@@ -30,7 +30,9 @@ def name_of(event: Event) -> str:
 
 
 def needed_of(events: Iterable[Event]) -> set[bytes]:
-    """Those of these events that a row's state can still need, whatever comes (`merge.needed`, which proves it)."""
+    """Those of these events that a row's state can still need, whatever comes (`merge.covering_set`, which proves
+    it).
+    """
     rows: defaultdict[tuple[str, bytes], list[Event]] = defaultdict(list)
     for event in events:
         rows[(event.table, event.key_bytes)].append(event)
@@ -155,7 +157,7 @@ class Books:
     def _take(self, node: Node, held: Held, rows: Iterable[tuple[int, bytes]]) -> None:
         for position, data in rows:
             if data not in self.events:
-                self._meet(node, log.parse(data))
+                self._meet(node, event_log.parse(data))
             elif position not in held.positions and self.events[data].site == node.site:
                 self._came_back(held, self.events[data])
             held.put(position, data)

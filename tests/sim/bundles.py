@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Final
 
 from support.bundles import export, take
 
-from meshnode.node.bundleviews import IntakeView
+from meshnode.api.views.bundles import IntakeView
 from sim.chance import Chance
 from sim.schedule import SECOND
 

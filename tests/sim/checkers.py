@@ -9,23 +9,23 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from support.store_jobs import Job
 
 from meshnode.codec.cose import split_untrusted
-from meshnode.engine.asking import covers
-from meshnode.engine.check import check_store
+from meshnode.engine.core.backfill_requests import covers
 from meshnode.errors import EnvelopeError
+from meshnode.features.integrity.check import check_store
 from meshnode.limits import NOTICE_ROWS, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
-from meshnode.model.delivery import PATH
 from meshnode.model.event import CONTENT_TYPE, Event
-from meshnode.model.frames import Batch, Inbound, Live, Records
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.record import Vouch, parse_record_untrusted, split_record_untrusted
-from meshnode.store import delivery, inbound
-from meshnode.store.backlog import backlog
-from meshnode.store.delivery import PAST_EPOCHS, Outbound, StagedRow, Stream
-from meshnode.store.log import HELD
-from meshnode.store.reoffers import EVENT
-from meshnode.store.u64 import from_sql
+from meshnode.store.delivery import inbound, outbound_stream
+from meshnode.store.delivery.backlog import backlog
+from meshnode.store.delivery.outbound_stream import PAST_EPOCHS, Outbound, StagedRow, Stream
+from meshnode.store.delivery.resend_queue import EVENT
+from meshnode.store.log.event_log import HELD
+from meshnode.store.sqlite.u64 import from_sql
 from meshnode.sync.effects import Advance, Commit
 from meshnode.sync.resume import holds_more
+from meshnode.wire.frames import Batch, Inbound, Live, Records
+from meshnode.wire.stream_state import PATH
 from sim.books import name_of
 from sim.conflicts import ConflictsTrue
 from sim.convergence import Convergence
@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sim.world import World
 
 
-_EVENTS: Final = (delivery.EVENTS, delivery.EVENTS_AGAIN, delivery.LIVE, delivery.OFFERED)
+_EVENTS: Final = (outbound_stream.EVENTS, outbound_stream.EVENTS_AGAIN, outbound_stream.LIVE, outbound_stream.OFFERED)
 
 
 def stream_between(sender: Node, receiver: Host) -> Stream | None:
@@ -126,7 +126,7 @@ class CursorsBehindPeers(Checker):
 
     def _check(self, sender: Node, receiver: Node, *, met: bool = False) -> None:
         stream = stream_between(sender, receiver)
-        outbound = delivery.read_outbound(sender, stream) if stream else None
+        outbound = outbound_stream.read_outbound(sender, stream) if stream else None
         if stream is None or outbound is None or not receiver.is_up:
             return
         pair = (sender.number, receiver.number)
@@ -193,15 +193,15 @@ def will_ask_for_everything(node: Node, peer: Node) -> bool:
         return False
     stream, past = None, dict[bytes, int]()
     if own is not None:
-        outbound, past = delivery.read_outbound(node, own), delivery.past_epochs(node, own)
-        stream = delivery.stream_view(outbound, staged_rows(node, own)) if outbound else None
+        outbound, past = outbound_stream.read_outbound(node, own), outbound_stream.past_epochs(node, own)
+        stream = outbound_stream.stream_view(outbound, staged_rows(node, own)) if outbound else None
     return holds_more(Inbound(held.epoch, held.next, held.digest or b""), stream, past)
 
 
 def staged_rows(sender: Node, stream: Stream) -> list[StagedRow]:
     """What the sender has in flight."""
-    outbound = delivery.read_outbound(sender, stream)
-    return delivery.read_staged(sender, stream, outbound) if outbound else []
+    outbound = outbound_stream.read_outbound(sender, stream)
+    return outbound_stream.read_staged(sender, stream, outbound) if outbound else []
 
 
 class NothingAcknowledgedIsLost(Checker):

@@ -6,9 +6,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from support.store_jobs import Job
 
+from meshnode.features.conflicts import conflict_store
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
-from meshnode.store import conflicts
 from sim.books import Held, name_of
 from sim.network import Side
 from sim.node import Node
@@ -46,7 +46,9 @@ class ConflictsTrue(Checker):
         by_id = {event.event_id: event for event in self.world.watch.books.events.values()}
         for node in self.world.live():
             with node.running.context.transaction() as tx:
-                found = [each for each in conflicts.all_of(tx) if each.certain and each.status is not Status.WITHDRAWN]
+                found = [
+                    each for each in conflict_store.all_of(tx) if each.certain and each.status is not Status.WITHDRAWN
+                ]
             for each in found:
                 ours, theirs = by_id[each.ours.event_id], by_id[each.theirs.event_id]
                 if self._had(ours, theirs) or (self._had(theirs, ours) and not self._hidden(node, ours, theirs)):

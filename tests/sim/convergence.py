@@ -10,9 +10,9 @@ from support.reference import Fact, identity, rows_of
 from support.store_jobs import Job
 
 from meshnode.model.event import Event
-from meshnode.model.frames import WHAT_SITE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.sync.effects import Answer
+from meshnode.wire.frames import WHAT_SITE
 from sim.books import name_of, names_a_row, needed_of
 from sim.network import Side
 from sim.node import Node

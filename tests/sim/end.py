@@ -11,15 +11,13 @@ from typing import TYPE_CHECKING, Any
 
 from support.store_jobs import Job, Lane, Reply, run_job
 
-from meshnode.engine import links
-from meshnode.engine.clock_recovery import recover_if_confirmed
-from meshnode.engine.membership import accept_introduction_untrusted
-from meshnode.engine.offer import Filter
-from meshnode.engine.verify import verify_untrusted
+from meshnode.engine.core.signature_verification import verify_untrusted
+from meshnode.engine.delivery import session_setup
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.members.membership import accept_introduction_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
+from meshnode.features.clock.recovery import recover_if_confirmed
 from meshnode.limits import INTRODUCE_S
-from meshnode.model.delivery import PATH, Committed
-from meshnode.model.frames import FEATURE_PROGRESS, Batch, Live, Progress
 from meshnode.sync.effects import (
     Advance,
     Close,
@@ -36,6 +34,8 @@ from meshnode.sync.effects import (
     SendEvents,
 )
 from meshnode.sync.session import Session
+from meshnode.wire.frames import FEATURE_PROGRESS, Batch, Live, Progress
+from meshnode.wire.stream_state import PATH, Committed
 from sim.network import Side
 from sim.schedule import MS, SECOND, Timer
 
@@ -103,7 +103,7 @@ class End:
         context, peer = self.process.context, self.peer.site
         self._submit(
             "outstanding",
-            lambda: links.outstanding_requests(context, peer, PATH),
+            lambda: session_setup.outstanding_requests(context, peer, PATH),
             lambda asked: self._carry_out(self.session.requests(asked, self._now_ms)),
         )
 
@@ -147,7 +147,7 @@ class End:
         context, peer = self.process.context, self.peer.site
         self._submit(
             "open link",
-            lambda: links.open_link(context, peer, PATH),
+            lambda: session_setup.open_link(context, peer, PATH),
             lambda state: self._carry_out(self.session.start(state, self._now_ms)),
         )
 
@@ -207,7 +207,7 @@ class End:
 
     def _keep(self, greeted: PeerHello) -> None:
         with self.process.context.transaction() as tx:
-            links.keep_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
+            session_setup.keep_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
 
     def _introduce(self, records: tuple[bytes, ...]) -> None:
         context, peer = self.process.context, self.peer
@@ -239,7 +239,7 @@ class End:
             self.process.rolled_back(peer)
         self._submit(
             "ask own history",
-            lambda: links.ask_own_history(context, peer, PATH, everything=everything),
+            lambda: session_setup.ask_own_history(context, peer, PATH, everything=everything),
             lambda asked: self._carry_out(self.session.requests(asked, self._now_ms)),
         )
 

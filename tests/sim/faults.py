@@ -11,25 +11,27 @@ from unittest.mock import patch
 import msgspec
 
 from meshnode.codec.framing import frame
-from meshnode.engine import inbox
-from meshnode.engine.concurrency import Concurrency
-from meshnode.engine.context import Context
-from meshnode.engine.staging import Staging
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import inbox
+from meshnode.engine.delivery.staging import Staging
+from meshnode.features.conflicts.causality import Concurrency
 from meshnode.merge.rows import RowFold
-from meshnode.model.delivery import Content, Settlement
 from meshnode.model.event import Scalar
-from meshnode.model.frames import Ack, Inbound, Offer, encode_frame
-from meshnode.model.frames_untrusted import decode_control_untrusted
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank
-from meshnode.model.offered import unpack
-from meshnode.store import frontier, inbound, log, meta, schema
-from meshnode.store.database import Tx
-from meshnode.store.delivery import Stream
-from meshnode.store.watermarks import Group
+from meshnode.store.delivery import frontier, inbound
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import event_log
+from meshnode.store.log.watermarks import Group
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync import sender
 from meshnode.sync.effects import Effect, SendControl
 from meshnode.sync.receiver import Receiver
 from meshnode.sync.sender import Sender
+from meshnode.wire.frame_decoder import decode_control_untrusted
+from meshnode.wire.frames import Ack, Inbound, Offer, encode_frame
+from meshnode.wire.offer_encoding import unpack
+from meshnode.wire.stream_state import Content, Settlement
 
 Fault = Callable[[], AbstractContextManager[None]]
 
@@ -146,13 +148,13 @@ def watermark_over_a_hole() -> Iterator[None]:
 @contextmanager
 def reoffers_not_durable() -> Iterator[None]:
     """What is to be offered again is forgotten with the process."""
-    migrate = schema.migrate
+    migrate = migrations.migrate
 
     def forget(tx: Tx) -> None:
         migrate(tx)
         tx.execute("DELETE FROM meshnode_reoffers")
 
-    with patch.object(schema, "migrate", forget):
+    with patch.object(migrations, "migrate", forget):
         yield
 
 
@@ -232,14 +234,14 @@ FAULTS: Final[dict[str, Fault]] = {
 @contextmanager
 def clock_not_kept() -> Iterator[None]:
     """After a start the clock is that of the wall, whatever was written before."""
-    with patch.object(meta, "read_clock", lambda _tx: ZERO), patch.object(log, "newest_of_all", lambda _tx: ZERO):
+    with patch.object(meta, "read_clock", lambda _tx: ZERO), patch.object(event_log, "newest_of_all", lambda _tx: ZERO):
         yield
 
 
 @contextmanager
 def log_cut_at_start() -> Iterator[None]:
     """A start takes the last event that came from others for half-written, and drops it."""
-    migrate = schema.migrate
+    migrate = migrations.migrate
 
     def drop(tx: Tx) -> None:
         migrate(tx)
@@ -247,7 +249,7 @@ def log_cut_at_start() -> Iterator[None]:
         last = f"SELECT max(position) FROM meshnode_log WHERE site_no NOT IN ({own})"
         tx.execute(f"DELETE FROM meshnode_log WHERE position = ({last})")
 
-    with patch.object(schema, "migrate", drop):
+    with patch.object(migrations, "migrate", drop):
         yield
 
 

@@ -10,7 +10,7 @@ from support.mesh_context import START_MS
 from support.records import site_key
 
 from meshnode.errors import CloseCode
-from meshnode.model.frames import FEATURE_LIVE
+from meshnode.wire.frames import FEATURE_LIVE
 from sim.chance import Chance
 from sim.lies import Lies
 from sim.network import Host, Side

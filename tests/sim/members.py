@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
-from meshnode.engine.authority import issue_retirement, issue_role, issue_vouch
-from meshnode.engine.membership import all_records
+from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
+from meshnode.engine.members.membership import all_records
 from meshnode.errors import MeshError
 from meshnode.model.hlc import Hlc
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 from sim.chance import Chance
 from sim.network import Host
 from sim.node import Node

@@ -1,4 +1,5 @@
-"""One run of a node: from the moment its database was opened until it dies. Knows what `node.network` knows.
+"""One run of a node: from the moment its database was opened until it dies. Knows what `features.replication.network`
+knows.
 
 Nothing of it survives but the disk. Its death may come at any statement of a transaction (`fuse`) and before any effect
 of a session (`effects_left`).
@@ -13,22 +14,22 @@ from typing import TYPE_CHECKING, Any
 from support.mesh_context import START_MS
 from support.store_jobs import Job
 
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
-from meshnode.engine.membership import add_records, introduction_of
-from meshnode.engine.policy import take_policy
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.delivery.policy import take_policy
+from meshnode.engine.members.membership import add_records, introduction_of
 from meshnode.errors import CloseCode, MeshError
 from meshnode.limits import INTRODUCE_BYTES
-from meshnode.model.delivery import Committed
 from meshnode.model.event import Event
-from meshnode.model.frames import Batch, Live
 from meshnode.model.policy import Policy
-from meshnode.node.filelocks import lock_files
-from meshnode.store.database import Database
-from meshnode.store.delivery import Stream
+from meshnode.runtime.engine import Engine
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite.database import Database
 from meshnode.sync.effects import Commit
-from meshnode.sync.greeting import Greeting
+from meshnode.sync.handshake import Greeting
+from meshnode.util.file_locks import lock_files
+from meshnode.wire.frames import Batch, Live
+from meshnode.wire.stream_state import Committed
 from sim.end import End
 from sim.network import Side
 from sim.reports import Reports

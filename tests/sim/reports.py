@@ -1,7 +1,7 @@
-"""Drives `sync.gossip` on virtual time, as `node.report_exchange` does in a real node."""
+"""Drives `features.progress.gossip` on virtual time, as `features.progress.report_exchange` does in a real node."""
 
-from meshnode.engine.reporting import active_sites, update_reports
-from meshnode.sync.gossip import Gossip
+from meshnode.features.progress.gossip import Gossip
+from meshnode.features.progress.report_jobs import active_sites, update_reports
 from sim.schedule import MS, SECOND
 
 JOB = "reports"

@@ -16,8 +16,8 @@ from pathlib import Path
 from unittest.mock import patch
 
 from meshnode.codec import cose
-from meshnode.engine import staging
-from meshnode.sync import waiting
+from meshnode.engine.delivery import staging
+from meshnode.sync import offer_delay
 from sim.plan import Plan, plan_of
 from sim.tables import memory_folder
 from sim.watch import Violation
@@ -63,7 +63,7 @@ def bounds_of(plan: Plan) -> Iterator[None]:
     """Limits that a run is too short to come to, as small as its plan has them."""
     with (
         patch.object(staging, "LIVE_BACKLOG", plan.live_backlog),
-        patch.object(waiting, "OFFER_WAIT_MS", plan.offer_wait_ms),
+        patch.object(offer_delay, "OFFER_WAIT_MS", plan.offer_wait_ms),
     ):
         yield
 

@@ -14,11 +14,11 @@ from typing import Any
 from support.mesh_context import START_MS
 from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
 
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
-from meshnode.engine.membership import add_records
-from meshnode.engine.registry import TableSpec
-from meshnode.store.database import Database
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.members.membership import add_records
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite.database import Database
 
 PAGE_BYTES = 1024  # small ones: most of what a commit costs is copying pages
 MEMORY = Path("/dev/shm")  # where there is one

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
-from meshnode.engine import retention
-from meshnode.engine.sweep import Sweep
+from meshnode.features.retention import eviction
+from meshnode.features.retention.sweep import Sweep
 from sim.chance import Chance
 from sim.disk import Copy
 from sim.schedule import SECOND
@@ -149,7 +149,7 @@ class Trouble:
                 process.node.sweeps += 1
                 self._sweep(process, sweep)
 
-            process.submit("compact", lambda: retention.compaction(context, NOTES.schema, NOTES.name), begun)
+            process.submit("compact", lambda: eviction.compaction(context, NOTES.schema, NOTES.name), begun)
 
     def _sweep(self, process: Process, sweep: Sweep) -> None:
         def finished(_: None) -> None:

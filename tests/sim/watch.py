@@ -7,8 +7,8 @@ from typing import TYPE_CHECKING, Any, Final
 
 from support.store_jobs import Job
 
-from meshnode.model.frames import FEATURE_COVERING
 from meshnode.sync.effects import Commit
+from meshnode.wire.frames import FEATURE_COVERING
 from sim.books import Books
 from sim.network import Side
 

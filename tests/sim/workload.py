@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
 from sim.chance import Chance
 from sim.tables import LATE, NOTES
 

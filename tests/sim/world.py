@@ -6,7 +6,7 @@ from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from meshnode.model.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES
+from meshnode.wire.frames import FEATURE_COVERING, FEATURE_PROGRESS, FEATURES
 from sim import accidents
 from sim.bundles import Bundles
 from sim.chance import Chance

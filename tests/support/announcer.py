@@ -16,13 +16,13 @@ from typing import Any
 
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import SiteKey, mesh_tag
-from meshnode.net.adapters import loopback_selection, selection
-from meshnode.net.announcement import attestation_opener
-from meshnode.net.interfaces import Rules
-from meshnode.net.mdns import Discovery
-from meshnode.net.pace import Pace
-from meshnode.net.responder import Service
-from meshnode.net.sightings import Sighting
+from meshnode.net.host.adapters import loopback_selection, selection
+from meshnode.net.host.interfaces import Rules
+from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.discovery import Discovery
+from meshnode.net.mdns.responder import Service
+from meshnode.net.mdns.timing import Pace
 from support.lines import stdin_lines
 
 MESH_ID = bytes(range(16))

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshnode import Attached, Config, Home, Node, attach
 from meshnode.control.server import ControlServer
-from meshnode.node.bell import Bell
+from meshnode.util.notifier import Bell
 from support.nodes import PATIENCE_S, loopback
 
 

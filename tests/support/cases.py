@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
+from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.views.common import AcknowledgedView, ConflictCounts, NoticeView, Status
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
+from meshnode.api.views.doctor import DoctorView, FindingView, worst
 from meshnode.errors import UsageError
-from meshnode.node.api import CONFLICTS_PER_PAGE
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView, SideView
-from meshnode.node.doctorviews import DoctorView, FindingView, worst
-from meshnode.node.storage import wall_ms
-from meshnode.node.views import AcknowledgedView, ConflictCounts, NoticeView, Status
+from meshnode.runtime.storage import wall_ms
 from support.dashboard import MeshInMemory, peer
 from support.memory_node import SITE
 

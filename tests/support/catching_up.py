@@ -13,9 +13,9 @@ from contextlib import closing, contextmanager
 from dataclasses import dataclass, field
 from pathlib import Path
 
+from meshnode.api.interface import ROWS_PER_IMPORT
 from meshnode.bench.process import cpu_s, family
-from meshnode.node.api import ROWS_PER_IMPORT
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from support.nodes import PATIENCE_S, TABLE, Process, note
 
 LOOK_S = 0.002  # seconds between two looks for a row

@@ -5,27 +5,18 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from typing import Any
 
-from meshnode.engine import compare_told
-from meshnode.engine.compare_scan import Scan
-from meshnode.engine.compare_side import Side
-from meshnode.model import comparison as words
-from meshnode.model.comparison import (
-    Agreement,
-    EventName,
-    Range,
-    TableTold,
-    TableTotals,
-    Total,
-    agree,
-    paired,
-)
-from meshnode.model.delivery import PATH
-from meshnode.model.frames import CompareAsk, CompareTell, encode_frame
-from meshnode.model.frames_untrusted import decode_control_untrusted
-from meshnode.model.range_tree import RangeTree, leaf_of, leaves_of
+from meshnode.features.reconcile import table_negotiation
+from meshnode.features.reconcile.classification import Divergence, divergence
+from meshnode.features.reconcile.local_side import Side
+from meshnode.features.reconcile.range_search import Ask, Narrowing
+from meshnode.features.reconcile.scanner import Scan
 from meshnode.model.scope import Scope
-from meshnode.sync.comparing import Ask, Narrowing
-from meshnode.sync.diverging import Divergence, divergence
+from meshnode.wire import comparison as words
+from meshnode.wire.comparison import Agreement, EventName, Range, TableTold, TableTotals, Total, agree, paired
+from meshnode.wire.frame_decoder import decode_control_untrusted
+from meshnode.wire.frames import CompareAsk, CompareTell, encode_frame
+from meshnode.wire.range_tree import RangeTree, leaf_of, leaves_of
+from meshnode.wire.stream_state import PATH
 from support.engines import Bench
 
 NONCES = (b"n" * 16, b"m" * 16)
@@ -104,14 +95,16 @@ class BenchSide:
         self.offered = offered or Scope()
         self.side: Side
 
-    def tell(self, named: Sequence[tuple[str, str]] = ()) -> compare_told.ToldTables:
+    def tell(self, named: Sequence[tuple[str, str]] = ()) -> table_negotiation.ToldTables:
         """What it has."""
-        told: compare_told.ToldTables = self.bench.read(lambda tx: compare_told.tell(tx, self.offered, named=named))
+        told: table_negotiation.ToldTables = self.bench.read(
+            lambda tx: table_negotiation.tell(tx, self.offered, named=named)
+        )
         return told
 
     def taken(self, theirs: Sequence[TableTold]) -> list[int]:
         """What it goes into."""
-        taken: list[int] = self.bench.read(lambda tx: compare_told.taken(tx, self.offered, theirs))
+        taken: list[int] = self.bench.read(lambda tx: table_negotiation.taken(tx, self.offered, theirs))
         return taken
 
     def read(self, agreement: Agreement) -> None:

@@ -7,12 +7,12 @@ from typing import Any
 
 import msgspec
 
+from meshnode.api.views.common import PeerView
+from meshnode.api.views.members import MemberView, RecordView
+from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, OpenInviteView
 from meshnode.errors import MembershipError
-from meshnode.model.issuing import COMPANY_ENDS
-from meshnode.node.memberviews import MemberView, RecordView
-from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, OpenInviteView
-from meshnode.node.storage import wall_ms
-from meshnode.node.views import PeerView
+from meshnode.model.authorization import COMPANY_ENDS
+from meshnode.runtime.storage import wall_ms
 from support.dashboard import MeshInMemory, peer
 from support.memory_node import SITE
 

@@ -19,13 +19,13 @@ from axe_playwright_python.sync_playwright import Axe
 from playwright.sync_api import Browser, BrowserContext, ConsoleMessage, Page, Playwright, Request, expect
 
 from meshnode import Node
+from meshnode.api.interface import ALL_EVENTS
+from meshnode.api.views.common import NoticeView, PeerView, Status
+from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
+from meshnode.api.views.metrics import GAUGE, MetricView, labelled
+from meshnode.api.views.replication import AskedView, SyncRequest
 from meshnode.control.web.dashboard import Dashboard, serve_dashboard
-from meshnode.node.api import ALL_EVENTS
-from meshnode.node.eventviews import EVENTS_PER_PAGE, EventPage, EventQuery
-from meshnode.node.metricviews import GAUGE, MetricView, labelled
-from meshnode.node.storage import wall_ms
-from meshnode.node.syncviews import AskedView, SyncRequest
-from meshnode.node.views import NoticeView, PeerView, Status
+from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
 
 CHROMIUM = "/usr/bin/chromium"

@@ -4,18 +4,19 @@ from __future__ import annotations
 
 import asyncio
 
-from meshnode.engine import candidates, invites
-from meshnode.engine.invites import Admission, Waiting
 from meshnode.errors import CloseCode
-from meshnode.model.pairing import Proof
-from meshnode.node.bell import Bell
-from meshnode.store import invites as stored_invites
-from meshnode.store.database import Tx
+from meshnode.features.pairing import approval, invite_store, invite_validation
+from meshnode.features.pairing.invite_validation import Admission, Waiting
+from meshnode.features.pairing.proofs import Proof
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.notifier import Bell
 from support.mesh_context import Device
 
 
 class StoreDesk:
-    """Implements `node.ceremony.Desk`; `asked` is set while a candidate waits, `decide` is the person's word."""
+    """Implements `features.pairing.invite_handshake.Desk`; `asked` is set while a candidate waits, `decide` is the
+    person's word.
+    """
 
     def __init__(self, device: Device) -> None:
         self.device = device
@@ -24,18 +25,18 @@ class StoreDesk:
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
         context = self.device.context
-        return self.device.run(lambda tx: invites.refusal(context, tx, invite_id, public_key))
+        return self.device.run(lambda tx: invite_validation.refusal(context, tx, invite_id, public_key))
 
     async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | Waiting | CloseCode:
         context = self.device.context
-        answer = self.device.run(lambda tx: invites.settle(context, tx, invite_id, proof, name))
+        answer = self.device.run(lambda tx: invite_validation.settle(context, tx, invite_id, proof, name))
         if isinstance(answer, Waiting):
             self.asked.set()
         return answer
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
         def look(tx: Tx) -> bool:
-            invite = stored_invites.get(tx, invite_id)
+            invite = invite_store.get(tx, invite_id)
             return invite is None or not invite.asks(self.device.time.wall_ms())
 
         rung = self._changed.listen()
@@ -44,8 +45,8 @@ class StoreDesk:
         await Bell.wait(rung, seconds)
         return False
 
-    def decide(self, named: str, *, approve: bool) -> candidates.Candidate:
+    def decide(self, named: str, *, approve: bool) -> approval.Candidate:
         context = self.device.context
-        candidate = self.device.run(lambda tx: candidates.decide(context, tx, named, approve=approve))
+        candidate = self.device.run(lambda tx: approval.decide(context, tx, named, approve=approve))
         self._changed.ring()
         return candidate

@@ -9,12 +9,12 @@ from contextlib import asynccontextmanager, suppress
 from pathlib import Path
 
 from meshnode.errors import ClosedError
-from meshnode.node.config import Config
-from meshnode.node.databases import database_of
-from meshnode.node.embedding import Embedding
-from meshnode.node.founding import found
-from meshnode.node.home import Home
-from meshnode.node.storage import Storage
+from meshnode.home.config import Config
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
+from meshnode.node.embedded_api import Embedding
+from meshnode.runtime.bootstrap import found
+from meshnode.runtime.storage import Storage
 
 
 @asynccontextmanager

@@ -9,11 +9,10 @@ from functools import cache
 from pathlib import Path
 from typing import Any
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.verify import Checked, Verified
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.core.signature_verification import Checked, Verified
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc
 from meshnode.model.member import Member
@@ -21,11 +20,12 @@ from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import Judgement
-from meshnode.store.database import Database, Fault, Timing, Tx, no_fault
-from meshnode.store.fileguard import FileGuard
-from meshnode.store.notices import Notice, latest
-from meshnode.store.queries import Change, Row, Table, changes_since
-from meshnode.store.reader import Reader
+from meshnode.runtime.engine import Engine
+from meshnode.store.log.notices import Notice, latest
+from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault
+from meshnode.store.sqlite.reader import Reader
+from meshnode.store.tables.queries import Change, Row, Table, changes_since
+from meshnode.util.file_guard import FileGuard
 from support.mesh_context import TestTime
 from support.records import FOUNDER, MESH_ID, site_key
 

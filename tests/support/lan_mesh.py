@@ -12,7 +12,7 @@ from contextlib import AsyncExitStack, asynccontextmanager, closing
 from pathlib import Path
 
 from meshnode import Node, join
-from meshnode.node.api import Operations
+from meshnode.api.interface import Operations
 from support.lan import Lan
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, loopback
 

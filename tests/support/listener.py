@@ -13,7 +13,7 @@ from typing import Any
 
 from zeroconf import DNSIncoming
 
-from meshnode.net.multicast import GROUP_V4, MDNS_PORT
+from meshnode.net.mdns.multicast import GROUP_V4, MDNS_PORT
 from support.announcer import say
 from support.lines import stdin_lines
 

@@ -18,18 +18,18 @@ from contextlib import suppress
 from typing import Any
 
 from meshnode.errors import CloseCode
+from meshnode.features.discovery.dial_plan import DialPlan
+from meshnode.features.discovery.dial_state import Attempt
+from meshnode.features.discovery.dialer import Dialer
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag
-from meshnode.net.addresses import Address, parse_address
-from meshnode.net.announcement import attestation_opener
-from meshnode.net.endpoint import Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
-from meshnode.net.mdns import Discovery
-from meshnode.net.pace import Pace
-from meshnode.net.responder import Service
-from meshnode.net.sightings import Sighting
-from meshnode.node.dialer import Dialer
-from meshnode.node.dialing import DialPlan
-from meshnode.node.dialtarget import Attempt
+from meshnode.net.host.addresses import Address, parse_address
+from meshnode.net.mdns.announcement import attestation_opener
+from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.discovery import Discovery
+from meshnode.net.mdns.responder import Service
+from meshnode.net.mdns.timing import Pace
+from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from support.announcer import MESH_ID, say, site_key
 from support.lines import stdin_lines
 

@@ -7,10 +7,10 @@ from collections.abc import Callable
 from typing import Any
 
 from meshnode.errors import CloseCode
-from meshnode.model.invite import Invite
-from meshnode.model.pairing import Ends
+from meshnode.features.pairing.invite_format import Invite
+from meshnode.features.pairing.proofs import Ends
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint_ports import Ending
+from meshnode.net.quic.protocols import Ending
 
 
 class MemoryLink:

@@ -8,33 +8,10 @@ from typing import Any
 
 import msgspec
 
-from meshnode.errors import NotFoundError, UsageError
-from meshnode.node.api import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
-from meshnode.node.clockviews import ClockStatus
-from meshnode.node.config import Config, PolicyName, PolicyValue, with_settings
-from meshnode.node.configfile import FileChange
-from meshnode.node.configtext import Said, parse_config
-from meshnode.node.configuring import config_view, receipt_of
-from meshnode.node.configviews import ConfigReceipt, ConfigView, ReloadView
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView, SideView
-from meshnode.node.discoverviews import (
-    AnnouncementView,
-    DialView,
-    DiscoverView,
-    FoundMemberView,
-    InterfaceView,
-    PeerAddressView,
-)
-from meshnode.node.doctorviews import DoctorView, FindingView
-from meshnode.node.inforce import InForce, digest_of
-from meshnode.node.memberviews import LeaveView, MemberView, RecordView
-from meshnode.node.metricviews import MetricView, single
-from meshnode.node.overview import SOFTWARE
-from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.node.projectionviews import ProjectionPage, RowWrite, WrittenView
-from meshnode.node.syncviews import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
-from meshnode.node.verifyviews import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
-from meshnode.node.views import (
+from meshnode.api.interface import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
+from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
+from meshnode.api.views.clock import ClockStatus
+from meshnode.api.views.common import (
     BehindView,
     CellView,
     ChangeView,
@@ -61,6 +38,29 @@ from meshnode.node.views import (
     Values,
     WaitResult,
 )
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
+from meshnode.api.views.discovery import (
+    AnnouncementView,
+    DialView,
+    DiscoverView,
+    FoundMemberView,
+    InterfaceView,
+    PeerAddressView,
+)
+from meshnode.api.views.doctor import DoctorView, FindingView
+from meshnode.api.views.members import LeaveView, MemberView, RecordView
+from meshnode.api.views.metrics import MetricView, single
+from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
+from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
+from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+from meshnode.errors import NotFoundError, UsageError
+from meshnode.features.settings.effective_config import InForce, digest_of
+from meshnode.features.settings.service import config_view, receipt_of
+from meshnode.features.status.overview import SOFTWARE
+from meshnode.home.config import Config, PolicyName, PolicyValue, with_settings
+from meshnode.home.config_file import FileChange
+from meshnode.home.config_toml import Said, parse_config
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 PEER = PeerView(site="1eed29b1654fbca94617004d7969dfc4", short="1eed29b1", name="nas", role="member", behind=3)

@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from meshnode.model.event import Event
-from meshnode.model.frames import FEATURES, Batch, encode_frame
+from meshnode.wire.frames import FEATURES, Batch, encode_frame
 from support.timed_mesh import Carried, TimedMesh, full, write_batch
 
 NODES = 8

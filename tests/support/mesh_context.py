@@ -9,12 +9,12 @@ from pathlib import Path
 from typing import TypeVar
 
 from meshnode.codec.digest import derive_key
-from meshnode.engine.authority import found_mesh
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
-from meshnode.engine.membership import RecordsOutcome, add_records
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.members.authority import found_mesh
+from meshnode.engine.members.membership import RecordsOutcome, add_records
 from meshnode.model.site import SiteKey
-from meshnode.store.database import Database, Tx, no_fault
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite.database import Database, Tx, no_fault
 from support.records import FOUNDER, MESH_ID
 
 START_MS = 1_800_000_000_000

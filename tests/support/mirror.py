@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from meshnode.node import following
-from meshnode.node.following import Place
-from meshnode.node.views import ChangeView, RowView
+from meshnode.api.views.common import ChangeView, RowView
+from meshnode.features.tables import change_cursor
+from meshnode.features.tables.change_cursor import Place
 from support.engines import Bench
 
 
@@ -48,7 +48,7 @@ def as_rows(rows: list[RowView]) -> dict[Any, tuple[dict[str, Any], set[str]]]:
 def follow(bench: Bench, place: Place, *, limit: int = 1000, table: str | None = None) -> Iterator[ChangeView]:
     """What a subscriber at this place is told until nothing is new; every page is read over a snapshot of its own."""
     while True:
-        page, after = bench.read(following.read_on, place, lambda text: table in (None, text), limit)
+        page, after = bench.read(change_cursor.read_on, place, lambda text: table in (None, text), limit)
         assert len(page) <= limit
         yield from page
         if after == place:
@@ -58,4 +58,4 @@ def follow(bench: Bench, place: Place, *, limit: int = 1000, table: str | None =
 
 def told(bench: Bench, since: int = 0) -> list[ChangeView]:
     """Every change beyond `since`."""
-    return list(follow(bench, bench.read(following.begin, since)))
+    return list(follow(bench, bench.read(change_cursor.begin, since)))

@@ -11,11 +11,11 @@ from pathlib import Path
 from typing import Self
 
 from meshnode import Config, Node, RowChange, join
+from meshnode.api.interface import Operations
+from meshnode.api.views.common import ChangeView
 from meshnode.control.client import ControlClient
-from meshnode.node.api import Operations
-from meshnode.node.bell import Bell
-from meshnode.node.home import Home
-from meshnode.node.views import ChangeView
+from meshnode.home.directory import Home
+from meshnode.util.notifier import Bell
 from support.forks import DEVNULL, PIPE, Running, fork
 from support.ports import free_port
 

@@ -12,26 +12,24 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.context import Context
-from meshnode.engine.environment import Environment
-from meshnode.engine.links import ask_own_history, keep_hello, open_link, outstanding_requests
-from meshnode.engine.membership import add_records, load_membership
-from meshnode.engine.offer import Filter
-from meshnode.engine.policy import PolicyChange, classify, take_policy
-from meshnode.engine.verify import verify_untrusted
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.core.signature_verification import verify_untrusted
+from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.policy import PolicyChange, classify, take_policy
+from meshnode.engine.delivery.session_setup import ask_own_history, keep_hello, open_link, outstanding_requests
+from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError
-from meshnode.model.delivery import PATH
 from meshnode.model.event import Event, author_event
-from meshnode.model.frames import FEATURES
 from meshnode.model.hlc import Hlc, tick
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Judgement
-from meshnode.store import meta
-from meshnode.store.database import Database, Tx
-from meshnode.store.schema import migrate
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Database, Tx
+from meshnode.store.sqlite.migrations import migrate
 from meshnode.sync.effects import (
     Close,
     Effect,
@@ -44,8 +42,10 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.greeting import Greeting
+from meshnode.sync.handshake import Greeting
 from meshnode.sync.session import Session
+from meshnode.wire.frames import FEATURES
+from meshnode.wire.stream_state import PATH
 from support.mesh_context import TestTime
 from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
 from support.store_jobs import Job, Lane, run_job

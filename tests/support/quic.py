@@ -20,7 +20,7 @@ from aioquic.tls import Epoch, SessionTicket, load_pem_private_key, load_pem_x50
 
 from meshnode.errors import CloseCode
 from meshnode.model.site import SiteKey
-from meshnode.net.endpoint import ALPN_SYNC, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
+from meshnode.net.quic.endpoint import ALPN_SYNC, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 
 CERTS = Path(__file__).parents[2] / "certs"
 MESH = bytes(range(16))

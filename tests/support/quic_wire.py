@@ -9,7 +9,7 @@ from itertools import count
 from aioquic.quic.events import QuicEvent, StreamDataReceived
 
 from meshnode.limits import DATAGRAM_SIZES
-from meshnode.net.aioquic_private import MutualConnection, configuration
+from meshnode.net.quic.aioquic_private import MutualConnection, configuration
 from support.quic import ALICE, BOB, identity
 
 CLIENT, SERVER = ("192.0.2.1", 1), ("192.0.2.2", 2)

@@ -15,14 +15,14 @@ from typing import Any, TypeVar
 import cbor2
 from blake3 import blake3
 
-from meshnode.engine.check import check_store
-from meshnode.engine.registry import TableSpec
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import MeshError
+from meshnode.features.integrity.check import check_store
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
-from meshnode.store import queries
-from meshnode.store.database import Tx, no_fault
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.tables import queries
 from support.engines import MemoryBench
 from support.judge import Judge, judge_of
 from support.mesh_context import START_MS

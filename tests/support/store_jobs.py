@@ -6,14 +6,14 @@ from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import TypeAlias
 
-from meshnode.engine import inbox, outbox
-from meshnode.engine.context import Context
-from meshnode.engine.offer import Filter
-from meshnode.engine.verify import Checked
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.signature_verification import Checked
+from meshnode.engine.delivery import inbox, outbox
+from meshnode.engine.delivery.peer_filter import Filter
 from meshnode.errors import CorruptStateError
-from meshnode.model.delivery import PATH, Committed
 from meshnode.sync.effects import Advance, Answer, Commit, Effect, NewEpoch, Resend
 from meshnode.sync.session import Session
+from meshnode.wire.stream_state import PATH, Committed
 
 Job: TypeAlias = Advance | Resend | NewEpoch | Answer | Commit
 

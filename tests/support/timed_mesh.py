@@ -13,15 +13,15 @@ from pathlib import Path
 
 from meshnode.codec import cbor
 from meshnode.codec.framing import FrameReader
-from meshnode.engine.commit import commit_events
-from meshnode.engine.verify import verify_untrusted
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.model.event import Event
-from meshnode.model.frames import FEATURES
 from meshnode.model.hlc import tick
 from meshnode.model.scope import Scope
 from meshnode.model.verdict import Judgement
-from meshnode.store.database import Tx
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import SendControl, SendEvents
+from meshnode.wire.frames import FEATURES
 from support.pair import MESH_ID, End, Node, Wire, mesh, settle
 
 _HEAD = 4  # bytes of a frame's length

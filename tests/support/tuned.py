@@ -10,7 +10,7 @@ import sys
 from dataclasses import fields
 
 from meshnode import limits
-from meshnode.net.pace import Pace
+from meshnode.net.mdns.timing import Pace
 
 if __name__ == "__main__":
     chosen = json.loads(sys.argv.pop(1))

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from meshnode.cli.commands import Command, Option
+from meshnode.cli.help.command_tree import Command, Option
 
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
 ASKED = ("tables", "members", "conflicts", "notices")
@@ -64,9 +64,9 @@ def _kind(command: Command, name: str, choices: tuple[str, ...], verbs: Sequence
 
 def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:
     """Names that the program knows, and its parsers leave to it."""
+    from meshnode.features.doctor.checks import CHECKS
+    from meshnode.home.config import POLICY, SETTINGS
     from meshnode.model.policy import TableClass
-    from meshnode.node.config import POLICY, SETTINGS
-    from meshnode.node.doctor.checks import CHECKS
 
     if name in ("KEY", "KEY VALUE"):
         return list(POLICY) if command.words[0] == "policy" else list(SETTINGS)

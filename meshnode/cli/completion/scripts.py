@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib.resources import files
 
-from meshnode.cli.commands import Command, all_commands, program
 from meshnode.cli.completion.kinds import Kind, places, value_of
+from meshnode.cli.help.command_tree import Command, all_commands, program
 
 _ABOUT = 60  # characters of what is said beside a word
 

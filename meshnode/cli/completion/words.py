@@ -10,8 +10,8 @@ import sqlite3
 from contextlib import closing
 from pathlib import Path
 
-from meshnode.node.homepath import DATABASE, default_home
-from meshnode.store.wordlists import words
+from meshnode.home.default_path import DATABASE, default_home
+from meshnode.store.tables.completion_names import words
 
 _HEADER = b"SQLite format 3\x00"
 

@@ -11,16 +11,16 @@ from typing import Any
 
 from meshnode.cli.conform.values import hlc_of
 from meshnode.codec.digest import blake3_256, derive_key
-from meshnode.engine.commit import commit_events
-from meshnode.engine.engine import Engine
-from meshnode.engine.environment import Environment
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.environment import Environment
 from meshnode.model.hlc import Hlc
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.model.verdict import Judgement
-from meshnode.store.database import Database
+from meshnode.runtime.engine import Engine
+from meshnode.store.sqlite.database import Database
 
 _BEFORE_ALL = Hlc(-1, 0)  # below every HLC there is: a role that starts there is in force at each
 _OWN_SEED = blake3_256(b"meshnode conform: this node")

@@ -11,11 +11,11 @@ from meshnode.cli.conform.node import deliver, fresh_engine
 from meshnode.cli.conform.report import CaseFailedError, Report, expect
 from meshnode.cli.conform.values import hlc_of, same, value_of
 from meshnode.codec import cbor
-from meshnode.engine.engine import Engine
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import parse_scope_untrusted
-from meshnode.store import rows
-from meshnode.store.tables import quote
+from meshnode.runtime.engine import Engine
+from meshnode.store.tables import row_states
+from meshnode.store.tables.definition import quote
 
 _ORDERS_WHOLE = 3  # events up to which every order is run
 _ORDERS_DRAWN = 8  # orders drawn beyond that, each with some events repeated
@@ -64,7 +64,7 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
         for row in scenario["rows"]:
             key = {name: value_of(value) for name, value in row["key"]}
             key_bytes = cbor.encode(key)
-            stored = rows.load(tx, table_no, [key_bytes]).get(key_bytes)
+            stored = row_states.load(tx, table_no, [key_bytes]).get(key_bytes)
             if stored is None:
                 raise CaseFailedError(f"nothing is known of the row {key}")
             states = {name: _state(stored[0], name) for name in scenario["columns"]}

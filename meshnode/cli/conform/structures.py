@@ -10,12 +10,13 @@ from meshnode.cli.conform.values import hlc_of, value_of
 from meshnode.codec import cbor, framing
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import EnvelopeError
-from meshnode.model import frames, pairing
-from meshnode.model.frames_untrusted import decode_control_untrusted, decode_events_untrusted, decode_pairing_untrusted
-from meshnode.model.invite import parse_invite_untrusted
+from meshnode.features.pairing import proofs
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.model.membership import walk
 from meshnode.model.record import BINDING, Record, Vouch, open_binding_untrusted, open_record_untrusted
 from meshnode.model.site import SiteKey, site_id_of
+from meshnode.wire import frames
+from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted, decode_pairing_untrusted
 
 _EVENT_STREAM = frozenset({"open", "batch", "records", "answered"})
 _ORDERS = 3  # orders in which a membership scenario is walked
@@ -74,17 +75,17 @@ def run_pairing(vectors: dict[str, Any], report: Report) -> None:
     """The transcript, every proof, the frames and the invite's text."""
     part = {name: bytes.fromhex(text) for name, text in vectors.items() if name not in ("about", "frames", "invite")}
     inviter, joiner = SiteKey.from_seed(part["inviter"]), SiteKey.from_seed(part["joiner"])
-    ends = pairing.Ends(part["mesh_id"], inviter.site, part["inviter_spki"], joiner.public_key, part["joiner_spki"])
+    ends = proofs.Ends(part["mesh_id"], inviter.site, part["inviter_spki"], joiner.public_key, part["joiner_spki"])
     t = part["transcript"]
     with report.case("transcript"):
-        expect("the transcript", pairing.transcript(ends, part["nonce_i"], part["nonce_j"]), t)
+        expect("the transcript", proofs.transcript(ends, part["nonce_i"], part["nonce_j"]), t)
     with report.case("joiner's proof"):
-        expect("the joiner's mac", pairing.joiner_mac(part["secret"], t), part["mac_joiner"])
-        expect("the joiner's signature", pairing.joiner_signature(joiner, t), part["sig"])
-        proof = pairing.Proof(ends, t, joiner.public_key, part["mac_joiner"], part["sig"])
+        expect("the joiner's mac", proofs.joiner_mac(part["secret"], t), part["mac_joiner"])
+        expect("the joiner's signature", proofs.joiner_signature(joiner, t), part["sig"])
+        proof = proofs.Proof(ends, t, joiner.public_key, part["mac_joiner"], part["sig"])
         expect("the proof holds", proof.holds(part["secret"]), True)
     with report.case("inviter's proof"):
-        expect("the inviter's mac", pairing.inviter_mac(part["secret"], t), part["mac_inviter"])
+        expect("the inviter's mac", proofs.inviter_mac(part["secret"], t), part["mac_inviter"])
     with report.case("invite"):
         invite = parse_invite_untrusted(vectors["invite"])
         expect("the invite's text", invite.text(), vectors["invite"])

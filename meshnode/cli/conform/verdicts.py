@@ -9,12 +9,12 @@ from meshnode.cli.conform.report import Report, expect
 from meshnode.cli.conform.values import hlc_of
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.engine import Engine
-from meshnode.engine.registry import TableSpec
+from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import CONTENT_TYPE
 from meshnode.model.scope import parse_scope_untrusted
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
+from meshnode.runtime.engine import Engine
 
 _SCOPE = ("main.*", "!main.secrets")  # as the file's `about` says
 

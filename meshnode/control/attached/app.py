@@ -17,27 +17,27 @@ from typing import Any, Final, Self
 
 import msgspec
 
+from meshnode.api.views.apps import RowWrite
+from meshnode.api.views.common import PeerView, Receipt, TableView, table_text
 from meshnode.control.attached.follower import Follower, is_final, nobody_there
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
-from meshnode.node import reading
-from meshnode.node.bell import Bell
-from meshnode.node.changefeed import ChangeFeed
-from meshnode.node.databases import DatabaseFile
-from meshnode.node.home import Home
-from meshnode.node.homepath import default_home
-from meshnode.node.lock import HomeLock, holder_of, lock_alone
-from meshnode.node.projection import Projection
-from meshnode.node.projectiontables import SCHEMA
-from meshnode.node.projectionviews import RowWrite
-from meshnode.node.storage import Storage, wall_ms
-from meshnode.node.transacting import Transacting
-from meshnode.node.typedtables import TypedTables
-from meshnode.node.views import PeerView, Receipt, TableView, table_text
-from meshnode.node.where import matching_keys
-from meshnode.node.writing import Intent, Write, named_key
-from meshnode.store import queries
-from meshnode.store.database import Tx
+from meshnode.features.apps.projection import Projection
+from meshnode.features.apps.projection_tables import SCHEMA
+from meshnode.features.tables.change_feed import ChangeFeed
+from meshnode.features.tables.row_writes import Intent, Write, named_key
+from meshnode.features.tables.service import TypedTables
+from meshnode.features.tables.transaction_scope import Transacting
+from meshnode.features.tables.where import matching_keys
+from meshnode.home.database_file import DatabaseFile
+from meshnode.home.default_path import default_home
+from meshnode.home.directory import Home
+from meshnode.home.lock import HomeLock, holder_of, lock_alone
+from meshnode.runtime import row_queries
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import queries
+from meshnode.util.notifier import Bell
 
 PATIENCE_S: Final = 10.0  # seconds that a node which is not there, as while it is restarted, is waited for
 
@@ -151,7 +151,7 @@ class Attached(TypedTables, ChangeFeed, Transacting):
 
     async def tables(self) -> list[TableView]:
         """The tables of the schema, by name."""
-        return await self.storage.read(reading.table_views)
+        return await self.storage.read(row_queries.table_views)
 
     async def add_table(
         self,

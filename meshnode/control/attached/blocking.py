@@ -5,12 +5,12 @@ from __future__ import annotations
 import os
 from typing import Self
 
+from meshnode.api.views.common import PeerView, TableView
 from meshnode.control.attached.app import PATIENCE_S, Attached, attach
-from meshnode.node.blocking_tables import BlockingTables
+from meshnode.home.directory import Home
+from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver
-from meshnode.node.home import Home
-from meshnode.node.loopthread import LoopThread
-from meshnode.node.views import PeerView, TableView
+from meshnode.util.loop_thread import LoopThread
 
 
 class BlockingAttached(BlockingTables[Attached]):

@@ -8,13 +8,13 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import aclosing
 from typing import Final
 
+from meshnode.api.views.apps import WrittenView
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError, TransportError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.bell import Bell
-from meshnode.node.home import Home
-from meshnode.node.projection import Attachment, Projection
-from meshnode.node.projectionviews import WrittenView
+from meshnode.features.apps.projection import Attachment, Projection
+from meshnode.home.directory import Home
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import Bell
 
 LOOK_S: Final = 0.25  # seconds between two looks for a node that is not there
 REST_S: Final = 2.0  # seconds after an error that will hardly pass by itself

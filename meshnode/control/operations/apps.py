@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.api.views.apps import ProjectionPage, WrittenView
 from meshnode.control import requests as asked
 from meshnode.control.operation import Call, Stream
 from meshnode.errors import (
@@ -13,7 +14,6 @@ from meshnode.errors import (
     NotFoundError,
     RegistrationError,
 )
-from meshnode.node.projectionviews import ProjectionPage, WrittenView
 
 PROJECT: Final = Stream(
     "project",

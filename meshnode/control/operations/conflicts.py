@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
 from meshnode.control import requests as asked
 from meshnode.control.operation import Call, Stream
 from meshnode.errors import IdentityError, MembershipError, NotFoundError, RegistrationError
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView
 
 CONFLICTS: Final = Call(
     "conflicts",

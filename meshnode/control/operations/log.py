@@ -6,13 +6,13 @@ import os
 from collections.abc import AsyncIterator
 from typing import Final
 
+from meshnode.api.interface import Operations
+from meshnode.api.views.bundles import ExportView, IntakeView
+from meshnode.api.views.common import AcknowledgedView, NoticeView
+from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage
 from meshnode.control import requests as asked
 from meshnode.control.operation import Call, Stream
 from meshnode.errors import BundleError, NotFoundError, UsageError
-from meshnode.node.api import Operations
-from meshnode.node.bundleviews import ExportView, IntakeView
-from meshnode.node.eventviews import EVENTS_PER_PAGE, EventPage
-from meshnode.node.views import AcknowledgedView, NoticeView
 
 
 async def _events(node: Operations, arguments: asked.Events) -> EventPage:

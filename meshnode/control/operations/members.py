@@ -4,13 +4,13 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.api.interface import LEAVE_S, Operations
+from meshnode.api.views.clock import ClockRepair, ClockStatus
+from meshnode.api.views.common import RetirementPreview
+from meshnode.api.views.members import LeaveView, MemberView, RecordView
 from meshnode.control import requests as asked
 from meshnode.control.operation import Call
 from meshnode.errors import ClockExhaustedError, IdentityError, LockedError, MembershipError, NotFoundError
-from meshnode.node.api import LEAVE_S, Operations
-from meshnode.node.clockviews import ClockRepair, ClockStatus
-from meshnode.node.memberviews import LeaveView, MemberView, RecordView
-from meshnode.node.views import RetirementPreview
 
 _SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
 

@@ -4,19 +4,19 @@ from __future__ import annotations
 
 from typing import Final, cast
 
+from meshnode.api.interface import Operations
+from meshnode.api.views.common import CheckReport, IdentityView, PeerView, PolicyView, Status, WaitResult
+from meshnode.api.views.discovery import DiscoverView
+from meshnode.api.views.doctor import DoctorView
+from meshnode.api.views.metrics import CONTENT_TYPE, MetricView, exposition
+from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
+from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
 from meshnode.control import requests as asked
-from meshnode.control import verify_lines
-from meshnode.control.dashboardview import DashboardView
+from meshnode.control import verify_stream
+from meshnode.control.dashboard_view import DashboardView
 from meshnode.control.operation import Call, Stream, TextForm, nothing
 from meshnode.errors import BusyError, ConfigError, IdentityError, NotFoundError, TransportError
-from meshnode.node.api import Operations
-from meshnode.node.config import PolicyName
-from meshnode.node.configviews import ConfigReceipt, ConfigView, ReloadView
-from meshnode.node.discoverviews import DiscoverView
-from meshnode.node.doctorviews import DoctorView
-from meshnode.node.metricviews import CONTENT_TYPE, MetricView, exposition
-from meshnode.node.syncviews import FrontierView, SyncRequest, SyncStateView
-from meshnode.node.views import CheckReport, IdentityView, PeerView, PolicyView, Status, WaitResult
+from meshnode.home.config import PolicyName
 
 
 def _exposition(metrics: list[MetricView]) -> str:
@@ -111,7 +111,7 @@ WAIT: Final = Call("wait", asked.Wait, WaitResult, _wait, waits=True)
 VERIFY: Final = Stream(
     "verify",
     asked.Verify,
-    verify_lines.VerifyLine,
-    verify_lines.lines,
+    verify_stream.VerifyLine,
+    verify_stream.lines,
     raises=(NotFoundError, TransportError, BusyError),
 )

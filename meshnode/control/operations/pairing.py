@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.api.interface import Operations
+from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 from meshnode.control import requests as asked
 from meshnode.control.operation import Call
 from meshnode.errors import ConfigError, IdentityError, MembershipError, NotFoundError, TransportError
-from meshnode.node.api import Operations
-from meshnode.node.pairing_views import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
 
 
 async def _invited(node: Operations, arguments: asked.Invited) -> InvitedView:

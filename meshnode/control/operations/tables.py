@@ -4,18 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.control import requests as asked
-from meshnode.control.operation import Call, Stream, or_none
-from meshnode.errors import (
-    ClockExhaustedError,
-    IdentityError,
-    MembershipError,
-    NotFoundError,
-    RegistrationError,
-    UsageError,
-)
-from meshnode.node.api import ROWS_PER_IMPORT, ROWS_PER_PAGE, Operations
-from meshnode.node.views import (
+from meshnode.api.interface import ROWS_PER_IMPORT, ROWS_PER_PAGE, Operations
+from meshnode.api.views.common import (
     ChangeView,
     ForgetReport,
     HistoryRequest,
@@ -27,6 +17,16 @@ from meshnode.node.views import (
     RowView,
     TableDigest,
     TableView,
+)
+from meshnode.control import requests as asked
+from meshnode.control.operation import Call, Stream, or_none
+from meshnode.errors import (
+    ClockExhaustedError,
+    IdentityError,
+    MembershipError,
+    NotFoundError,
+    RegistrationError,
+    UsageError,
 )
 
 _WRITING: Final = (NotFoundError, RegistrationError, MembershipError, IdentityError, ClockExhaustedError)

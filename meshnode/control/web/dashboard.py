@@ -17,23 +17,23 @@ from starlette.responses import HTMLResponse, Response
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from meshnode.control.dashboardview import DashboardView
-from meshnode.control.failures import status_of
-from meshnode.control.serving import loopback_listener, serving
+from meshnode.api.interface import Operations
+from meshnode.control.dashboard_view import DashboardView
+from meshnode.control.error_mapping import status_of
+from meshnode.control.http_server import loopback_listener, serving
 from meshnode.control.web.assets import Assets
-from meshnode.control.web.doors import TICKET_S, Doors
-from meshnode.control.web.examination import Examination
+from meshnode.control.web.doctor_runner import Examination
 from meshnode.control.web.guard import ALIVE, ENTER, Guard, entered, new_secret
 from meshnode.control.web.live import Due, Hub, LiveResponse, Wake
+from meshnode.control.web.navigation import shell_context
+from meshnode.control.web.page_context import Context, Fragment, Looks, Page, Query, Web, said
 from meshnode.control.web.pages import EVERY, PAGES
 from meshnode.control.web.rendering import Renderer, named_home
-from meshnode.control.web.shell import shell_context
-from meshnode.control.web.site import Context, Fragment, Looks, Page, Query, Web, said
+from meshnode.control.web.sessions import TICKET_S, Doors
 from meshnode.errors import ConfigError, MeshError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.api import Operations
-from meshnode.node.homepath import platform_home
-from meshnode.node.storage import wall_ms
+from meshnode.home.default_path import platform_home
+from meshnode.runtime.storage import wall_ms
+from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.dashboard")
 QUERY_CHARACTERS = 4096  # of all that a page's address says; against a mistaken page

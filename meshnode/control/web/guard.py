@@ -17,7 +17,7 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshnode.control.connection import KNOWN
-from meshnode.control.web.doors import Doors
+from meshnode.control.web.sessions import Doors
 
 ENTER: Final = "/enter"
 STATIC: Final = "/static/"

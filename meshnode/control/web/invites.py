@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.node.api import Operations
-from meshnode.node.pairing_views import InvitedView, InviteView
+from meshnode.api.interface import Operations
+from meshnode.api.views.pairing import InvitedView, InviteView
 
 KEPT: Final = 12  # invites that pages go on telling of, the latest; of older ones their number
 WAITING: Final = ("open", "asks")

@@ -18,11 +18,11 @@ from typing import Any, Final, NamedTuple
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
+from meshnode.api.interface import Operations
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
-from meshnode.model.logevent import LogEvent, log_event
-from meshnode.node.api import Operations
-from meshnode.node.bell import Bell
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import Bell
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks after which how long ago something was is told anew

@@ -11,8 +11,8 @@ from typing import Any, Final
 from jinja2 import Environment, PackageLoader, StrictUndefined
 from markupsafe import Markup, escape
 
-from meshnode.control.web import texts
 from meshnode.control.web.assets import Assets
+from meshnode.control.web.display import texts
 
 _OWN: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
 

@@ -6,7 +6,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.node.metricviews import MetricView
+from meshnode.api.views.metrics import MetricView
 
 COUNTER: Final = "meshnode_link_bytes"
 APART_S: Final = 0.9  # seconds at least between two readings that are compared

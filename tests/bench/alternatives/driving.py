@@ -18,8 +18,8 @@ from pathlib import Path
 from statistics import median
 from typing import Any
 
-from meshnode.bench.figures import percentile
 from meshnode.bench.nodes import free_port
+from meshnode.bench.results import percentile
 
 LIMIT_S = 300.0  # for any one step
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from peer import FOLDER, PORT
 
 from meshnode.bench.homes import founded, joined
-from meshnode.node.home import Home
+from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
 TABLE = "changes"

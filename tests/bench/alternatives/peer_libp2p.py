@@ -17,13 +17,13 @@ from libp2p.peer.peerinfo import info_from_p2p_addr
 from mesh_homes import TABLE, both, own
 from peer import BATCH, GAP_S, INFO, LIVE, PORT, ROLE, N, check, emit, key, maxrss_kb, now, now_ns, stamped, workload
 
-from meshnode.engine.commit import commit_events
-from meshnode.engine.engine import Engine
-from meshnode.engine.write import LocalChange
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
 from meshnode.model.scope import Scope
-from meshnode.node.databases import database_of
-from meshnode.node.home import Home
-from meshnode.node.storage import environment
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import environment
 
 PROTOCOL = "/meshnode-bench/1"
 LISTEN = [multiaddr.Multiaddr(f"/ip4/127.0.0.1/tcp/{PORT}")]

@@ -13,10 +13,10 @@ from pathlib import Path
 from meshnode import Home, MeshError, backup, restore
 from meshnode.codec import pkcs8
 from meshnode.codec.digest import blake3_256
-from meshnode.codec.sealed import seal
+from meshnode.codec.encrypted_stream import seal
 from meshnode.errors import CodecError
-from meshnode.node import archive
-from meshnode.node.founding import found
+from meshnode.features.backup import archive
+from meshnode.runtime.bootstrap import found
 
 pkcs8._COST = 2  # the real scrypt cost allows three inputs per second
 

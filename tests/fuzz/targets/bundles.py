@@ -15,7 +15,8 @@ from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import BundleError, CodecError, MembershipError, ProtocolError
-from meshnode.model import bundle, event, record
+from meshnode.features.bundles import bundle_format
+from meshnode.model import event, record
 
 SCRATCH = tempfile.TemporaryDirectory()
 FILE = Path(SCRATCH.name) / "input.bundle"
@@ -32,7 +33,7 @@ def seeds():
     SENDER.write("b", "Held", table=("main", "unregistered"))
     export(SENDER, RECEIVER, FILE, batch=1)
     data = FILE.read_bytes()
-    *frames, _seal = FrameReader().feed(data.removeprefix(bundle.MAGIC))
+    *frames, _seal = FrameReader().feed(data.removeprefix(bundle_format.MAGIC))
     return [data, cbor.encode([unsign(cbor.decode_untrusted(each)) for each in frames])]
 
 
@@ -65,8 +66,8 @@ def as_file(data):
         return data
     if not isinstance(frames, list):
         return data
-    body = bundle.MAGIC + b"".join(frame(cbor.encode(sign(each))) for each in frames)
-    return body + bundle.seal(SENDER.key, MESH_ID, blake3_256(body))
+    body = bundle_format.MAGIC + b"".join(frame(cbor.encode(sign(each))) for each in frames)
+    return body + bundle_format.seal(SENDER.key, MESH_ID, blake3_256(body))
 
 
 def check(data):

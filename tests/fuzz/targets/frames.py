@@ -7,16 +7,16 @@ from support import vectors
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import ProtocolError
-from meshnode.model import frames, frames_untrusted, nearby
-from meshnode.model.deflate import deflated_events
 from meshnode.model.hlc import Hlc
+from meshnode.wire import frame_decoder, frames, pairing_code
+from meshnode.wire.deflate import deflated_events
 
 FEATURES = frozenset(frames.FEATURES)
 DECODERS = (
-    partial(frames_untrusted.decode_control_untrusted, features=FEATURES),
-    partial(frames_untrusted.decode_events_untrusted, features=FEATURES),
-    frames_untrusted.decode_pairing_untrusted,
-    frames_untrusted.decode_nearby_untrusted,
+    partial(frame_decoder.decode_control_untrusted, features=FEATURES),
+    partial(frame_decoder.decode_events_untrusted, features=FEATURES),
+    frame_decoder.decode_pairing_untrusted,
+    frame_decoder.decode_nearby_untrusted,
 )
 EPOCH, SITE, DIGEST = b"e" * 8, b"s" * 16, b"d" * 32
 
@@ -33,7 +33,7 @@ def seeds():
         frames.Request(bytes(8), "table", "main", "notes", covering=True),
         frames.NearHello(DIGEST, "guest"),
         frames.NearOpen(DIGEST, "host"),
-        frames.NearReveal(bytes(nearby.NONCE_BYTES)),
+        frames.NearReveal(bytes(pairing_code.NONCE_BYTES)),
         frames.NearYes(),
         frames.NearWelcome(bytes(16), bytes(32), (b"record",), 4433),
     ]
@@ -41,7 +41,7 @@ def seeds():
 
 
 def check(data):
-    frames_untrusted.boot_in_untrusted(data)  # the input as a raw stream, with its own length prefixes
+    frame_decoder.boot_in_untrusted(data)  # the input as a raw stream, with its own length prefixes
     reader, wire, cut = FrameReader(), frame(data), len(data) // 2
     assert reader.feed(wire[:cut]) + reader.feed(wire[cut:]) == [data]
     for decode in DECODERS:

@@ -7,9 +7,9 @@ from pathlib import Path
 from meshnode.codec import pkcs8
 from meshnode.codec.cose_key import private_to_cose
 from meshnode.errors import IdentityError
+from meshnode.home import key_file
+from meshnode.home.passphrase import Passphrase
 from meshnode.model.site import SiteKey
-from meshnode.node import keyfile
-from meshnode.node.passphrase import Passphrase
 
 pkcs8._COST = 2  # the real scrypt cost allows three inputs per second
 
@@ -33,8 +33,8 @@ def opens(content):
         file.write(content)
         path = Path(file.name)
         try:
-            keyfile.text_in(path)
-            key = keyfile.read_key(path, Passphrase("secret"))
+            key_file.text_in(path)
+            key = key_file.read_key(path, Passphrase("secret"))
         except IdentityError:
             return False
     # Damage to a protected key can be detected only if the file has its checksum line.

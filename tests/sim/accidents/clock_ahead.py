@@ -3,7 +3,8 @@
 from dataclasses import replace
 from unittest.mock import patch
 
-from meshnode.engine import clock_recovery, reissue, standing
+from meshnode.engine.members import reissue, transitions
+from meshnode.features.clock import recovery
 from meshnode.model.hlc import ZERO, Hlc, future_limit
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of
@@ -69,7 +70,7 @@ class WritesReissued(Checker):
     def at_rest(self):
         books = self.world.watch.books
         for node in self.world.live():
-            if clock_recovery.is_ahead(node.running.context):
+            if recovery.is_ahead(node.running.context):
                 self.fail(f"the clock of node {node.number} is still ahead")
             authored = books.authored.get(node.site, [])
             originals = [event for event in authored if event.data in self._bounds]
@@ -100,7 +101,7 @@ ACCIDENT = Accident(
     checkers=(WritesReissued,),
     faults={
         "voided but not reissued": PlantedFault(
-            patch=lambda: patch.object(standing, "reissue_voided"), checker="WritesReissued", seed=1
+            patch=lambda: patch.object(transitions, "reissue_voided"), checker="WritesReissued", seed=1
         ),
         "reissued writes beat later edits": PlantedFault(patch=_dated_late, checker="WritesReissued", seed=1),
     },

@@ -9,7 +9,7 @@ from __future__ import annotations
 from dataclasses import replace
 from unittest.mock import patch
 
-from meshnode.engine import refetch
+from meshnode.engine.members import refetch
 from sim.accidents import Accident, PlantedFault
 from sim.watch import Checker
 
@@ -56,7 +56,7 @@ ACCIDENT = Accident(
     checkers=(PurgesAreNoticed,),
     faults={
         "history is not requested": PlantedFault(
-            patch=lambda: patch.object(refetch.retention, "ask_again", return_value=0), checker="Convergence", seed=19
+            patch=lambda: patch.object(refetch.eviction, "ask_again", return_value=0), checker="Convergence", seed=19
         ),
         "no notice is recorded": PlantedFault(
             patch=lambda: patch.object(refetch, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3

@@ -7,13 +7,13 @@ from unittest.mock import patch
 
 from msgspec.structs import replace
 
-from meshnode.engine.environment import Environment
-from meshnode.engine.salvage import Rebuilder
-from meshnode.engine.salvage_log import LogSalvage
-from meshnode.store.database import Database
-from meshnode.store.manifest import read_manifest
-from meshnode.store.pages import Pages
-from meshnode.store.salvage import Salvage
+from meshnode.engine.core.environment import Environment
+from meshnode.features.integrity.page_reader import Pages
+from meshnode.features.integrity.salvage import Rebuilder
+from meshnode.features.integrity.salvage_log import LogSalvage
+from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.store.sqlite.database import Database
+from meshnode.store.tables.manifest import read_manifest
 from sim.accidents import Accident, PlantedFault
 from sim.disk import Copy
 from sim.watch import Violation
@@ -62,7 +62,7 @@ def log_not_salvaged():
 
 
 def peers_own_events_not_offered():
-    return patch("meshnode.engine.salvage.indirect")
+    return patch("meshnode.features.integrity.salvage.relay_positions")
 
 
 ACCIDENT = Accident(

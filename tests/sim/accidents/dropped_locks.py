@@ -10,8 +10,8 @@ from functools import partial
 from pathlib import Path
 from unittest.mock import patch
 
-from meshnode.node import filelocks
-from meshnode.store.fileguard import FileGuard
+from meshnode.util import file_locks
+from meshnode.util.file_guard import FileGuard
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of
 from sim.schedule import SECOND
@@ -80,7 +80,7 @@ ACCIDENT = Accident(
             seed=2,
         ),
         "no OFD locks": PlantedFault(
-            patch=lambda: patch.object(filelocks, "HAS_OFD_LOCKS", False), checker="ReadersAreHarmless", seed=1
+            patch=lambda: patch.object(file_locks, "HAS_OFD_LOCKS", False), checker="ReadersAreHarmless", seed=1
         ),
     },
 )

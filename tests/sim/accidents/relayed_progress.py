@@ -4,10 +4,10 @@ from dataclasses import replace
 from itertools import pairwise, permutations
 from unittest.mock import patch
 
-from meshnode.engine import reporting
-from meshnode.node.peering import peer_views, read_mesh
-from meshnode.node.report_lag import ReportReader
-from meshnode.store.holdings import read_holdings
+from meshnode.features.progress import report_jobs
+from meshnode.features.progress.holdings import read_holdings
+from meshnode.features.progress.report_lag import ReportReader
+from meshnode.features.replication.peer_status import peer_views, read_mesh
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of, names_a_row
 from sim.plan import HOSTILE
@@ -84,13 +84,13 @@ class ReportsArrive(Checker):
 
 
 def ordered_by_wall_clock():
-    sign = reporting._sign_if_changed
+    sign = report_jobs._sign_if_changed
 
     def faulty(context, tx, latest):
         report = sign(context, tx, latest)
-        return report and reporting.sign_report(context.key, context.mesh_id, context.env.wall_ms(), report.content)
+        return report and report_jobs.sign_report(context.key, context.mesh_id, context.env.wall_ms(), report.content)
 
-    return patch.object(reporting, "_sign_if_changed", faulty)
+    return patch.object(report_jobs, "_sign_if_changed", faulty)
 
 
 def any_event_confirms_its_group():

@@ -12,12 +12,12 @@ from unittest.mock import patch
 
 from support.mesh_context import START_MS
 
-from meshnode.engine.environment import Environment
-from meshnode.engine.restored import resume_from_backup
+from meshnode.engine.core.environment import Environment
+from meshnode.features.backup.backup import check_snapshot, take_snapshot
+from meshnode.features.backup.restored_database import resume_from_backup
+from meshnode.home.database_file import DatabaseFile
 from meshnode.model.hlc import Stride, tick
-from meshnode.node.backup import check_snapshot, take_snapshot
-from meshnode.node.databases import DatabaseFile
-from meshnode.store.reader import Reader
+from meshnode.store.sqlite.reader import Reader
 from sim.accidents import Accident, PlantedFault
 from sim.books import name_of
 from sim.disk import Copy

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.control.web.page_context import Page
 from meshnode.control.web.pages import conflicts, doctor, events, members, mesh, notices, tables
-from meshnode.control.web.site import Page
 
 PAGES: Final[tuple[Page, ...]] = (
     mesh.PAGE,

@@ -11,15 +11,15 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
+from meshnode.api.interface import CONFLICTS_PER_PAGE
+from meshnode.api.views.common import Status
+from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
+from meshnode.control.web.display.conflict_values import Written, key_of, values_of
+from meshnode.control.web.display.pagination import part_of
+from meshnode.control.web.display.texts import shown
 from meshnode.control.web.live import Wake
-from meshnode.control.web.paging import part_of
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web, form_of, said
-from meshnode.control.web.texts import shown
-from meshnode.control.web.written import Written, key_of, values_of
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
 from meshnode.errors import NotFoundError
-from meshnode.node.api import CONFLICTS_PER_PAGE
-from meshnode.node.conflict_views import ConflictReceipt, ConflictView, SideView
-from meshnode.node.views import Status
 
 CARDS: Final = 10  # conflicts on a page
 PATH: Final = "/conflicts"

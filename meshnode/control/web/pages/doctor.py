@@ -10,11 +10,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from meshnode.control.web.examination import NAMES, Examination, Looked
+from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
+from meshnode.control.web.display.texts import count
+from meshnode.control.web.doctor_runner import NAMES, Examination, Looked
 from meshnode.control.web.live import Wake
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web, form_of, said
-from meshnode.control.web.texts import count
-from meshnode.node.doctorviews import FAIL, PASS, VERDICTS, WARN
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # which page helps further
     "node": ("Mesh", "/"),

@@ -9,15 +9,15 @@ from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
+from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
+from meshnode.control.web.display.site_labels import People
+from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.values import Shown, address, key_token, value_shown
 from meshnode.control.web.live import Wake
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages.row import download
-from meshnode.control.web.people import People
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web
-from meshnode.control.web.texts import shown
-from meshnode.control.web.values import Shown, address, key_token, value_shown
 from meshnode.errors import MeshError, NotFoundError, UsageError
 from meshnode.model.event import parse_event_untrusted, split_event_untrusted
-from meshnode.node.eventviews import VERDICTS, EventPage, EventQuery, EventView
 
 EVENTS: Final = 100  # on one page, and never more nodes of it
 INSIDE: Final = 24_000  # characters of the bytes and of each value of one event; a link has all of it

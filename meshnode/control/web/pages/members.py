@@ -4,10 +4,10 @@ from __future__ import annotations
 
 from typing import Final
 
-from meshnode.control.web import roster
+from meshnode.control.web.display import roster
 from meshnode.control.web.live import Wake
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages import members_actions
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
 ROWS: Final = 256  # members in the table: as many as a mesh is made for

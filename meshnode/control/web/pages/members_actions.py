@@ -9,13 +9,13 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 from starlette.routing import BaseRoute, Route
 
-from meshnode.control.web.qr import qr_of
-from meshnode.control.web.site import Web, by_htmx, form_of, said
-from meshnode.control.web.texts import shown
+from meshnode.api.views.members import RecordView
+from meshnode.control.web.display.qr import qr_of
+from meshnode.control.web.display.texts import shown
+from meshnode.control.web.page_context import Web, by_htmx, form_of, said
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import INVITE_TTL_MS
-from meshnode.model.issuing import COMPANY_ENDS
-from meshnode.node.memberviews import RecordView
+from meshnode.model.authorization import COMPANY_ENDS
 
 TTLS: Final = (("15", "15 minutes"), ("60", "1 hour"), ("1440", "1 day"))  # minutes; the first is the default
 _MINUTE_MS: Final = 60_000

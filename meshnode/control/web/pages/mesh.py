@@ -11,11 +11,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
+from meshnode.api.views.common import LaggingView, Status
+from meshnode.control.web.display.mesh_diagram import lag_of, members_of, pictures_of, standing_of, summary_of
+from meshnode.control.web.display.texts import asked, count, shown, span
 from meshnode.control.web.live import Wake
-from meshnode.control.web.picture import lag_of, members_of, pictures_of, standing_of, summary_of
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web, form_of, said
-from meshnode.control.web.texts import asked, count, shown, span
-from meshnode.node.views import LaggingView, Status
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
 
 ROWS: Final = 256  # members in the table: as many as a mesh is made for
 LINES: Final = 12  # of what needs attention; `meshnode status` has all

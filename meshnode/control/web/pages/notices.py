@@ -12,14 +12,14 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
-from meshnode.control.web import values
-from meshnode.control.web.kinds import Kind, kind_of
+from meshnode.api.views.common import NoticeView, Status
+from meshnode.control.web.display import values
+from meshnode.control.web.display.notice_help import Kind, kind_of
+from meshnode.control.web.display.pagination import part_of
+from meshnode.control.web.display.texts import count, shown
 from meshnode.control.web.live import Wake
-from meshnode.control.web.paging import part_of
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web, form_of, said
-from meshnode.control.web.texts import count, shown
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
 from meshnode.errors import UsageError
-from meshnode.node.views import NoticeView, Status
 
 LINES: Final = 20  # notices on a page
 CHOICES: Final = 12  # kinds to choose from, those with the most notices

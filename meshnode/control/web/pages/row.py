@@ -10,11 +10,10 @@ import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
 
-from meshnode.control.web.live import Wake
-from meshnode.control.web.people import People, Person
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web
-from meshnode.control.web.texts import shown
-from meshnode.control.web.values import (
+from meshnode.api.views.common import CellView, ClockView, RowExplanation
+from meshnode.control.web.display.site_labels import People, Person
+from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.values import (
     CLEARED,
     EVICTED,
     UNMATERIALIZED,
@@ -25,8 +24,9 @@ from meshnode.control.web.values import (
     mark,
     value_shown,
 )
+from meshnode.control.web.live import Wake
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
-from meshnode.node.views import CellView, ClockView, RowExplanation
 
 PREVIEW: Final = 120  # characters of a value before it is opened
 INSIDE: Final = 200_000  # characters of all opened values of a row together; each has an address with all of it

@@ -6,12 +6,12 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from meshnode.api.views.common import RowView, TableView
+from meshnode.control.web.display.texts import shown
+from meshnode.control.web.display.values import Shown, address, cells_of, key_of, key_token, key_typed, mark
 from meshnode.control.web.live import Wake
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web
-from meshnode.control.web.texts import shown
-from meshnode.control.web.values import Shown, address, cells_of, key_of, key_token, key_typed, mark
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
-from meshnode.node.views import RowView, TableView
 
 ROWS: Final = 50  # on one page
 COLUMNS: Final = 10  # beside the key; the page of a row has all

@@ -9,11 +9,11 @@ from starlette.requests import Request
 from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
+from meshnode.control.web.display.texts import asked, count, shown
+from meshnode.control.web.display.values import address, mark
 from meshnode.control.web.live import Wake
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
 from meshnode.control.web.pages import row, rows
-from meshnode.control.web.site import Context, Fragment, Page, Query, Web, form_of, said
-from meshnode.control.web.texts import asked, count, shown
-from meshnode.control.web.values import address, mark
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # tables on the page; `meshnode table list` has all

@@ -1,0 +1,49 @@
+"""The results and progress reports of backup and restore."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator
+from typing import TypeAlias
+
+from meshnode.api.views.common import View
+
+Progress: TypeAlias = Callable[[str, int, int], object]
+"""Called with the name of a step, the bytes done and the step's total. An exception from it cancels the operation."""
+
+
+class BackupView(View, frozen=True, kw_only=True):
+    """A verified backup file."""
+
+    file: str
+    bytes: int
+    created_ms: int  # 0 for an identity export, which has no date
+    site: str
+    short: str
+    name: str
+    events: int
+    encrypted: bool  # whether the file as a whole is under a passphrase
+    keys_protected: bool  # whether the keys in it have a passphrase of their own
+    recovery_key: bool  # whether it contains the mesh's recovery key
+
+
+class RestoreView(BackupView, frozen=True, kw_only=True):
+    """A backup and where it was restored, or would be in a dry run."""
+
+    home: str
+    database: str
+    dry_run: bool
+    replaced: list[str]  # the existing files that require `force`
+    kept: list[str]  # the folders that they were moved to
+
+
+def no_progress(_step: str, _done: int, _total: int) -> None:
+    """Ignore a progress report."""
+
+
+def reporting(chunks: Iterable[bytes], progress: Progress, step: str, total: int) -> Iterator[bytes]:
+    """Yield the chunks and report how many bytes have passed."""
+    done = 0
+    for chunk in chunks:
+        yield chunk
+        done += len(chunk)
+        progress(step, done, total)

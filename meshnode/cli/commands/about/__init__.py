@@ -1,0 +1,1 @@
+"""Commands for help and shell completion."""

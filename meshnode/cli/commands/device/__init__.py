@@ -1,0 +1,1 @@
+"""Commands that manage the identity and stored history of this device."""

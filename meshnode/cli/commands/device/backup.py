@@ -1,0 +1,89 @@
+"""Write a verified backup of this device: its keys, settings and database. The node may keep running.
+
+Anyone who can read the file can act as this device, unless it is encrypted. `--passphrase` asks for a passphrase at the
+terminal. With `--passphrase-fd`, the passphrase read there both encrypts the backup and opens protected keys.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+
+from meshnode.api.views.backup import BackupView, Progress
+from meshnode.cli import connect
+from meshnode.cli.output import print_one, printable
+from meshnode.cli.passphrase import new_passphrase, read_descriptor
+from meshnode.cli.progress import Advance, progress
+from meshnode.errors import UsageError
+from meshnode.model.formatting import counted_text
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags."""
+    parser.add_argument("file", metavar="FILE", help="the backup to write")
+    parser.add_argument("--force", action="store_true", help="replace FILE once the new backup is verified")
+    parser.add_argument(
+        "--passphrase", dest="ask", action="store_true", help="encrypt the backup; the passphrase is asked for twice"
+    )
+    add_passphrase_flag(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Write the backup and describe it."""
+    from meshnode.features.backup.backup import backup
+
+    if options.file == "-":
+        raise UsageError("a backup is verified by reading it back, so FILE cannot be standard output: name a file")
+    home, passphrase = connect.loaded_home(options), backup_passphrase(options)
+    if passphrase is None and (shared := home.passphrase.said()):
+        passphrase = shared.decode("utf-8", "surrogateescape")
+    if passphrase is None and options.ask:
+        passphrase = new_passphrase()
+    with step_progress() as report:
+        view = backup(options.file, home, passphrase=passphrase, force=options.force, progress=report)
+    if options.output in ("json", "jsonl"):
+        print_one(view, options.output)
+        return 0
+    print(f"Backed up {describe(view)} to {printable(view.file)}: {counted_text(view.bytes, 'byte')}, verified.")
+    if not view.encrypted:
+        keys = "this device's key and the mesh's recovery key" if view.recovery_key else "this device's key"
+        print(f"The file has no passphrase and contains {keys}. Keep it private, or use --passphrase.")
+    return 0
+
+
+def add_passphrase_flag(parser: argparse.ArgumentParser) -> None:
+    """Declare the flag for a backup whose passphrase differs from that of the keys."""
+    parser.add_argument(
+        "--backup-passphrase-fd",
+        type=int,
+        metavar="N",
+        help="open descriptor to read the backup's passphrase from (default: as --passphrase-fd)",
+    )
+
+
+def backup_passphrase(options: argparse.Namespace) -> str | None:
+    """Read `--backup-passphrase-fd`, if it was given."""
+    number = options.backup_passphrase_fd
+    return None if number is None else read_descriptor(number, "--backup-passphrase-fd")
+
+
+def describe(view: BackupView) -> str:
+    """Name the device in a backup."""
+    return f"{printable(view.name)!r} (site {view.short}, {counted_text(view.events, 'event')})"
+
+
+@contextmanager
+def step_progress() -> Iterator[Progress]:
+    """Show one bar per step. None is active between steps, when a passphrase may be asked for."""
+    bars: dict[str, Advance] = {}
+    with ExitStack() as active:
+
+        def report(step: str, done: int, total: int) -> None:
+            if step not in bars:
+                bars[step] = active.enter_context(progress(step, "bytes"))
+            bars[step](done, total, done)
+            if done == total:
+                active.close()
+
+        yield report

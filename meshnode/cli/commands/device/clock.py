@@ -1,0 +1,55 @@
+"""Show this device's clock, or repair the effects of a clock that was ahead.
+
+Peers reject changes dated more than five minutes in the future. Once the system clock is corrected and a peer confirms
+the time, the node reissues such changes by itself. Use --repair if there is no peer, or if another device has accepted
+the changes. Check the system clock first.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from meshnode.api.views.clock import ClockRepair, ClockStatus
+from meshnode.cli import connect
+from meshnode.cli.output import print_one, printable
+from meshnode.cli.prompts import add_yes, require_yes
+from meshnode.cli.recovery_option import add_recovery, recovery_of
+from meshnode.model.formatting import counted_text, time_text
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags."""
+    parser.add_argument("--repair", action="store_true", help="trust the system clock and reissue future-dated changes")
+    add_recovery(parser)
+    add_yes(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Show or repair the clock."""
+    view = connect.run(_read(options))
+    result: ClockStatus | ClockRepair = view
+    if options.repair:
+        require_yes(options, f"The system clock shows {time_text(view.wall_ms)}. Is that right?")
+        print("Reissuing future-dated changes …", file=sys.stderr)
+        result = connect.run(_repair(options))
+    if options.output in ("json", "jsonl"):
+        print_one(result, options.output)
+    elif isinstance(result, ClockRepair):
+        print(
+            f"Reissued {counted_text(result.events, 'write')} and {counted_text(result.records, 'membership change')}."
+        )
+    else:
+        print(f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}")
+        print(f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found.")
+    return 0
+
+
+async def _read(options: argparse.Namespace) -> ClockStatus:
+    async with connect.looking(options) as operations:
+        return await operations.clock()
+
+
+async def _repair(options: argparse.Namespace) -> ClockRepair:
+    async with connect.writing(options, "clock") as operations:
+        return await operations.repair_clock(**recovery_of(options))

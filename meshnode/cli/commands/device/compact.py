@@ -1,0 +1,42 @@
+"""Drop superseded events from one table or all, and shrink the database file. No row changes.
+
+This costs the history of rows. If a device's writes are later reverted (`retire --at`), the values they replaced return
+only if another member has kept them.
+"""
+
+from __future__ import annotations
+
+import argparse
+
+from msgspec.structs import asdict
+
+from meshnode.api.views.common import RetentionReport, parse_table
+from meshnode.cli import connect
+from meshnode.cli.output import print_one, print_warnings
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags."""
+    parser.add_argument("table", metavar="TABLE", nargs="?", help="the table (default: every one)")
+
+
+def run(options: argparse.Namespace) -> int:
+    """Compact."""
+    if options.table is not None:
+        parse_table(options.table)
+    print_report(connect.run(_compact(options)), options.output)
+    return 0
+
+
+def print_report(report: RetentionReport, output: str | None) -> None:
+    """Print the report, and its warnings on standard error."""
+    fields = asdict(report)
+    if output not in ("json", "jsonl"):
+        del fields["warnings"], fields["lacking"]
+    print_one(fields, output)
+    print_warnings(report.warnings)
+
+
+async def _compact(options: argparse.Namespace) -> RetentionReport:
+    async with connect.writing(options, "compact") as operations:
+        return await operations.compact(options.table)

@@ -1,0 +1,64 @@
+"""Restore this device from a file that `meshnode backup` wrote.
+
+The whole backup is verified before anything changes. The result is the same device, so never run the original as well.
+Once the node is up, its peers supply what was written after the backup.
+"""
+
+from __future__ import annotations
+
+import argparse
+from collections.abc import Iterator
+
+from meshnode.api.views.backup import RestoreView
+from meshnode.cli import connect
+from meshnode.cli.commands.device.backup import add_passphrase_flag, backup_passphrase, describe, step_progress
+from meshnode.cli.output import print_one, printable
+from meshnode.cli.passphrase import passphrase_of
+from meshnode.home.config import Config
+from meshnode.home.directory import Home
+from meshnode.model.formatting import time_text
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags."""
+    parser.add_argument("file", metavar="FILE", help="the backup to restore")
+    parser.add_argument("--dry-run", action="store_true", help="verify the backup and show what would change")
+    parser.add_argument("--force", action="store_true", help="replace an existing node, keeping its files in a folder")
+    parser.add_argument("--database", metavar="FILE", help="where to put the database (default: where it was)")
+    add_passphrase_flag(parser)
+
+
+def run(options: argparse.Namespace) -> int:
+    """Restore the backup and describe the result."""
+    from meshnode.features.backup.restore import restore
+
+    with step_progress() as report:
+        view = restore(
+            options.file,
+            Home(connect.home_path(options), Config(), passphrase=passphrase_of(options)),
+            passphrase=backup_passphrase(options),
+            database=options.database,
+            force=options.force,
+            dry_run=options.dry_run,
+            progress=report,
+        )
+    if options.output in ("json", "jsonl"):
+        print_one(view, options.output)
+    else:
+        print("\n".join(map(printable, _lines(view))))
+    return 0
+
+
+def _lines(view: RestoreView) -> Iterator[str]:
+    date = f" as of {time_text(view.created_ms)}" if view.created_ms else ""
+    yield f"{'Would restore' if view.dry_run else 'Restored'} {describe(view)}{date} to {view.home}."
+    yield f"Database: {view.database}"
+    if view.dry_run:
+        if view.replaced:
+            yield "This needs --force, which moves these files aside:"
+            yield from (f"  {path}" for path in view.replaced)
+        yield "The backup is intact. Nothing was changed."
+        return
+    if view.kept:
+        yield f"The old files, with any writes that never reached a peer, are in {' and '.join(view.kept)}."
+    yield "Next: `meshnode up`. Peers then supply what was written after the backup."

@@ -1,0 +1,88 @@
+"""Recompute rows, clocks and watermarks from the log, verify signatures, name what differs.
+
+`--repair` corrects rows, clocks, watermarks and counters from the log, and restarts damaged streams. It rebuilds a
+corrupt or missing database as the same device, and keeps the damaged file. Lost events are requested from peers; rows
+that depend on them are listed until they arrive.
+"""
+
+from __future__ import annotations
+
+import argparse
+import sys
+
+from meshnode.api.json_values import to_json_builtins
+from meshnode.api.views.common import CheckReport
+from meshnode.cli import connect
+from meshnode.cli.output import print_one, print_table, printable
+from meshnode.cli.progress import progress
+from meshnode.errors import UsageError
+from meshnode.model.formatting import counted_text
+
+
+def configure(parser: argparse.ArgumentParser) -> None:
+    """Declare the flags."""
+    parser.add_argument("--repair", action="store_true", help="repair the damage, and fetch lost events from peers")
+    parser.add_argument(
+        "--rejoin", action="store_true", help="with --repair: read an invite from standard input to regain membership"
+    )
+
+
+def run(options: argparse.Namespace) -> int:
+    """Print what was found."""
+    if options.rejoin and not options.repair:
+        raise UsageError("--rejoin needs --repair")
+    report = connect.run(_repair(options, _invite(options)) if options.repair else _check(options))
+    if options.output in ("json", "jsonl"):
+        print_one(report, options.output)
+    else:
+        _print(report, repaired=options.repair)
+    return 1 if report.count else 0
+
+
+def _print(report: CheckReport, *, repaired: bool) -> None:
+    from meshnode.features.integrity.service import NOT_SALVAGED
+
+    for each in report.mendings:
+        line = f"{' '.join(filter(None, (each.table, each.where)))}: {each.what}"
+        print(printable(line if each.where == NOT_SALVAGED else f"mended: {line}"), file=sys.stderr)
+    if report.mended > len(report.mendings):
+        print(f"and {report.mended - len(report.mendings)} more", file=sys.stderr)
+    if report.differences:
+        print_table([to_json_builtins(each) for each in report.differences], ("table", "where", "what"))
+    if report.count > len(report.differences):
+        print(f"and {report.count - len(report.differences)} more", file=sys.stderr)
+    verdict = "clean" if not report.count else counted_text(report.count, "difference")
+    if report.mended:
+        verdict = f"{report.mended} mended, {verdict}"
+    given = f"; taken as given of clocks, values and watermarks: {report.given:,}" if report.given else ""
+    events, rows = counted_text(report.events, "event"), counted_text(report.rows, "row")
+    print(printable(f"{verdict}: {events}, {rows} of {counted_text(report.tables, 'table')}{given}"))
+    if report.mendable and repaired:
+        print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
+    elif report.mendable:
+        print("`meshnode check --repair` mends what the log tells, and asks the members for the rest", file=sys.stderr)
+
+
+def _invite(options: argparse.Namespace) -> str:
+    if not options.rejoin:
+        return ""
+    from meshnode.cli.commands.start.join import invite_text
+
+    return invite_text(argparse.Namespace(invite=["-"]))[0]
+
+
+async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
+    async with connect.configuring(options, "check --repair") as (_, running):
+        if running is not None:
+            return await running.check(repair=True)
+        from meshnode.features.integrity.repair_service import repair_home
+
+        home = connect.loaded_home(options)
+        home.site_key()  # any passphrase prompt comes before the progress bar
+        with progress("repairing", "events salvaged") as advance:
+            return await repair_home(home, invite=invite, progress=lambda events: advance(events, None, events))
+
+
+async def _check(options: argparse.Namespace) -> CheckReport:
+    async with connect.reading(options) as operations:
+        return await operations.check()

@@ -1,0 +1,1 @@
+"""Commands that add and manage devices."""

@@ -1,0 +1,1 @@
+"""Commands that control replication and settings."""

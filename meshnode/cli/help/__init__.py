@@ -1,0 +1,1 @@
+"""Help text, examples and manual pages."""

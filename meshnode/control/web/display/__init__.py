@@ -1,0 +1,1 @@
+"""Pure functions that prepare values for the dashboard templates."""

@@ -1,0 +1,1 @@
+"""Event validation, commit, and materialization into table rows."""

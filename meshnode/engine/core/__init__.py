@@ -1,0 +1,1 @@
+"""State and checks shared by all engine jobs."""

@@ -1,0 +1,71 @@
+"""Keep the manifest in step with the database."""
+
+from __future__ import annotations
+
+from typing import TYPE_CHECKING, Final, Protocol
+
+from msgspec.structs import replace
+
+from meshnode.errors import MeshError
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.manifest import Manifest, read_manifest
+
+if TYPE_CHECKING:
+    from meshnode.engine.core.context import Context
+    from meshnode.model.site import SiteKey
+
+CLOCK_LEASE_MS: Final = 5000  # the manifest is rewritten once the clock has advanced this far
+
+
+class ManifestStore(Protocol):
+    """Durable storage outside the database."""
+
+    def load(self, key: SiteKey) -> Manifest | None:
+        """Return the manifest, or None if it is missing or unreadable."""
+
+    def save(self, key: SiteKey, manifest: Manifest) -> None:
+        """Replace the manifest atomically."""
+
+    def warn(self, error: Exception) -> None:
+        """Report that the manifest could not be updated."""
+
+
+class ManifestKeeper:
+    """Runs after each commit, before its result reaches a caller or a peer."""
+
+    def __init__(self, context: Context, key: SiteKey, store: ManifestStore) -> None:
+        self._context, self._key, self._store = context, key, store
+        self._saved = store.load(key) or Manifest(mesh_id=context.mesh_id, founder=context.founder)
+        self._limit_ms = self._saved.clock_limit_ms
+        self._clock_ms = context.clock.physical
+        self._schema_version: int | None = None
+
+    def committed(self, tx: Tx) -> None:
+        """Update the manifest if the transaction changed anything in it."""
+        context = self._context
+        before_ms, self._clock_ms = self._clock_ms, context.clock.physical
+        expired = not before_ms <= self._clock_ms < self._limit_ms  # a deliberate rewind lowers the limit too
+        if expired:
+            self._limit_ms = self._clock_ms + CLOCK_LEASE_MS
+        if expired or tx.manifest_touched or self._schema_version != context.schema_version:
+            self._schema_version = context.schema_version
+            try:
+                self._update()
+            except (MeshError, context.env.sqlite.Error, TypeError, OverflowError) as error:
+                self._store.warn(error)  # the commit stands, so it must not be reported as failed
+
+    def _update(self) -> None:
+        with self._context.db.snapshot() as tx:
+            current = read_manifest(tx)
+        # A damaged database must not overwrite the state needed to repair it.
+        manifest = replace(
+            current,
+            mesh_id=self._saved.mesh_id,
+            founder=self._saved.founder,
+            records=list(dict.fromkeys([*self._saved.records, *current.records])),
+            clock_limit_ms=self._limit_ms,
+            encrypted=self._saved.encrypted,
+        )
+        if manifest != self._saved:
+            self._store.save(self._key, manifest)
+            self._saved = manifest

@@ -1,0 +1,1 @@
+"""The transactions that send events to peers and receive events from them."""

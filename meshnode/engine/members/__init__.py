@@ -1,0 +1,1 @@
+"""Membership records: issuing them, accepting them and applying their effects."""

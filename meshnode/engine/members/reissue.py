@@ -1,0 +1,81 @@
+"""Sign this device's voided events again, at the earliest time at which they can have been written (profile §16).
+
+A reissued event must beat everything that its author had seen, and must lose to edits made since. Its new HLC depends
+only on what preceded it in this database, so a restored backup reissues the same bytes, which are duplicates.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshnode.engine.apply.commit import commit_events
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.signature_verification import Verified
+from meshnode.errors import StoreError
+from meshnode.limits import BATCH_BYTES
+from meshnode.model.event import Event, author_event
+from meshnode.model.hlc import U64_MAX, ZERO, Hlc, future_limit, redate, tick
+from meshnode.model.membership import Membership
+from meshnode.model.scope import Scope
+from meshnode.model.verdict import Verdict
+from meshnode.store.log import clock_bounds, event_log, future_events
+from meshnode.store.sqlite.database import Tx
+
+
+def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:
+    """Reissue the own events that are void now and were acceptable `before`. Call this before they are purged."""
+    batch: list[Verified] = []
+    size = 0
+    for event in _reissued(context, tx, before):
+        batch.append(Verified(event, context.generation))
+        size += len(event.data)
+        if size >= BATCH_BYTES:
+            _commit(context, tx, batch)
+            batch, size = [], 0
+    if batch:
+        _commit(context, tx, batch)
+
+
+def _commit(context: Context, tx: Tx, batch: list[Verified]) -> None:
+    for judgement in commit_events(context, tx, batch, author_stream=True, scope=Scope()):
+        if judgement.verdict is Verdict.REJECTED:
+            raise StoreError(f"a future-dated write could not be reissued ({judgement.text()}); nothing was changed")
+
+
+def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
+    site, membership = context.site, context.membership
+    added = set(membership.voids.get(site, ())) - set(before.voids.get(site, ()))
+    if not added or context.key is None:
+        return
+    below_void = Hlc(min(void.first for void in added) - 1, U64_MAX)
+    limit = min(below_void, future_limit(context.env.wall_ms()))
+    floor, last = _writable_since(membership, site, limit), ZERO
+    previous = future_events.Entry(ZERO, 0, 0)
+    for entry in future_events.of_site(tx, site, below_void):
+        if not membership.is_void(site, entry.hlc) or before.judge(site, entry.hlc) is not None:
+            continue
+        event = event_log.read_row(tx, entry.position)
+        assert event is not None
+        floor = max(
+            floor,
+            future_events.newest_between(tx, previous.position, entry.position, limit),
+            clock_bounds.highest(tx, previous.hlc, entry.hlc, limit),
+            context.tables.numbered(tx, entry.table_no).horizon,
+        )
+        previous, last = entry, membership.skip_voids(site, max(redate(entry.hlc, floor), tick(last, 0)))
+        yield author_event(
+            context.key,
+            context.mesh_id,
+            schema=event.schema,
+            table=event.table,
+            row_key=event.key or {},
+            columns=event.columns,
+            hlc=last,
+        )
+
+
+def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:
+    """Return the time since which the site has been a member that may write."""
+    member = membership.by_site[site]
+    starts = [member.admitted_at, *(start for start, _ in member.spans() if start is not None)]
+    return max((start for start in starts if start <= limit), default=ZERO)

@@ -1,0 +1,1 @@
+"""Table registration and schema change handling."""

@@ -1,0 +1,1 @@
+"""One package per feature, built on the core layers."""

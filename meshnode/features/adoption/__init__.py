@@ -1,0 +1,1 @@
+"""Replicating an existing database that applications write with plain SQL."""

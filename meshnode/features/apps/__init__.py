@@ -1,0 +1,1 @@
+"""Copies of one schema for applications attached to a node."""

@@ -1,0 +1,1 @@
+"""Backing up a device and restoring it."""

@@ -1,0 +1,144 @@
+"""The file format of backups and identity exports (docs/backup.md, "File format").
+
+`ArchiveReader` parses untrusted input: it uses bounded memory and raises CodecError for every defect.
+"""
+
+from __future__ import annotations
+
+import secrets
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from itertools import chain
+from typing import Annotated, BinaryIO, Final
+
+import msgspec
+
+from meshnode.codec.digest import DIGEST_BYTES, Digest
+from meshnode.codec.encrypted_stream import CHUNK_BYTES, Opening, seal
+from meshnode.codec.pkcs8 import SALT_BYTES
+from meshnode.errors import CodecError
+from meshnode.home.passphrase import Unseal
+
+# The first line of a file. All have the same length.
+EXPORT: Final = b"meshnode device 1\n"
+BACKUP: Final = b"meshnode backup 1\n"
+ENCRYPTED_BACKUP: Final = b"meshnode secret 1\n"
+
+SITE_KEY, RECOVERY_KEY, CONFIG, PORT, DATABASE = "site.key", "recovery.key", "config.toml", "port", "database"
+
+SMALL_PART_BYTES: Final = 1024 * 1024  # the limit for the manifest and every part but the database
+_MAX_PARTS: Final = 16
+_LENGTH_BYTES: Final = 4
+
+
+class Part(msgspec.Struct, frozen=True):
+    """One file in an archive."""
+
+    name: str
+    bytes: Annotated[int, msgspec.Meta(ge=0, le=2**48)]
+
+
+class Manifest(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
+    """An archive's table of contents."""
+
+    site: str
+    protected: bool  # whether the keys were under a passphrase
+    parts: Annotated[list[Part], msgspec.Meta(max_length=_MAX_PARTS)]
+    created_ms: Annotated[int, msgspec.Meta(ge=0, le=2**47)] = 0  # 0 in exports
+
+
+def parts_of(files: Mapping[str, bytes], database_bytes: int) -> list[Part]:
+    """Return the manifest entries for small files followed by a database."""
+    return [*(Part(name, len(data)) for name, data in files.items()), Part(DATABASE, database_bytes)]
+
+
+def encode_archive(
+    kind: bytes, manifest: Manifest, content: Iterable[bytes], passphrase: bytes | None
+) -> Iterator[bytes]:
+    """Yield an archive whose parts, concatenated, are `content`. Every kind but BACKUP takes a passphrase."""
+    assert (kind == BACKUP) == (passphrase is None)
+    head = msgspec.json.encode(manifest)
+    body = chain([len(head).to_bytes(_LENGTH_BYTES), head], content)
+    if passphrase is not None:
+        yield from seal(kind, body, passphrase, salt=secrets.token_bytes(SALT_BYTES))
+        return
+    digest = Digest()
+    for chunk in chain([kind], body):
+        digest.update(chunk)
+        yield chunk
+    yield digest.value()
+
+
+def chunks_of(stream: BinaryIO) -> Iterator[bytes]:
+    """Yield the rest of a stream."""
+    while chunk := stream.read(CHUNK_BYTES):
+        yield chunk
+
+
+class ArchiveReader:
+    """Reads an archive once. If it is encrypted, `unlock` finds the passphrase, as `Passphrase.open` does."""
+
+    def __init__(self, stream: BinaryIO, unlock: Callable[[Unseal], bytes]) -> None:
+        self.kind = stream.read(len(BACKUP))
+        if self.kind == BACKUP:
+            self._buffer, self._chunks = b"", _checksummed(stream)
+        elif self.kind in (EXPORT, ENCRYPTED_BACKUP):
+            stream.seek(0)
+            opening = Opening(self.kind, stream.read)
+            self._buffer, self._chunks = unlock(opening.first), opening.rest()
+        else:
+            raise CodecError("it is another kind of file, or comes from a newer meshnode")
+        self.manifest = self._read_manifest()
+        self.files: dict[str, bytes] = {}  # the small parts, once `database` is exhausted
+
+    @property
+    def database_bytes(self) -> int:
+        """The size of the database according to the manifest."""
+        return next(part.bytes for part in self.manifest.parts if part.name == DATABASE)
+
+    def database(self) -> Iterator[bytes]:
+        """Yield the database and fill `files`. Nothing is verified until the iterator ends."""
+        for part in self.manifest.parts:
+            if part.name == DATABASE:
+                yield from self._stream(part.bytes)
+            else:
+                self.files[part.name] = self._read(part.bytes)
+        if self._buffer or any(self._chunks):
+            raise CodecError("there is extra data after its end")
+
+    def _read_manifest(self) -> Manifest:
+        data = self._read(int.from_bytes(self._read(_LENGTH_BYTES)))
+        try:
+            manifest = msgspec.json.decode(data, type=Manifest)
+        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
+            raise CodecError("its table of contents is damaged") from error
+        names = {part.name for part in manifest.parts}
+        if len(names) < len(manifest.parts) or not {SITE_KEY, DATABASE} <= names:
+            raise CodecError("its table of contents repeats a part, or lacks the key or the database")
+        return manifest
+
+    def _read(self, count: int) -> bytes:
+        if count > SMALL_PART_BYTES:
+            raise CodecError(f"a part has {count} bytes, and the limit is {SMALL_PART_BYTES}")
+        return b"".join(self._stream(count))
+
+    def _stream(self, count: int) -> Iterator[bytes]:
+        while count:
+            self._buffer = self._buffer or next(filter(None, self._chunks), b"")
+            if not self._buffer:
+                raise CodecError("it is cut short")
+            chunk, self._buffer = self._buffer[:count], self._buffer[count:]
+            count -= len(chunk)
+            yield chunk
+
+
+def _checksummed(stream: BinaryIO) -> Iterator[bytes]:
+    """Yield the body of an unencrypted backup, then check the digest that follows it."""
+    digest, tail = Digest(), b""
+    digest.update(BACKUP)
+    for chunk in chunks_of(stream):
+        data = tail + chunk
+        body, tail = data[:-DIGEST_BYTES], data[-DIGEST_BYTES:]
+        digest.update(body)
+        yield body
+    if tail != digest.value():
+        raise CodecError("its checksum is wrong, so it is damaged or cut short")

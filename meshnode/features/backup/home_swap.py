@@ -1,0 +1,107 @@
+"""Moves a staged home into place and keeps every file that it replaces.
+
+The folder itself stays: it may be a mount point or hold the user's files, and it holds the lock. The old site key
+leaves first and the new one arrives last, so a swap interrupted by a crash leaves a home that refuses to start.
+"""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+
+from meshnode.errors import BusyError, ConfigError, UsageError
+from meshnode.home.config_file import change_settings
+from meshnode.home.default_path import DATABASE
+from meshnode.home.directory import Home
+from meshnode.home.lock import busy_text, try_lock
+from meshnode.home.output_file import database_files, state_files
+from meshnode.home.temp_folders import scratch_folder
+from meshnode.util.file_locks import is_locked
+from meshnode.util.private_files import sync_folder
+
+
+def files_in_the_way(home: Home, database: Path) -> list[Path]:
+    """Return the existing files that a restore with its database at this path would replace."""
+    folder = home.path.resolve()
+    state = [folder / path.name for path in state_files(home)]
+    paths = [*state, *database_files((folder / DATABASE).resolve()), *database_files(database.resolve())]
+    return [path for path in dict.fromkeys(paths) if os.path.lexists(path)]
+
+
+def require_empty(home: Home, database: Path) -> None:
+    """Raise UsageError if a restore would replace anything."""
+    if found := files_in_the_way(home, database):
+        flag = "--home" if found[0].parent == home.path.resolve() else "--database"
+        raise UsageError(
+            f"{found[0]} already exists: choose another {flag}, or pass --force to move the old files aside"
+        )
+
+
+def swap_in(staged: Home, home: Home, database: Path, *, force: bool) -> list[Path]:
+    """Install the staged files and return the folders that now hold the old ones. An error undoes every move."""
+    if not force:
+        require_empty(home, database)
+    home.prepare()
+    lock = try_lock(home.lock_path, "restore")
+    if lock is None:
+        raise BusyError(busy_text(home.lock_path))
+    with lock, scratch_folder(database.parent) as nearby:
+        arriving = Path(shutil.move(staged.path / DATABASE, nearby))  # a copy if it crosses file systems
+        with arriving.open("r+b") as file:
+            os.fsync(file.fileno())
+        if not force:  # again, now under the lock
+            require_empty(home, database)
+        old = files_in_the_way(home, database)
+        if busy := next(filter(is_locked, old), None):
+            raise BusyError(f"a program has {busy} open: close it first")
+        new = [(path, home.path / path.name) for path in reversed(state_files(staged)) if path.exists()]
+        with ExitStack() as undo:
+            kept = _move_aside(old, home.path.resolve() / home.incarnation_path.name, undo)
+            # The incarnation marks the home as in use, so that `up` cannot create a new mesh in it.
+            for source, target in (new[0], (arriving, database), *new[1:]):
+                _rename(source, target, undo)
+            undo.pop_all()
+        home.config = staged.config
+        _relink_kept_home(home, database, kept)
+    return list(kept.values())
+
+
+def _move_aside(paths: Sequence[Path], incarnation: Path, undo: ExitStack) -> dict[Path, Path]:
+    """Move each file into a new subfolder beside it. Return the subfolders by parent."""
+    kept: dict[Path, Path] = {}
+    for path in paths:
+        if path.parent not in kept:
+            kept[path.parent] = Path(tempfile.mkdtemp(prefix=time.strftime("before-restore-%Y%m%d-"), dir=path.parent))
+            undo.callback(kept[path.parent].rmdir)
+        target = kept[path.parent] / path.name
+        if path == incarnation:  # stays until the new one replaces it
+            shutil.copy(path, target)
+            undo.callback(target.replace, path)
+        else:
+            _rename(path, target, undo)
+    return kept
+
+
+def _rename(source: Path, target: Path, undo: ExitStack) -> None:
+    source.replace(target)
+    undo.callback(target.rename, source)
+    sync_folder(target.parent)
+    sync_folder(source.parent)
+
+
+def _relink_kept_home(home: Home, database: Path, kept: dict[Path, Path]) -> None:
+    """Point the old settings at the old database, so that the kept folder can be read as a home."""
+    folder = kept.get(home.path.resolve())
+    if folder is None:
+        return
+    with suppress(ConfigError):  # damaged settings are kept as they are
+        old = Home(folder)
+        if old.config.database and not old.config_path.is_symlink():
+            used = Home(home.path, old.config).database_path.resolve()
+            now = kept.get(used.parent, folder) / used.name if used == database else used
+            change_settings(old.config_path, {"database": str(now)})

@@ -1,0 +1,117 @@
+"""Turns a backup or an identity export into a home. `restore` and `identity import` both use this."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing
+from functools import partial
+from pathlib import Path
+
+from meshnode.api.views.backup import Progress, no_progress, reporting
+from meshnode.codec import pkcs8
+from meshnode.codec.cose_key import private_from_cose
+from meshnode.errors import CodecError, StoreError, UsageError
+from meshnode.features.backup.archive import CONFIG, EXPORT, PORT, RECOVERY_KEY, SITE_KEY, ArchiveReader
+from meshnode.home.config_file import load_config
+from meshnode.home.database_file import create_private, database_of, encrypted_file, is_encrypted
+from meshnode.home.directory import IMPORT, Home, choose_port
+from meshnode.home.key_file import write_key
+from meshnode.home.move_marker import COPY
+from meshnode.home.output_file import database_files
+from meshnode.model.site import SiteKey, site_text
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.connection import encrypt_into
+from meshnode.store.sqlite.migrations import migrate
+from meshnode.util.private_files import write_private
+
+
+def unpack(home: Home, archive: ArchiveReader, file: Path, progress: Progress = no_progress) -> tuple[SiteKey, str]:
+    """Fill a locked home that has no node yet. Return the site key and the archive's `database` setting.
+
+    The database goes into the home whatever that setting says. After an error the home has no node, keys or rows.
+    """
+    home.begin(IMPORT)
+    if home.database_path.parent != home.path and home.database_path.exists():
+        raise UsageError(f"there is a database in {home.database_path} already: settings of a new home name none")
+    try:
+        _remove_partial(home)  # from an interrupted attempt
+        _write_database(home.database_path, reporting(archive.database(), progress, "reading", archive.database_bytes))
+        if pkcs8.is_sealed(archive.files[SITE_KEY]):  # ask now, so that the prompt and errors name the archive
+            home.passphrase.open(file / SITE_KEY, partial(pkcs8.open_seed, archive.files[SITE_KEY]), None)
+        _write_keys(home, archive)
+        key = home.site_key()
+        if site_text(key.site) != archive.manifest.site:
+            raise CodecError("its key belongs to another device")
+        _prepare_database(home, key)
+        database = _write_settings(home, archive)
+        home.finish()
+    except BaseException:
+        if not home.founded:
+            _remove_partial(home)
+        raise
+    return key, database
+
+
+def _write_database(path: Path, chunks: Iterator[bytes]) -> None:
+    create_private(path)
+    try:
+        with path.open("wb") as file:
+            file.writelines(chunks)
+            file.flush()
+            os.fsync(file.fileno())
+    except OSError as error:
+        raise StoreError(f"cannot write the database {path}: {error.strerror}") from error
+
+
+def _write_keys(home: Home, archive: ArchiveReader) -> None:
+    for name, path in ((RECOVERY_KEY, home.recovery_key_path), (SITE_KEY, home.site_key_path)):
+        if name not in archive.files:
+            continue
+        if archive.kind == EXPORT:  # holds bare keys, where a backup holds the key files
+            secret = home.passphrase.said() if archive.manifest.protected else None
+            write_key(path, private_from_cose(archive.files[name]), secret)
+        else:
+            write_private(path, archive.files[name])
+
+
+def _prepare_database(home: Home, key: SiteKey) -> None:
+    if home.encrypt and not is_encrypted(home.database_path):
+        _encrypt(home, key)
+    with closing(database_of(home, key).writer()) as database, database.transaction() as tx:
+        migrate(tx)
+        if meta.read_bytes(tx, meta.SITE) != key.site:
+            raise StoreError("the database in the file belongs to another device than its key")
+        incarnation = meta.read_bytes(tx, meta.INCARNATION)
+    home.write_incarnation(incarnation)
+
+
+def _encrypt(home: Home, key: SiteKey) -> None:
+    path, plain = home.database_path, home.path / f"{COPY}{os.getpid()}"
+    path.rename(plain)
+    file = encrypted_file(path, key)
+    assert file.key is not None
+    create_private(path)
+    encrypt_into(file.sqlite, plain, path, file.key)
+    for each in database_files(plain):
+        each.unlink(missing_ok=True)
+
+
+def _write_settings(home: Home, archive: ArchiveReader) -> str:
+    database = ""
+    if CONFIG in archive.files and not home.config_path.exists():
+        write_private(home.config_path, archive.files[CONFIG])
+        if database := load_config(home.config_path).database:
+            home.change_setting("database", "")
+        home.config = load_config(home.config_path)
+    if PORT in archive.files:  # peers remember it
+        write_private(home.port_path, archive.files[PORT])
+    else:
+        home.write_port(choose_port())
+    return database
+
+
+def _remove_partial(home: Home) -> None:
+    keys = (home.site_key_path, home.recovery_key_path)
+    for path in (*keys, *database_files(home.database_path), *home.path.glob(f"{COPY}*")):
+        path.unlink(missing_ok=True)

@@ -1,0 +1,1 @@
+"""Carrying events between devices in files."""

@@ -1,0 +1,1 @@
+"""Detecting a clock that was ahead and recovering from it (profile §16)."""

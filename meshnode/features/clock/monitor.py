@@ -1,0 +1,62 @@
+"""Compare a running node's clock with its peers' clocks, and start recovery once one confirms it (profile §16)."""
+
+from __future__ import annotations
+
+import asyncio
+import math
+import time
+from collections.abc import Awaitable, Callable
+from typing import Final
+
+from meshnode.errors import StoreError
+from meshnode.features.clock.recovery import is_ahead, recover_if_confirmed
+from meshnode.limits import CLOCK_OFFSET_NOTICE_MS
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import Storage
+from meshnode.sync.effects import PeerHello
+
+POLL_S: Final = 3.0
+RETRY_S: Final = 30.0
+
+
+class ClockMonitor:
+    """Only a hello carries a peer's time, so the monitor reconnects whenever the last hellos are out of date."""
+
+    def __init__(self, storage: Storage, reconnect: Callable[[bytes | None], Awaitable[None]]) -> None:
+        self._storage = storage
+        self._context = storage.engine.context
+        self._reconnect = reconnect
+        self._retry_at = math.inf
+        self._disagreed = False  # whether a peer's clock has differed from ours since the last reconnect
+
+    async def on_hello(self, greeted: PeerHello) -> None:
+        """Recover if this hello allows it. The job is queued before the link can send future-dated events."""
+        context, peer = self._context, greeted.hello.site
+        self._disagreed |= abs(greeted.clock_offset_ms) >= CLOCK_OFFSET_NOTICE_MS
+
+        def recover(_engine: Engine) -> bool:
+            return context.transact(
+                lambda tx: recover_if_confirmed(context, tx, peer, greeted.hello.wall, greeted.holds_of_ours)
+            )
+
+        try:
+            if is_ahead(context) and await self._storage.write(recover, peer):
+                await self._reconnect(peer)
+        except StoreError:
+            self._retry_at = time.monotonic() + RETRY_S  # for example, the disk is full
+            raise
+
+    async def run(self) -> None:
+        """Watch for a corrected system clock, and for a peer's repair that may unblock ours. Runs until cancelled."""
+        offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
+        while True:
+            await asyncio.sleep(POLL_S)
+            stepped = abs(self._wall_offset_ms() - offset_ms) >= CLOCK_OFFSET_NOTICE_MS
+            retry = self._context.membership.voids != voids or time.monotonic() >= self._retry_at
+            offset_ms, voids = self._wall_offset_ms(), self._context.membership.voids
+            if (stepped and self._disagreed) or ((stepped or retry) and is_ahead(self._context)):
+                self._disagreed, self._retry_at = False, math.inf
+                await self._reconnect(None)
+
+    def _wall_offset_ms(self) -> float:
+        return self._context.env.wall_ms() - time.monotonic() * 1000

@@ -1,0 +1,152 @@
+"""Recover from a clock that was ahead: void and reissue what it dated, and rewind the HLC (profile §16)."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from dataclasses import replace
+from itertools import chain
+
+from meshnode.codec.digest import blake3_256
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.outbox import reopen
+from meshnode.engine.members.authority import own_key
+from meshnode.engine.members.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR, FutureData
+from meshnode.engine.members.membership import add_records
+from meshnode.errors import MembershipError, UsageError
+from meshnode.features.adoption import capture
+from meshnode.features.retention import eviction
+from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
+from meshnode.model.authorization import named
+from meshnode.model.formatting import counted_text, time_text
+from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
+from meshnode.model.record import Record, Retirement, Role, Void, Vouch, seal_record
+from meshnode.model.site import SiteKey
+from meshnode.store.delivery import outbound_stream
+from meshnode.store.log import clock_bounds, future_events, notices, watermarks
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+
+def is_ahead(context: Context) -> bool:
+    """Return whether the HLC is so far ahead of the wall clock that peers would reject new writes."""
+    return context.clock > future_limit(context.env.wall_ms())
+
+
+def recover_if_confirmed(context: Context, tx: Tx, peer: bytes, peer_wall_ms: int, peer_holds: Hlc) -> bool:
+    """Recover if a peer's clock confirms ours and nothing is ambiguous. Return whether the HLC was rewound.
+
+    `peer_holds` is the newest event of this device that the peer has accepted.
+    """
+    now_ms = context.env.wall_ms()
+    if not is_ahead(context) or now_ms < EARLIEST_PLAUSIBLE_MS or abs(peer_wall_ms - now_ms) >= CLOCK_OFFSET_NOTICE_MS:
+        return False
+    future = FutureData(tx, context.membership, now_ms)
+    obstacle = future.obstacle(peer, peer_holds)
+    if obstacle:
+        context.surface(
+            tx, CLOCK_AHEAD, None, f"cannot recover from a wrong clock, because {obstacle}. {HOW_TO_REPAIR}"
+        )
+        return False
+    recover(context, tx)
+    return True
+
+
+def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tuple[int, int]:
+    """Trust the wall clock and recover. Return how many events and records were reissued."""
+    now_ms = context.env.wall_ms()
+    future = FutureData(tx, context.membership, now_ms)
+    keys = {key.site: key for key in (own_key(context), recovery_key) if key is not None}
+    _check_recoverable(context, future, recovery_key, now_ms)
+    while context.adopted and capture.drain(context, tx):
+        pass  # these writes must be reissued in order with the others
+    events = sum(1 for _ in future.events(context.site))
+    records = [record for record in future.records if record.signer in keys]
+    if not (events or records or is_ahead(context)):
+        return 0, 0
+    _rewind(context, tx, future.limit, now_ms)
+    signed = [*_reissue_records(context, tx, records, keys, now_ms)]
+    voids = [void for key in keys.values() if (void := _sign_void(context, future, key, now_ms))]
+    add_records(context, tx, [*voids, *signed], peer=None)  # reissues the events (engine/members/reissue.py)
+    if not context.membership.counted.issuperset(map(blake3_256, voids)):
+        raise MembershipError("cannot repair the clock, because this device is no longer a member of the mesh")
+    clock_bounds.clear(tx)
+    _report(context, tx, events, records)
+    return events, len(records)
+
+
+def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteKey | None, now_ms: int) -> None:
+    if now_ms < EARLIEST_PLAUSIBLE_MS:
+        raise UsageError(f"the system clock shows {time_text(now_ms)}, which cannot be right; set it first")
+    if recovery_key is not None and recovery_key.public_key != context.founder:
+        raise MembershipError("the key in that file is not the recovery key of this mesh")
+    if recovery_key is None and any(record.signer == context.membership.founder for record in future.records):
+        raise UsageError("the recovery key signed future-dated records; run `meshnode clock --repair --recovery FILE`")
+
+
+def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
+    """Set the HLC back, and reset the state that was derived from its future readings."""
+    context.clock = max(context.newest_known(tx, limit), Hlc(now_ms, 0))
+    meta.write(tx, meta.REWOUND_AT, context.next_position)
+    future_events.forget_evidence(tx, limit)
+    watermarks.retract(tx, context.sites.number(tx, context.site), lambda hlc: hlc > limit)
+    for entry in context.tables.registered(tx):
+        if entry.horizon > limit:
+            eviction.drop_horizon(context, tx, entry)
+            eviction.ask_again(context, tx, entry)
+    for stream in outbound_stream.streams(tx, "meshnode_staged"):
+        reopen(context, tx, stream)  # staged frames may carry the originals
+
+
+def _sign_void(context: Context, future: FutureData, key: SiteKey, now_ms: int) -> bytes | None:
+    """Sign the smallest void record that covers a site's future events and records; None if there are none."""
+    first = last = logical = 0
+    issued = (record.issued for record in future.records if record.signer == key.site)
+    for hlc in chain(issued, (entry.hlc for entry in future.events(key.site))):
+        first, last, logical = (
+            min(first or hlc.physical, hlc.physical),
+            max(last, hlc.physical),
+            max(logical, hlc.logical),
+        )
+    return seal_record(key, context.mesh_id, Void(first, last, logical, context.tick(now_ms))) if first else None
+
+
+def _reissue_records(
+    context: Context, tx: Tx, records: Sequence[Record], keys: dict[bytes, SiteKey], now_ms: int
+) -> Iterator[bytes]:
+    """Sign the records again, in order, at their real time if that is known and otherwise now.
+
+    Unlike events, they err on the late side: an early retirement or demotion would purge legitimate writes.
+    """
+    limit, last = future_limit(now_ms), ZERO
+    new_ids: dict[bytes, bytes] = {}
+    for record in records:
+        body = record.body
+        assert isinstance(body, Vouch | Role | Retirement)
+        wall = clock_bounds.wall_time(tx, body.issued)
+        if wall is None or not EARLIEST_PLAUSIBLE_MS <= wall.physical <= now_ms:
+            wall = context.clock
+        earliest = max(last, wall, clock_bounds.highest(tx, ZERO, body.issued, limit))
+        last = context.membership.skip_voids(record.signer, tick(earliest, 0))
+        context.clock = max(context.clock, last)
+        if isinstance(body, Retirement):
+            honours = tuple(sorted(new_ids.get(each, each) for each in body.honours))
+            body = replace(body, cutoff=min(body.cutoff, last), honours=honours)
+        data = seal_record(keys[record.signer], context.mesh_id, replace(body, issued=last))
+        new_ids[record.record_id] = blake3_256(data)
+        yield data
+
+
+def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) -> None:
+    notices.end(tx, CLOCK_AHEAD)
+    notices.end(tx, "clock-behind", context.site)
+    text = (
+        f"this device's clock had been ahead; reissued {counted_text(events, 'write')} and "
+        f"{counted_text(len(records), 'membership change')} with corrected dates"
+    )
+    for site in (record.body.site for record in records if isinstance(record.body, Retirement)):
+        if cutoff := context.membership.retired(site):
+            text += (
+                f". {named(context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
+                "`meshnode retire SITE --at TIME` sets an earlier cutoff"
+            )
+    context.surface(tx, "clock-recovered", None, text)

@@ -1,0 +1,1 @@
+"""Detecting, recording and resolving concurrent writes."""

@@ -1,0 +1,1 @@
+"""Finding other members and deciding when to dial them."""

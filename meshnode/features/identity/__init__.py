@@ -1,0 +1,1 @@
+"""Encrypting, renewing and transferring the identity of a device."""

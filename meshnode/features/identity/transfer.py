@@ -1,0 +1,127 @@
+"""A device moves: one sealed file takes its keys, settings and database from the old home into a new one.
+
+The database goes along, since there may be no other device that has the rows. Both homes are locked, and no node runs.
+"""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Iterator
+from contextlib import closing, suppress
+from datetime import UTC, datetime
+from itertools import chain
+from pathlib import Path
+
+from meshnode.api.views.common import HOW_TO_CHOOSE, MovedView
+from meshnode.codec.cose_key import private_to_cose
+from meshnode.engine.core.publish_guard import may_publish
+from meshnode.errors import CodecError, IdentityError, UsageError, reason_of, unreadable_file
+from meshnode.features.backup import archive
+from meshnode.features.backup.backup import take_snapshot
+from meshnode.features.backup.unpack import unpack
+from meshnode.features.identity.renewal import finish_renewal
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
+from meshnode.home.key_file import is_protected
+from meshnode.home.move_marker import COPY, Mark, mark_moved, refuse_moved, take_back
+from meshnode.home.passphrase import checked
+from meshnode.model.site import SiteKey, short_text, site_text
+from meshnode.util.private_files import open_file, sync_folder
+
+
+def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
+    """Move the device into `file`, under its keys' passphrase, or under this one where they are under none.
+
+    Raises UsageError where the file cannot be had, IdentityError where this home is not the device or its key does not
+    open. From then on nothing is written or sent here (`home.move_marker`).
+    """
+    finish_renewal(home)
+    refuse_moved(home)
+    file = file.absolute()
+    if file.exists():
+        raise UsageError(f"{file} is there already: name a new file")
+    key, protected = home.site_key(), is_protected(home.site_key_path)
+    secret = home.passphrase.said() if protected else checked(passphrase or "")
+    assert secret is not None
+    copy = home.path / f"{COPY}{os.getpid()}"
+    draft = file.with_name(f".{file.name}.{os.getpid()}")
+    try:
+        _copy_database(home, key, copy)
+        files = {archive.SITE_KEY: private_to_cose(key.seed)}
+        if home.recovery_key_path.exists():
+            files[archive.RECOVERY_KEY] = private_to_cose(home.recovery_key().seed)
+        if home.config_path.exists():
+            files[archive.CONFIG] = home.config_path.read_bytes()
+        parts = archive.parts_of(files, copy.stat().st_size)
+        manifest = archive.Manifest(site=site_text(key.site), protected=protected, parts=parts)
+        with copy.open("rb") as stream:
+            content = chain(files.values(), archive.chunks_of(stream))
+            _write(draft, archive.encode_archive(archive.EXPORT, manifest, content, secret))
+        _rename(home, draft, file)
+    except OSError as error:
+        raise UsageError(f"cannot write {file}, and the device stays here: {reason_of(error)}") from error
+    finally:
+        draft.unlink(missing_ok=True)
+        copy.unlink(missing_ok=True)
+    return _view(home, key, file)
+
+
+def import_device(home: Home, file: Path) -> MovedView:
+    """Make this device of a file that `export_device` wrote, in a home where no node lives yet.
+
+    Raises IdentityError for another passphrase or a file that is damaged; then there is no node in the home.
+    """
+    file = file.absolute()
+    try:
+        with open_file(file) as stream:
+            reader = archive.ArchiveReader(stream, lambda unseal: home.passphrase.open(file, unseal, None))
+            if reader.kind != archive.EXPORT:
+                raise IdentityError(f"{file} is a backup: use `meshnode restore`")
+            key, _ = unpack(home, reader, file)
+    except OSError as error:
+        raise unreadable_file(file, error) from error
+    except CodecError as error:
+        raise IdentityError(
+            f"{file} is no device that `meshnode identity export` wrote, or is damaged: {error}"
+        ) from error
+    return _view(home, key, file)
+
+
+def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
+    return MovedView(
+        site=site_text(key.site),
+        short=short_text(key.site),
+        name=home.config.name,
+        home=str(home.path),
+        file=str(file),
+        bytes=file.stat().st_size,
+    )
+
+
+def _rename(home: Home, draft: Path, file: Path) -> None:
+    """The moment in which the device moves: the home is marked first, so that it is never in both."""
+    try:
+        mark_moved(home, Mark(file=str(file), draft=str(draft), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}"))
+        draft.rename(file)
+    except BaseException:
+        if not file.exists():
+            take_back(home)
+        raise
+    with suppress(OSError):  # should a power cut undo the renaming, the draft says that the device stayed
+        sync_folder(file.parent)
+
+
+def _copy_database(home: Home, key: SiteKey, copy: Path) -> None:
+    file = database_of(home, key)
+    with closing(file.reader()) as reader, reader.snapshot() as tx:
+        if not may_publish(tx, home.incarnation()):
+            raise IdentityError(f"this node may be a copy of the device, choose first: {HOW_TO_CHOOSE}")
+    take_snapshot(file, copy)
+
+
+def _write(draft: Path, chunks: Iterator[bytes]) -> None:
+    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+        file.writelines(chunks)
+        file.flush()
+        os.fsync(file.fileno())
+    sync_folder(draft.parent)  # after a crash, the draft's presence shows that the device did not move

@@ -1,0 +1,1 @@
+"""Checking the store against the event log, and repairing it."""

@@ -1,0 +1,63 @@
+"""`check`, the conflict ledger: each conflict that is not over names two events that are here, or were taken out."""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+
+from meshnode.codec import cbor
+from meshnode.errors import CodecError, CorruptStateError
+from meshnode.features.conflicts import conflict_store
+from meshnode.features.conflicts.conflict_store import Conflict
+from meshnode.features.integrity.findings import Findings
+from meshnode.model.conflict import Side, conflict_id
+from meshnode.model.formatting import key_text
+from meshnode.model.hlc import hlc_of_rank
+from meshnode.store.log import event_log, removed_ranges
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
+
+
+def check_conflicts(tx: Tx, findings: Findings) -> None:
+    """Check every row of the ledger."""
+    sites, tables = SiteNumbers(), TableNumbers()
+    try:
+        for conflict in conflict_store.all_of(tx):
+            entry = tables.numbered(tx, conflict.table_no)
+            for fault in _faults(tx, sites, entry, conflict):
+                findings.differ(entry.text, f"conflict {conflict.id.hex()} of row {_key_text(conflict)}", fault)
+                findings.needs_rebuild |= not (findings.mendable.gaps or findings.mendable.damaged)
+    except CorruptStateError as error:
+        findings.damaged("conflicts", str(error))
+
+
+def is_intact(tx: Tx, wanted: bytes) -> bool:
+    """Return whether the conflict with this id passes the check."""
+    conflict = conflict_store.get(tx, wanted)
+    if conflict is None:
+        return False
+    return not any(_faults(tx, SiteNumbers(), TableNumbers().numbered(tx, conflict.table_no), conflict))
+
+
+def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
+    ranks = conflict.ours.rank, conflict.theirs.rank
+    if conflict.id != conflict_id(entry.schema, entry.name, conflict.key_bytes, conflict.column, *ranks):
+        yield "its id is not that of its two events"
+    for side, whose in ((conflict.ours, "ours"), (conflict.theirs, "theirs")):
+        if conflict.watched and not _is_here(tx, sites, conflict, side):
+            yield f"the event that is {whose} is not in the log, and was not removed"
+
+
+def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:
+    number = sites.find(tx, side.site)
+    if number is not None and event_log.holds(tx, number, hlc_of_rank(side.rank), side.event_id):
+        return True
+    if side is conflict.ours:
+        return removed_ranges.is_recorded(tx, conflict.position)
+    return removed_ranges.any_recorded(tx)  # where it was is not known
+
+
+def _key_text(conflict: Conflict) -> str:
+    try:
+        return key_text(cbor.decode_untrusted(conflict.key_bytes))
+    except CodecError:
+        return "that cannot be read"

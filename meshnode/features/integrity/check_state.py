@@ -1,0 +1,116 @@
+"""Check the internal state that only a rebuild can repair: table layouts, meta values and membership records."""
+
+from __future__ import annotations
+
+import struct
+from collections.abc import Iterator
+from contextlib import closing
+from functools import lru_cache
+from types import ModuleType
+from typing import Final
+
+import msgspec
+
+from meshnode.codec.cose import check_signature
+from meshnode.codec.digest import blake3_256
+from meshnode.engine.members.membership import load_membership
+from meshnode.errors import CodecError, CorruptStateError, EnvelopeError
+from meshnode.model.record import split_record_untrusted
+from meshnode.store.delivery import bundles, frontier, policies
+from meshnode.store.log import changes, epochs
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Tx, no_fault
+from meshnode.store.sqlite.id_maps import TableNumbers
+from meshnode.store.tables import capture_triggers, catalog, shapes
+
+UNREADABLE: Final = (
+    *(CorruptStateError, CodecError, EnvelopeError, msgspec.DecodeError, struct.error),
+    *(TypeError, ValueError, LookupError, AttributeError, OverflowError),
+)
+"""Raised by the store's readers when a column holds something that the node never writes."""
+
+SENDING: Final = ("outbound", "staged", "epochs", "reoffers", "answers", "backfills")
+RECEIVING: Final = ("inbound", "acks")
+_REPAIRED_IN_PLACE: Final = frozenset(
+    f"meshnode_{name}" for name in (*SENDING, *RECEIVING, "requests", "log", "rows", "log_counts", "held")
+)
+_COUNTERS: Final = ("next_", "indirect_before_", "links", "policy_generation")  # prefixes of meta names
+_SEQUENCES: Final = (
+    (meta.NEXT_CHANGE, "SELECT max(seq) FROM meshnode_changes"),
+    ("next_record_position", "SELECT max(position) FROM meshnode_records"),
+)
+
+
+def state_faults(tx: Tx, sqlite: ModuleType) -> list[str]:
+    """Return a description of each fault."""
+    try:
+        return list(_table_faults(tx, sqlite)) or [*_value_faults(tx), *_record_faults(tx)]
+    except UNREADABLE as error:
+        return [f"unreadable internal state: {error}"]
+
+
+def mistyped(tx: Tx, table: str) -> str:
+    """Return an SQL condition for the rows of an internal table that hold a value of the wrong type."""
+    tests = [f"typeof({name}) NOT IN ('null', '{kind.lower()}')" for name, kind in _columns(tx, table) if kind]
+    return " OR ".join(tests) or "0"
+
+
+def _columns(tx: Tx, table: str) -> list[tuple[str, str]]:
+    return list(tx.execute("SELECT name, type FROM pragma_table_info(?, 'main')", (table,)))
+
+
+@lru_cache(maxsize=2)
+def _expected(sqlite: ModuleType) -> dict[str, list[tuple[str, str]]]:
+    """Return the names in an undamaged schema, with the columns of each table."""
+    with closing(sqlite.connect(":memory:")) as connection:
+        tx = Tx(connection, no_fault)
+        migrations.migrate(tx)
+        return {name: _columns(tx, name) for (name,) in tx.execute("SELECT name FROM sqlite_master").fetchall()}
+
+
+def _table_faults(tx: Tx, sqlite: ModuleType) -> Iterator[str]:
+    present = {name for (name,) in tx.execute("SELECT name FROM main.sqlite_master")}
+    for name, columns in _expected(sqlite).items():
+        if name not in present or _columns(tx, name)[: len(columns)] != columns:
+            yield f"{name} is missing or altered"
+        elif columns and name not in _REPAIRED_IN_PLACE:
+            sql = f"SELECT 1 FROM {name} WHERE {mistyped(tx, name)} LIMIT 1"  # noqa: S608
+            if tx.execute(sql).fetchall():
+                yield f"{name} holds a value of the wrong type"
+
+
+def _value_faults(tx: Tx) -> Iterator[str]:
+    for read in (meta.read_clock, policies.read, catalog.read_seen, epochs.current, frontier.read, bundles.bundled_to):
+        read(tx)
+    meta.read_bytes(tx, meta.SITE)
+    meta.read_bytes(tx, meta.INCARNATION)
+    for (name,) in tx.execute("SELECT name FROM meshnode_meta").fetchall():
+        if name.startswith(_COUNTERS):
+            meta.read_counter(tx, name)
+    for entry in TableNumbers().known(tx):
+        shapes.read(tx, entry.no or 0)
+    for place in filter(None, capture_triggers.adopted(tx).values()):
+        capture_triggers.unpack_place(place)
+    for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():
+        bundles.for_peer(tx, site_no)
+    for (change,) in tx.execute("SELECT change FROM meshnode_changes"):
+        changes.unpack(change)
+    sql = "SELECT 1 FROM meshnode_rows WHERE table_no NOT IN (SELECT no FROM meshnode_tables) LIMIT 1"
+    if tx.execute(sql).fetchall():
+        yield "rows belong to a table that is not listed"
+    for name, sql in _SEQUENCES:
+        if meta.read_counter(tx, name) <= (tx.execute(sql).fetchone()[0] or 0):
+            yield f"the counter {name} is too low"
+
+
+def _record_faults(tx: Tx) -> Iterator[str]:
+    mesh_id, membership = meta.read_bytes(tx, meta.MESH_ID), load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+    stored = tx.execute("SELECT position, record_id, record, verified FROM meshnode_records").fetchall()
+    for position, record_id, data, verified in stored:
+        envelope = split_record_untrusted(data)
+        if blake3_256(data) != record_id:
+            yield f"membership record {position} does not match its id"
+        elif verified and (key := membership.key_of(envelope.kid)) is not None:
+            check_signature(envelope, mesh_id, key)
+    if {site for (site,) in tx.execute("SELECT site FROM meshnode_keyring")} != membership.by_site.keys():
+        yield "the membership records do not match the keyring"

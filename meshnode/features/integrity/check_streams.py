@@ -1,0 +1,106 @@
+"""Check and reset delivery state. All of it can be discarded: the stream restarts, and repeated events are ignored."""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from typing import TYPE_CHECKING
+
+from meshnode.engine.core.backfill_requests import ask_history
+from meshnode.features.integrity.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
+from meshnode.features.integrity.findings import Findings
+from meshnode.model.site import short_text
+from meshnode.store.delivery import ack_history, backfills, inbound, outbound_stream
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.log import history_requests, notices, relay_positions
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.frames import EPOCH_BYTES
+
+if TYPE_CHECKING:
+    from meshnode.engine.core.context import Context
+
+_ANY_FRAME = 2**63 - 1
+
+
+def check_streams(tx: Tx, findings: Findings) -> None:
+    """Read every stream and request the way a session would."""
+    for stream in _damaged(tx, SENDING, _can_send):
+        findings.differ("", f"stream to {short_text(stream.peer)}", "its cursor or a staged frame is damaged")
+        findings.mendable.streams += 1
+    for stream in _damaged(tx, RECEIVING, _can_receive):
+        findings.differ("", f"stream from {short_text(stream.peer)}", "its position or a stored ack is damaged")
+        findings.mendable.streams += 1
+    if _damaged_requests(tx):
+        findings.differ("", "requests", "a stored request to a peer is damaged")
+        findings.mendable.streams += 1
+
+
+def reset_streams(context: Context, tx: Tx) -> None:
+    """Restart every damaged stream. Open peer connections must be reopened afterwards."""
+    for stream in _damaged(tx, SENDING, _can_send):
+        epochs = tx.execute("SELECT epoch FROM meshnode_outbound WHERE site_no = ? AND path = ?", stream.key).fetchall()
+        _discard(context, tx, stream, SENDING)
+        for (epoch,) in epochs:
+            if type(epoch) is bytes and len(epoch) == EPOCH_BYTES:  # an unknown epoch would look like a restored backup
+                outbound_stream.remember_epoch(tx, stream, epoch, _ANY_FRAME)
+        ack_history.begin_again(tx, stream, context.next_position - 1, forget=True)
+    for stream in _damaged(tx, RECEIVING, _can_receive):
+        _discard(context, tx, stream, RECEIVING)
+        relay_positions.note(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
+    for request_id, peer_no in _damaged_requests(tx):
+        history_requests.remove_request(tx, request_id)
+        ask_history(context, tx, peer_no)
+
+
+def _discard(context: Context, tx: Tx, stream: Stream, tables: tuple[str, ...]) -> None:
+    for name in tables:
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE site_no = ? AND path = ?", stream.key)  # noqa: S608
+    context.forget_known(stream.key)
+    notices.end(tx, "unreadable-state", stream.peer)
+
+
+def _damaged(tx: Tx, tables: tuple[str, ...], is_usable: Callable[[Tx, Stream], bool]) -> list[Stream]:
+    def is_sound(stream: Stream) -> bool:
+        with suppress(*UNREADABLE):
+            return not any(_has_mistyped(tx, f"meshnode_{name}", stream) for name in tables) and is_usable(tx, stream)
+        return False
+
+    streams = dict.fromkeys(stream for name in tables for stream in outbound_stream.streams(tx, f"meshnode_{name}"))
+    return [stream for stream in streams if not is_sound(stream)]
+
+
+def _has_mistyped(tx: Tx, table: str, stream: Stream) -> bool:
+    sql = f"SELECT 1 FROM {table} WHERE site_no = ? AND path = ? AND ({mistyped(tx, table)}) LIMIT 1"  # noqa: S608
+    return bool(tx.execute(sql, stream.key).fetchall())
+
+
+def _can_send(tx: Tx, stream: Stream) -> bool:
+    outbound_stream.past_epochs(tx, stream)
+    outbound_stream.has_older_frames(tx, stream)
+    backfills.pending(tx, stream)
+    outbound = outbound_stream.read_outbound(tx, stream)
+    if outbound is None:
+        return not outbound_stream.frame_sizes(tx, stream)
+    staged = outbound_stream.read_staged(tx, stream, outbound)
+    outbound_stream.read_frames(tx, stream, staged)
+    events = [outbound.cursor, outbound.offer_cursor or 0]
+    events += [max(each.cursor_after, each.offer_cursor_after or 0) for each in staged]
+    records = [outbound.record_cursor, *(each.record_cursor_after for each in staged)]
+    within_log = max(events) < meta.read_counter(tx, meta.NEXT_POSITION)
+    return within_log and max(records) < meta.read_counter(tx, "next_record_position")
+
+
+def _can_receive(tx: Tx, stream: Stream) -> bool:
+    held = inbound.read_checked(tx, stream)
+    if held is None:
+        return False  # acks without a stream
+    return held.link <= meta.read_counter(tx, "links")
+
+
+def _damaged_requests(tx: Tx) -> list[tuple[bytes, int]]:
+    return [
+        (request_id, peer_no)
+        for request_id, peer_no, body in history_requests.requests(tx)
+        if (request := inbound.read_request(body)) is None or request.id != request_id
+    ]

@@ -1,0 +1,199 @@
+"""Replace a damaged database file with a rebuilt one. A kill at any point loses nothing.
+
+The damaged files are copied into the home first. The new database is built as `NAME.rebuilding` and renamed to
+`NAME.rebuilt` when complete. The old database is removed before its WAL, so that it is never opened without it.
+"""
+
+from __future__ import annotations
+
+import errno
+import io
+import os
+import secrets
+import shutil
+import tempfile
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import BinaryIO, Final
+
+from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
+from meshnode.features.integrity.page_reader import Pages
+from meshnode.features.integrity.salvage import Rebuilder, SalvageReport
+from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
+from meshnode.home.default_path import DATABASE
+from meshnode.home.directory import INCARNATION_BYTES, Home
+from meshnode.model.site import SiteKey
+from meshnode.runtime.storage import environment
+from meshnode.store.sqlite.connection import connect
+from meshnode.store.sqlite.database import Database
+from meshnode.store.tables.manifest import Manifest
+from meshnode.util.private_files import sync_folder
+
+_SUFFIXES: Final = ("", "-wal", "-shm", "-journal")
+_LOCK_OFFSET, _LOCK_BYTES = 0x40000000, 512  # the range that SQLite locks
+_BLOCK_BYTES: Final = 4096
+
+
+def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[int], None]) -> SalvageReport:
+    """Rebuild the database of a locked home. This process must have no connection to it.
+
+    Raises BusyError if another program has the database open, and StoreError if it cannot be rebuilt.
+    """
+    path = home.database_path.resolve()
+    if not path.parent.is_dir():
+        raise StoreError(f"the folder of the database {path} is missing: mount or create it, then repair again")
+    if not path.exists() and (home.path / DATABASE).exists():
+        raise StoreError(f"{path} is missing, but the home has a database: remove `database` from config.toml")
+    try:
+        with ExitStack() as stack:
+            old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
+            if old is not None:
+                _lock(old, path)
+            kept = Path(tempfile.mkdtemp(prefix=time.strftime("damaged-%Y%m%d-"), dir=home.path))
+            try:
+                _keep(old, path, kept)
+                report = _build(home, key, manifest, kept / path.name, progress)
+            except BaseException:
+                shutil.rmtree(kept)  # the original is untouched
+                raise
+            _install(old, path)
+        if any(kept.iterdir()):
+            report.summary += f"; the damaged files are kept in {kept}"
+        else:
+            kept.rmdir()
+    except OSError as error:
+        raise StoreError(f"cannot rebuild the database {path}: {reason_of(error)}") from error
+    return report
+
+
+def rescue_unlinked(database: Database) -> bool:
+    """Copy a database that was deleted while open, and stop writing; return whether there is a copy to `relink`."""
+    if database.path.exists():
+        return False
+    copy = _sibling(database.path, ".rescued")
+    _remove(copy)
+    create_private(copy)
+    try:
+        database.copy_into(copy)
+    except DamagedError:
+        _remove(copy)
+        return False
+    with database.snapshot() as tx:
+        tx.execute("PRAGMA query_only = ON")  # the copy would not have a later write
+    return True
+
+
+def relink(path: Path) -> None:
+    """Move the copy that `rescue_unlinked` made into place."""
+    _remove(path)
+    _sibling(path, ".rescued").replace(path)
+    sync_folder(path.parent)
+
+
+def _sibling(path: Path, suffix: str) -> Path:
+    return path.with_name(path.name + suffix)
+
+
+def _remove(path: Path) -> None:
+    for suffix in _SUFFIXES:
+        _sibling(path, suffix).unlink(missing_ok=True)
+        sync_folder(path.parent)
+
+
+def _lock(file: BinaryIO, path: Path) -> None:
+    """Exclude other SQLite connections, which would go on writing to the replaced file."""
+    if os.name != "posix":
+        return  # Windows refuses to remove an open file
+    import fcntl
+
+    try:
+        fcntl.lockf(file, fcntl.LOCK_EX | fcntl.LOCK_NB, _LOCK_BYTES, _LOCK_OFFSET)
+    except OSError as error:
+        raise BusyError(
+            f"another program has the database {path} open: close it, then run `meshnode check --repair` again"
+        ) from error
+
+
+def _keep(old: BinaryIO | None, path: Path, folder: Path) -> None:
+    if old is not None:
+        _copy(old, folder / path.name)  # closing a second descriptor would drop the lock
+    for journal in filter(Path.exists, (_sibling(path, "-wal"), _sibling(path, "-journal"))):
+        with journal.open("rb", buffering=0) as file:
+            _copy(file, folder / journal.name)
+    sync_folder(folder)
+    sync_folder(folder.parent)
+
+
+def _copy(source: BinaryIO, path: Path) -> None:
+    """Copy a file, with zeros in place of blocks that the disk cannot read."""
+    create_private(path)
+    with path.open("wb") as target:
+        for offset in range(0, source.seek(0, os.SEEK_END), _BLOCK_BYTES):
+            source.seek(offset)
+            try:
+                block = source.read(_BLOCK_BYTES)
+            except OSError as error:
+                if error.errno != errno.EIO:
+                    raise
+                block = bytes(_BLOCK_BYTES)
+            target.write(block)
+        target.flush()
+        os.fsync(target.fileno())
+
+
+def _reading(path: Path) -> BinaryIO:
+    return path.open("rb") if path.exists() else io.BytesIO()
+
+
+def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: Callable[[int], None]) -> SalvageReport:
+    path = home.database_path.resolve()
+    draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
+    with _reading(copy) as old, _reading(_sibling(copy, "-wal")) as wal:
+        pages = Pages.detect(old, wal, key.database_key())
+        if ready.exists() and not (path.exists() and ("table", "meshnode_meta") in Salvage(pages, ()).schema):
+            return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
+        pragmas = pages.pragmas() or manifest.pragmas
+        pages.encoding = str(pragmas.get("encoding", pages.encoding))
+        file = encrypted_file(draft, key) if pages.key or manifest.encrypted else DatabaseFile(draft)
+        rebuilder = Rebuilder(Salvage(pages, manifest.schema), manifest, environment(file), key, progress)
+        try:
+            _create(file, pragmas)
+            with closing(file.writer()) as database:
+                report = rebuilder.build(database, home.incarnation() or secrets.token_bytes(INCARNATION_BYTES))
+                database.empty_wal()
+            draft.replace(ready)
+        finally:
+            _remove(draft)
+    return report
+
+
+def _create(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:
+    _remove(file.path)
+    create_private(file.path)
+    try:
+        with closing(connect(file.sqlite, str(file.path), file.key, isolation_level=None)) as connection:
+            for name, value in pragmas.items():
+                connection.execute(f"PRAGMA {name} = {value!r}")
+            connection.executescript("CREATE TABLE first (x); DROP TABLE first")  # makes the encoding permanent
+    except file.sqlite.Error as error:
+        raise StoreError(f"cannot create the database {file.path}: {error}") from error
+
+
+def _install(old: BinaryIO | None, path: Path) -> None:
+    ready = _sibling(path, ".rebuilt")
+    if old is not None:
+        shutil.copymode(path, ready)
+        if os.name == "posix":
+            with suppress(PermissionError):
+                os.chown(ready, path.stat().st_uid, path.stat().st_gid)
+        else:
+            old.close()
+    _remove(path)
+    if old is not None and not old.closed and not os.fstat(old.fileno()).st_nlink:
+        old.seek(0)
+        old.write(bytes(_BLOCK_BYTES))  # a program waiting for the lock must fail, not write to the unlinked file
+    ready.replace(path)
+    sync_folder(path.parent)

@@ -1,0 +1,88 @@
+"""Recreate this device's lost events from the rows that they wrote.
+
+Encoding and signing are deterministic, and a row's clocks contain the ids of its events. An event with a matching id is
+therefore the original, byte for byte, and does not reuse an HLC.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import NamedTuple
+
+from meshnode.engine.apply.commit import Batch
+from meshnode.engine.apply.rematerialize import Restater, Shown
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.signature_verification import Verified
+from meshnode.errors import CorruptStateError, MeshError
+from meshnode.features.adoption.unsigned_changes import key_of
+from meshnode.merge.rows import RowState
+from meshnode.model.event import Event, KeyValue, author_event
+from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
+from meshnode.model.scope import Scope
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import row_states
+
+
+class Row(NamedTuple):
+    """A row's clocks, and its values if the table has it."""
+
+    entry: TableEntry
+    key: Mapping[str, KeyValue]
+    state: RowState
+    shown: Shown | None
+
+
+def ranks_of(state: RowState) -> list[Rank]:
+    """Return the ranks of the events that a row depends on."""
+    return sorted({rank for rank in (state.tombstone, state.upsert, *state.columns.values()) if rank is not None})
+
+
+def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
+    """Return the event of this rank, or None if it is another device's or the row no longer has all its values."""
+    if context.key is None or split_clock(rank)[2] != context.site:
+        return None
+    values = {name: value for name, (value, _) in (row.shown or {}).items() if row.state.columns.get(name) == rank}
+    booleans = {name: bool(value) if value in (0, 1) else value for name, value in values.items()}
+    for columns in (None,) if rank == row.state.tombstone else (values, booleans):
+        with suppress(MeshError):
+            event = author_event(
+                context.key,
+                context.mesh_id,
+                schema=row.entry.schema,
+                table=row.entry.name,
+                row_key=row.key,
+                columns=columns,
+                hlc=hlc_of_rank(rank),
+            )
+            if event.rank == rank:
+                return event
+    return None
+
+
+def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:
+    """Ingest verified events without writing to the replicated tables."""
+    verified = [Verified(event, context.generation) for event in events]
+    Batch(context, tx, author_stream=False, scope=Scope(), peer=None, seen=True).run(verified)
+
+
+def restore_own_events(context: Context, keys: Sequence[tuple[int, bytes]]) -> None:
+    """Put the lost own events of these rows back into the log; rows are given by table number and key bytes."""
+    with context.transaction() as tx:
+        found = filter(None, (_load(context, tx, *key) for key in dict.fromkeys(keys)))
+        events = [event for row in found for rank in ranks_of(row.state) if (event := reconstruct(context, row, rank))]
+        replay(context, tx, sorted(events, key=lambda event: event.rank))
+
+
+def _load(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> Row | None:
+    entry = context.tables.numbered(tx, table_no)
+    destination = context.destination(tx, entry)
+    if destination is None or (key := key_of(destination, key_bytes)) is None:
+        return None
+    try:
+        state, withheld = row_states.load(tx, table_no, [key_bytes])[key_bytes]
+    except (KeyError, CorruptStateError):
+        return None
+    shown = Restater(context, tx, entry, destination).shown([key[column.name] for column in destination.key])
+    return None if withheld else Row(entry, key, state, shown)

@@ -1,0 +1,140 @@
+"""`check --repair`: repair in place where possible, and rebuild the database otherwise."""
+
+from __future__ import annotations
+
+from collections.abc import Awaitable, Callable
+from contextlib import AbstractAsyncContextManager, closing
+
+from msgspec.structs import replace
+
+from meshnode.api.views.common import CheckReport, DifferenceView
+from meshnode.errors import CorruptStateError, DamagedError, UsageError
+from meshnode.features.integrity.check_file import check_file
+from meshnode.features.integrity.check_state import UNREADABLE, state_faults
+from meshnode.features.integrity.database_rebuild import rebuild, relink, rescue_unlinked
+from meshnode.features.integrity.findings import Findings
+from meshnode.features.integrity.salvage import SalvageReport
+from meshnode.features.integrity.service import NOT_SALVAGED
+from meshnode.features.pairing.invite_format import parse_invite_untrusted
+from meshnode.home.database_file import database_of
+from meshnode.home.directory import Home
+from meshnode.home.manifest_file import ManifestFile
+from meshnode.home.move_marker import refuse_moved
+from meshnode.model.site import SiteKey
+from meshnode.node.local import open_local
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.manifest import Manifest
+from meshnode.util.tasks import to_the_end
+
+_PAIRING_TIMEOUT_S = 60.0
+
+
+async def repair_home(
+    home: Home, *, invite: str = "", progress: Callable[[int], None] = lambda _events: None
+) -> CheckReport:
+    """Repair a locked home whose node is stopped. `invite` supplies the membership if the home has lost it."""
+    refuse_moved(home)
+    key = home.site_key()
+
+    async def in_place() -> CheckReport:
+        async with open_local(home, writing=True) as node:
+            return await node.check(repair=True)
+
+    async def replace_file() -> SalvageReport:
+        manifest = _load_manifest(home, key)
+        if invite:
+            manifest = await _rejoin(home, key, manifest, invite)
+        return await to_the_end(lambda: rebuild(home, key, manifest, progress))
+
+    return await _repair(home, key, in_place, replace_file)
+
+
+async def repair_running(
+    home: Home,
+    storage: Storage,
+    in_place: Callable[[], Awaitable[CheckReport]],
+    suspended: Callable[[], AbstractAsyncContextManager[None]],
+) -> CheckReport:
+    """Repair the home of a running node, which is `suspended` while its file is replaced."""
+    key = storage.engine.context.key
+    assert key is not None
+
+    async def replace_file() -> SalvageReport:
+        rescued = await storage.write(lambda engine: rescue_unlinked(engine.context.db))
+        async with suspended():
+            if rescued:
+                await to_the_end(lambda: relink(storage.file.path))
+            return await to_the_end(lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None))
+
+    return await _repair(home, key, in_place, replace_file)
+
+
+async def _repair(
+    home: Home,
+    key: SiteKey,
+    in_place: Callable[[], Awaitable[CheckReport]],
+    replace_file: Callable[[], Awaitable[SalvageReport]],
+) -> CheckReport:
+    """Run `in_place`, preceded by `replace_file` if the damage requires it."""
+    try:
+        if not await to_the_end(lambda: _needs_rebuild(home, key)):
+            return await in_place()
+    except (DamagedError, CorruptStateError):
+        pass
+    salvaged = await replace_file()
+    report = await in_place()
+    notes = [DifferenceView(table="", where="database file", what=f"rebuilt: {salvaged.summary}")]
+    notes += [DifferenceView(table="", where=NOT_SALVAGED, what=loss) for loss in salvaged.losses]
+    return replace(report, mended=report.mended + 1, mendings=[*notes, *report.mendings])
+
+
+def _load_manifest(home: Home, key: SiteKey) -> Manifest:
+    """Return the home's manifest, or an empty one."""
+    return ManifestFile(home.manifest_path).load(key) or Manifest()
+
+
+def _needs_rebuild(home: Home, key: SiteKey) -> bool:
+    """Examine the database read-only, because writing to a damaged file spreads the damage."""
+    path = home.database_path
+    if not path.exists() or not path.stat().st_size:
+        return True  # SQLite would delete the WAL of an empty file
+    file, findings = database_of(home, key), Findings()
+    try:
+        with closing(file.reader()) as reader, reader.snapshot() as tx:
+            found = migrations.format_of(tx)
+            if found > migrations.FORMAT or (found and _is_foreign(tx, key)):
+                return False  # opening it gives the right error
+            check_file(tx, file.sqlite, findings)
+            if findings.needs_rebuild or found <= 0 or meta.read(tx, meta.SITE) != key.site:
+                return True
+            return found == migrations.FORMAT and bool(state_faults(tx, file.sqlite))
+    except UNREADABLE:
+        return True
+
+
+def _is_foreign(tx: Tx, key: SiteKey) -> bool:
+    """Return whether the file belongs to another device or to an attached application."""
+    site = meta.read(tx, meta.SITE)
+    if meta.read(tx, meta.PROJECTION) is not None:
+        return True
+    return site != key.site and bool(tx.execute("SELECT 1 FROM meshnode_keyring WHERE site = ?", (site,)).fetchall())
+
+
+async def _rejoin(home: Home, key: SiteKey, manifest: Manifest, text: str) -> Manifest:
+    """Pair again under the existing site key, to fetch the membership records."""
+    from meshnode.features.pairing.invite_join import pair  # loads QUIC
+
+    invite = parse_invite_untrusted(text)
+    if manifest.mesh_id not in (b"", invite.mesh_id):
+        raise UsageError("the invite is for another mesh: run `meshnode invite` on a member of this device's mesh")
+    joined, address = await pair(invite, key, home.config, home.config.name, _PAIRING_TIMEOUT_S, lambda _text: None)
+    addresses = [{"site": invite.site, "address": address, "last_ok_ms": wall_ms()}]
+    return replace(
+        manifest,
+        mesh_id=invite.mesh_id,
+        founder=invite.founder,
+        records=[*manifest.records, *joined.records],
+        rows={"meshnode_addresses": addresses} | manifest.rows,
+    )

@@ -1,0 +1,271 @@
+"""Build a new database for the same device from a damaged one and the manifest.
+
+Signed records and events are verified again. The application's tables and the owner's settings are copied. Delivery
+state is dropped, so every stream restarts and peers resend whatever is missing.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from itertools import chain
+from typing import Any, Final
+
+from meshnode.engine.core.context import Context
+from meshnode.engine.core.environment import Environment
+from meshnode.engine.core.publish_guard import TWIN
+from meshnode.engine.delivery.incarnation import RESUMED
+from meshnode.engine.members.membership import add_records, load_membership
+from meshnode.errors import StoreError
+from meshnode.features.adoption import table_transfer
+from meshnode.features.integrity.check_conflicts import is_intact
+from meshnode.features.integrity.check_state import UNREADABLE, mistyped
+from meshnode.features.integrity.repair import MENDED
+from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
+from meshnode.features.integrity.salvage_tables import TableCopier
+from meshnode.model.formatting import counted_text
+from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank
+from meshnode.model.policy import TableClass
+from meshnode.model.site import SiteKey
+from meshnode.runtime.engine import Engine
+from meshnode.store.delivery import bundles, policies
+from meshnode.store.log import event_log, relay_positions, removed_ranges, replay_bounds
+from meshnode.store.log.notices import NoticeBook
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Database, Tx
+from meshnode.store.sqlite.u64 import from_sql
+from meshnode.store.tables import capture_triggers, catalog, shapes
+from meshnode.store.tables.manifest import Manifest
+
+# The values of `meshnode_meta` that are carried over, each with the reader that validates it.
+_KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
+    meta.CLOCK: meta.read_clock,
+    meta.INCARNATION: lambda tx: meta.read_bytes(tx, meta.INCARNATION),
+    meta.STRIDE: meta.read_stride,
+    "policy": policies.read,
+    TWIN: lambda _tx: None,
+    table_transfer.JOURNAL: lambda _tx: None,
+}
+_NO_MEMBERSHIP: Final = (
+    "neither the database nor the home has a readable copy of this device's membership, so nothing was changed: run "
+    "`meshnode invite` on another device and `meshnode check --repair --rejoin` here, or use `meshnode restore FILE`"
+)
+
+
+@dataclass(slots=True)
+class SalvageReport:
+    """What a rebuild recovered, and what it could not."""
+
+    summary: str = ""
+    losses: list[str] = field(default_factory=list)
+
+
+class Rebuilder:
+    """One rebuild. `progress` is called with the number of events verified so far."""
+
+    def __init__(
+        self,
+        source: Salvage,
+        manifest: Manifest,
+        env: Environment,
+        key: SiteKey,
+        progress: Callable[[int], None] = lambda _events: None,
+    ) -> None:
+        self._source, self._manifest, self._env, self._key, self._progress = source, manifest, env, key, progress
+        self._copier = TableCopier(source, manifest.schema, env.sqlite)
+        self._report = SalvageReport()
+
+    def build(self, database: Database, incarnation: bytes) -> SalvageReport:
+        """Fill an empty database; `incarnation` is used if the stored one is lost. Raises StoreError."""
+        with database.transaction() as tx:
+            migrations.migrate(tx)
+            self._restore_meta(tx, incarnation)
+            self._restore_settings(tx)
+        context = Context(database, self._env, self._key, load_membership)
+        with context.transaction() as tx:
+            self._restore_records(context, tx)  # first: records decide which events are acceptable
+            copied = self._copier.copy_tables(tx)
+            self._report.losses += self._copier.create_all(tx, "index") + self._copier.create_all(tx, "view")
+        with context.transaction() as tx:
+            self._restore_log(context, tx)
+            self._restore_tables(context, tx, copied)
+            self._restore_capture(context, tx)
+            self._restore_conflicts(context, tx)
+        engine = Engine.open(database, self._env, self._key)
+        while engine.follow_schema():  # signs captured writes, then writes lost rows from the log
+            pass
+        engine.context.transact(lambda tx: self._finish(engine.context, tx))
+        return self._report
+
+    def _restore_meta(self, tx: Tx, incarnation: bytes) -> None:
+        stored: dict[str, Any] = {}
+        for row in self._source.rows(tx, "meshnode_meta", verified=True):
+            stored.setdefault(row["name"], row.get("value"))
+        for name, known in ((meta.MESH_ID, self._manifest.mesh_id), (meta.FOUNDER, self._manifest.founder)):
+            value = known or stored.get(name)
+            if type(value) is not bytes:
+                raise StoreError(_NO_MEMBERSHIP)
+            meta.write(tx, name, value)
+        meta.write(tx, meta.SITE, self._key.site)
+        meta.write(tx, meta.INCARNATION, incarnation)
+        meta.write(tx, RESUMED, 1)  # every peer is asked for this device's own events
+        for name, validate in _KEPT_META.items():
+            with suppress(*UNREADABLE), tx.savepoint():
+                meta.write(tx, name, stored[name])
+                validate(tx)
+        meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))
+        # Skip past every position that a subscriber may hold, so that it reloads instead of missing changes.
+        meta.write(tx, meta.NEXT_CHANGE, self._env.wall_ms() * 1000 + 1)
+
+    def _copy_settings(self, tx: Tx, table: str) -> None:
+        """Copy the readable rows of a settings table, and fill its gaps from the manifest."""
+        for row in self._source.rows(tx, table):
+            # Horizons and schema state are restored after the replay.
+            kept = {name: row[name] for name in row if not name.startswith(("horizon", "shape", "progress"))}
+            if not insert(tx, self._env.sqlite, table, kept):
+                self._source.damaged.add(table)
+        if tx.execute(f"DELETE FROM {table} WHERE {mistyped(tx, table)}").rowcount:  # noqa: S608
+            self._source.damaged.add(table)
+        for row in self._manifest.rows.get(table, ()):
+            if table == "meshnode_tables":  # a garbled name would make a private table look like a new, shared one
+                sql = "UPDATE OR IGNORE meshnode_tables SET schema = ?, name = ? WHERE no = ?"
+                tx.execute(sql, (row["schema"], row["name"], row["no"]))
+            insert(tx, self._env.sqlite, table, row)
+
+    def _restore_settings(self, tx: Tx) -> None:
+        for table in ("meshnode_tables", "meshnode_forgotten", "meshnode_addresses", "meshnode_adopted"):
+            self._copy_settings(tx, table)
+        tx.execute(
+            "DELETE FROM meshnode_adopted WHERE table_no NOT IN (SELECT no FROM meshnode_tables WHERE registered)"
+        )
+        if self._is_lost("meshnode_forgotten"):
+            self._lose("the list of forgotten rows: peers may resend them; erase them again with `meshnode forget`")
+        if SCHEMA in self._source.damaged and not self._manifest.schema:
+            self._lose("table definitions may be missing: add them again with `meshnode table add`")
+        if self._is_lost("meshnode_adopted"):
+            self._lose("the list of adopted tables: if there were any, run `meshnode adopt` again")
+
+    def _restore_records(self, context: Context, tx: Tx) -> None:
+        stored = (row.get("record") for row in self._source.rows(tx, "meshnode_records", verified=True))
+        records = [data for data in chain(self._manifest.records, stored) if type(data) is bytes]
+        add_records(context, tx, records, peer=None)
+        if context.site not in context.membership.by_site:
+            raise StoreError(_NO_MEMBERSHIP)
+
+    def _restore_log(self, context: Context, tx: Tx) -> None:
+        # Positions restart. One empty position per reason tells `check` and `verify` that history was removed.
+        reasons = {row.get("why") for row in self._source.rows(tx, "meshnode_removed")}
+        for why in (removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.FORGOTTEN):
+            if why in reasons:
+                removed_ranges.record(tx, [context.take_position()], why)
+        known = {entry.text for entry in context.tables.known(tx)}
+        self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
+        context.notices = NoticeBook()  # the replay only repeats old notices
+        relay_positions.note(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
+        bundles.may_be_out(tx, context.next_position - 1)
+        replay_bounds.note(tx, context.sites.number(tx, context.site), context.clock)
+        for entry in context.tables.known(tx):
+            if entry.text not in known and self._is_lost("meshnode_tables"):
+                context.tables.set_class(tx, entry, TableClass.PRIVATE)
+                self._lose(
+                    f"the settings of table {entry.text!r}: it stays private until you run `meshnode table add` and "
+                    "`meshnode table class` for it"
+                )
+
+    def _describe_log(self, tally: LogTally) -> None:
+        self._report.summary = f"salvaged {counted_text(tally.read, 'event')}"
+        if tally.reconstructed:
+            self._report.summary += f" and reconstructed {tally.reconstructed:,} more from their rows"
+        if "meshnode_log" in self._source.damaged:
+            self._lose(
+                "events in the unreadable part of the log: peers resend those they have once the node runs; a write "
+                "that never left this device is lost unless its row survived"
+            )
+        if tally.own_missing:
+            self._lose(
+                f"{counted_text(tally.own_missing, 'event')} of this device whose rows survived: if `meshnode check` "
+                "still lists those rows after syncing, write them again"
+            )
+
+    def _restore_tables(self, context: Context, tx: Tx, copied: dict[str, int]) -> None:
+        entries = {entry.no: entry for entry in context.tables.known(tx)}
+        for row in self._source.rows(tx, "meshnode_tables"):
+            with suppress(*UNREADABLE):
+                entry = entries[row["no"]]
+                horizon = Hlc(from_sql(row["horizon_physical"]), from_sql(row["horizon_logical"]))
+                if self._source.damaged.isdisjoint((entry.text, "meshnode_rows")):
+                    context.tables.set_horizon(tx, entry, horizon)
+                elif horizon != ZERO:
+                    self._lose(f"the horizon of table {entry.text!r}: after syncing, run `meshnode evict` again")
+                self._restore_shape(tx, row, context.next_position)
+        replicated = {
+            entry.text for entry in entries.values() if entry.registered and context.policy.days(entry.table_class)
+        }
+        for table in sorted((copied.keys() & self._source.damaged) - replicated):
+            self._lose(
+                f"table {table!r} is damaged and no peer has a copy: {counted_text(copied[table], 'row')} could be "
+                "read, and others may be missing"
+            )
+
+    def _restore_shape(self, tx: Tx, row: dict[str, Any], top: int) -> None:
+        """Carry over an unfinished schema change."""
+        with tx.savepoint():
+            sql = "UPDATE meshnode_tables SET shape = ?, progress = ? WHERE no = ?"
+            tx.execute(sql, (row["shape"], row["progress"], row["no"]))
+            if progress := shapes.read(tx, row["no"])[1]:
+                shapes.write_progress(tx, row["no"], progress._replace(top=top))
+
+    def _restore_capture(self, context: Context, tx: Tx) -> None:
+        if not context.adopted:
+            return
+        for entry in context.tables.registered(tx):
+            if entry.no in context.adopted and (destination := context.destination(tx, entry)) is not None:
+                capture_triggers.watch(tx, destination)
+        for row in self._source.rows(tx, "meshnode_captured"):
+            if not insert(tx, self._env.sqlite, "meshnode_captured", row):
+                self._source.damaged.add("meshnode_captured")
+        tx.execute(f"DELETE FROM meshnode_captured WHERE {mistyped(tx, 'meshnode_captured')}")  # noqa: S608
+        if {"meshnode_log", "meshnode_rows"} <= self._source.damaged:
+            # Rows without clocks would be signed as new writes, and would overwrite later edits by other devices.
+            self._lose("unsigned SQL writes: `meshnode check` counts the rows that have no event after syncing")
+            return
+        lost = "meshnode_captured" in self._source.damaged
+        if lost:
+            self._lose("the queue of unsigned SQL writes: rows deleted while the node was stopped may reappear")
+        for table_no, place in context.adopted.items():
+            watched = ("trigger", f"{capture_triggers.PREFIX}{table_no}_insert") in self._source.schema
+            if lost or place is not None or not watched:
+                capture_triggers.adopt(tx, table_no, capture_triggers.BEGINNING)
+
+    def _restore_conflicts(self, context: Context, tx: Tx) -> None:
+        own, kept = context.sites.number(tx, context.site), 0
+        tx.execute("DELETE FROM meshnode_conflicts")
+        for row in self._source.rows(tx, "meshnode_conflicts"):
+            try:
+                with tx.savepoint():
+                    row["position"] = event_log.position_of(tx, own, hlc_of_rank(row["ours"]), row["ours"][32:]) or 1
+                    row["their_no"] = context.sites.find(tx, row["theirs"][16:32])
+                    if not (insert(tx, self._env.sqlite, "meshnode_conflicts", row) and is_intact(tx, row["id"])):
+                        raise ValueError("damaged conflict")
+                    kept = max(kept, row["change"])
+            except UNREADABLE:
+                self._source.damaged.add("meshnode_conflicts")
+        meta.write(tx, meta.NEXT_CONFLICT_CHANGE, kept + 1)
+        if "meshnode_conflicts" in self._source.damaged:
+            self._lose("entries of the conflict ledger may be missing; the other author of each still has it")
+
+    def _finish(self, context: Context, tx: Tx) -> None:
+        # Triggers come last: they already fired when the restored rows were first written.
+        self._report.losses += self._copier.create_all(tx, "trigger")
+        catalog.write_seen(tx, catalog.read_now(tx))
+        tx.execute("DELETE FROM meshnode_changes")
+        losses = "".join(f". Not salvaged: {each}" for each in self._report.losses)
+        context.surface(tx, MENDED, context.site, f"the database was rebuilt: {self._report.summary}{losses}")
+
+    def _is_lost(self, table: str) -> bool:
+        return table in self._source.damaged and table not in self._manifest.rows
+
+    def _lose(self, text: str) -> None:
+        self._report.losses.append(text)

@@ -1,0 +1,115 @@
+"""Recover the event log and the row clocks of a damaged database."""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from dataclasses import dataclass
+
+from meshnode.engine.apply.rematerialize import Restater
+from meshnode.engine.core.context import Context
+from meshnode.errors import EnvelopeError
+from meshnode.features.adoption.unsigned_changes import key_of
+from meshnode.features.integrity.check_state import UNREADABLE
+from meshnode.features.integrity.reconstruct import Row, ranks_of, reconstruct, replay
+from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.limits import BATCH_EVENTS, MIB
+from meshnode.model.event import Event, open_event_untrusted
+from meshnode.model.hlc import Rank, split_clock
+from meshnode.store.log import event_log, held
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import row_states
+
+_BATCH_BYTES = 4 * MIB
+
+
+@dataclass(slots=True)
+class LogTally:
+    """Event counts for the repair report."""
+
+    read: int = 0
+    reconstructed: int = 0
+    own_missing: int = 0  # own events that a row depends on and that could not be recovered
+
+
+class LogSalvage:
+    """Replays the verified events through the ingest pipeline, in HLC order, without writing to replicated tables."""
+
+    def __init__(self, context: Context, tx: Tx, source: Salvage, progress: Callable[[int], None]) -> None:
+        self._context, self._tx, self._source, self._progress = context, tx, source, progress
+        self._tally = LogTally()
+
+    def run(self) -> LogTally:
+        """Fill the log and the row clocks."""
+        self._tx.execute("CREATE TEMP TABLE meshnode_salvaged (rank BLOB PRIMARY KEY, event BLOB)")
+        self._read_events()
+        for row, _ in self._rows():
+            self._reconstruct_own(row)
+        self._replay()
+        self._tx.execute("DROP TABLE temp.meshnode_salvaged")
+        for row, stored in self._rows():
+            # Stored clocks also cover evicted and lost events. Without their values they would block the refetch.
+            if row.shown is not None or not row.state.exists or row.entry.text not in self._source.damaged:
+                row_states.save(self._tx, [stored])
+        return self._tally
+
+    def _read_events(self) -> None:
+        context = self._context
+        for row in self._source.rows(self._tx, "meshnode_log", verified=True):
+            data = row["event"] if isinstance(row.get("event"), bytes) else b""
+            try:
+                event = open_event_untrusted(bytes(data), mesh_id=context.mesh_id, key_of=context.membership.key_of)
+            except EnvelopeError:
+                self._source.damaged.add("meshnode_log")
+                continue
+            self._tally.read += self._stage(event)
+            self._progress(self._tally.read)
+
+    def _stage(self, event: Event) -> bool:
+        sql = "INSERT OR IGNORE INTO meshnode_salvaged VALUES (?, ?)"
+        return bool(self._tx.execute(sql, (event.rank, event.data)).rowcount)
+
+    def _rows(self) -> Iterator[tuple[Row, row_states.StoredRow]]:
+        context, tx = self._context, self._tx
+        tables = {
+            destination.no: (entry, destination, Restater(context, tx, entry, destination))
+            for entry in context.tables.registered(tx)
+            if (destination := context.destination(tx, entry)) is not None
+        }
+        for row in self._source.rows(tx, "meshnode_rows"):
+            if row["table_no"] not in tables:
+                continue
+            entry, destination, restater = tables[row["table_no"]]
+            try:
+                key, state = key_of(destination, row["key"]), row_states.unpack_state(row["state"])
+                stored = (destination.no, row["key"], row["state"], row["reason"])
+                plausible = all(self._is_plausible(rank) for rank in ranks_of(state))
+            except UNREADABLE:
+                self._source.damaged.add("meshnode_rows")
+                continue
+            if key is not None and plausible and not held.is_forgotten(tx, destination.no, row["key"]):
+                yield Row(entry, key, state, restater.shown([key[each.name] for each in destination.key])), stored
+
+    def _is_plausible(self, rank: Rank) -> bool:
+        return self._context.membership.key_of(split_clock(rank)[2]) is not None
+
+    def _reconstruct_own(self, row: Row) -> None:
+        for rank in ranks_of(row.state):
+            if split_clock(rank)[2] != self._context.site or "meshnode_log" not in self._source.damaged:
+                continue
+            if self._tx.execute("SELECT 1 FROM meshnode_salvaged WHERE rank = ?", (rank,)).fetchall():
+                continue
+            if event := reconstruct(self._context, row, rank):
+                self._tally.reconstructed += self._stage(event)
+            else:
+                self._tally.own_missing += 1
+
+    def _replay(self) -> None:
+        batch: list[Event] = []
+        size = 0
+        for (data,) in self._tx.execute("SELECT event FROM meshnode_salvaged ORDER BY rank"):
+            batch.append(event_log.parse(data))
+            size += len(data)
+            if len(batch) == BATCH_EVENTS or size >= _BATCH_BYTES:
+                replay(self._context, self._tx, batch)
+                batch, size = [], 0
+        replay(self._context, self._tx, batch)

@@ -1,0 +1,154 @@
+"""Recover the schema and the rows of a damaged database from its pages."""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from dataclasses import dataclass, field
+from types import ModuleType
+from typing import Any, Final
+
+from meshnode.features.integrity.page_reader import Cell, Pages
+from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.tables.definition import quote
+from meshnode.store.tables.manifest import SchemaObject, is_schema_object
+from meshnode.store.tables.table_writer import is_row_level
+
+SCHEMA: Final = "sqlite_master"
+_ROWID_NAMES: Final = ("_rowid_", "rowid", "oid")
+_WITHOUT_ROWID: Final = re.compile(r"\bWITHOUT\s+ROWID\b[^)]*\Z", re.IGNORECASE)
+_VIRTUAL_COLUMN: Final = 2  # `hidden` in PRAGMA table_xinfo
+
+
+@dataclass(slots=True)
+class _Tree:
+    has_rowids: bool
+    pages: list[int] = field(default_factory=list)
+    broken: bool = False
+
+
+class Salvage:
+    """The readable content of a damaged file. `known` is a copy of its schema, used where the file's is unreadable."""
+
+    def __init__(self, pages: Pages, known: Sequence[SchemaObject]) -> None:
+        self.pages = pages
+        self.damaged: set[str] = set()  # tables read so far that may have lost rows
+        self._reached: set[int] = set()
+        self._free = pages.free()
+        self._trees = {SCHEMA: self._walk(1, has_rowids=True)}
+        self.schema = self._read_schema(known)
+        for each in self.schema.values():
+            if each.root:
+                has_rowids = each.type == "table" and not _WITHOUT_ROWID.search(each.sql or "")
+                self._trees[each.name] = self._walk(each.root, has_rowids=has_rowids)
+        if ("table", "meshnode_meta") not in self.schema:  # an empty file has taken the database's place
+            self.schema = {(each.type, each.name): each for each in known} | self.schema
+
+    def rows(self, tx: Tx, table: str, *, verified: bool = False) -> Iterator[dict[str, Any]]:
+        """Yield the readable rows of a table, which must exist in `tx` with the same columns.
+
+        A lost interior page orphans the pages below it. Their rows are included if they can only belong to this table,
+        or if they will be `verified` by the caller.
+        """
+        names, rowid = _layout(tx, table)
+        tree = self._trees.get(table, _Tree(rowid is not None, broken=True))
+        for cell in self._cells(table, tree.pages):
+            if len(cell.values) > len(names):
+                self.damaged.add(table)
+            else:  # a row that predates ADD COLUMN is shorter
+                yield _named(cell, names, rowid)
+        if tree.broken:
+            self.damaged.add(table)
+        certain = tree.broken and self._owns_orphans(tree)
+        if certain or verified:
+            for cell in self._cells(None, self._orphans(has_rowids=tree.has_rowids)):
+                if len(cell.values) == len(names) or (certain and len(cell.values) < len(names)):
+                    yield _named(cell, names, rowid)
+
+    def _read_schema(self, known: Sequence[SchemaObject]) -> dict[tuple[str, str], SchemaObject]:
+        cells = list(self._cells(SCHEMA, self._trees[SCHEMA].pages))
+        found = _objects(cells)
+        if self._trees[SCHEMA].broken or len(found) < len(cells) or SCHEMA in self.damaged:
+            self.damaged.add(SCHEMA)
+            found += [*known, *_objects(self._cells(None, self._orphans(has_rowids=True)))]
+        schema: dict[tuple[str, str], SchemaObject] = {}
+        for each in found:
+            schema.setdefault((each.type, each.name), each)
+        return schema
+
+    def _walk(self, root: int, *, has_rowids: bool) -> _Tree:
+        tree, stack = _Tree(has_rowids), [root]
+        while stack:
+            no = stack.pop()
+            page = None if no in self._reached else self.pages.tree_page(no)
+            if page is None or page.has_rowids != has_rowids:
+                tree.broken = True
+                continue
+            self._reached.add(no)
+            tree.pages.append(no)
+            stack += reversed(page.children)
+        return tree
+
+    def _orphans(self, *, has_rowids: bool) -> Iterator[int]:
+        for no in range(1, self.pages.count + 1):
+            if no not in self._reached and no not in (self._free or ()):
+                page = self.pages.tree_page(no)
+                if page is not None and page.has_rowids == has_rowids:
+                    yield no
+
+    def _owns_orphans(self, tree: _Tree) -> bool:
+        """Without the freelist, an orphaned page cannot be told from a page of deleted rows."""
+        broken = [each for each in self._trees.values() if each.broken and each.has_rowids == tree.has_rowids]
+        return len(broken) == 1 and broken[0] is tree and self._free is not None and SCHEMA not in self.damaged
+
+    def _cells(self, table: str | None, numbers: Iterable[int]) -> Iterator[Cell]:
+        for page in filter(None, map(self.pages.tree_page, numbers)):
+            for cell in self.pages.cells(page):
+                if cell is not None:
+                    yield cell
+                elif table is not None:
+                    self.damaged.add(table)
+
+
+def insert(tx: Tx, sqlite: ModuleType, table: str, row: Mapping[str, Any]) -> bool:
+    """Insert one salvaged row; return False if the table rejects it."""
+    places = ", ".join("CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?" for value in row.values())
+    sql = f"INSERT OR ABORT INTO main.{quote(table)} ({', '.join(map(quote, row))}) VALUES ({places})"  # noqa: S608
+    return not attempt(tx, sqlite, sql, list(row.values()))
+
+
+def attempt(tx: Tx, sqlite: ModuleType, sql: str, parameters: Sequence[Any] = ()) -> str:
+    """Run a statement and return why SQLite rejected it, or "". Errors of the disk are raised."""
+    try:
+        tx.execute(sql, parameters)
+    except (sqlite.ProgrammingError, sqlite.Warning, ValueError) as error:
+        return str(error)
+    except sqlite.Error as error:
+        if not is_row_level(error):
+            raise
+        return str(error)
+    return ""
+
+
+def _objects(cells: Iterable[Cell]) -> list[SchemaObject]:
+    return [SchemaObject(*cell.values) for cell in cells if is_schema_object(cell.values)]
+
+
+def _layout(tx: Tx, table: str) -> tuple[list[str | None], str | None]:
+    """Return the columns in storage order (None for a generated one), and the name of the rowid if there is one."""
+    columns = tx.execute("SELECT name, pk, hidden FROM pragma_table_xinfo(?)", (table,)).fetchall()
+    stored = {name: None if hidden else name for name, _, hidden in columns if hidden != _VIRTUAL_COLUMN}
+    if clustered := tx.execute("SELECT name FROM pragma_index_xinfo(?)", (table,)).fetchall():
+        return [stored[name] for (name,) in clustered], None
+    key = [name for name, pk, _ in columns if pk]
+    if key and not tx.execute("SELECT 1 FROM pragma_index_list(?) WHERE origin = 'pk'", (table,)).fetchall():
+        return list(stored.values()), key[0]
+    taken = {name.lower() for name, _, _ in columns}
+    return list(stored.values()), next((name for name in _ROWID_NAMES if name not in taken), None)
+
+
+def _named(cell: Cell, names: Sequence[str | None], rowid: str | None) -> dict[str, Any]:
+    row = {name: value for name, value in zip(names, cell.values, strict=False) if name is not None}
+    if rowid is not None:
+        row[rowid] = cell.rowid
+    return row

@@ -1,0 +1,1 @@
+"""Listing members, vouching, changing roles and retiring devices."""

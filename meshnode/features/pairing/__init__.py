@@ -1,0 +1,1 @@
+"""Adding a device by invite or by nearby pairing (profile §10)."""

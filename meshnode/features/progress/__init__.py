@@ -1,0 +1,1 @@
+"""Signed progress reports, which show how far indirectly connected members have synced."""

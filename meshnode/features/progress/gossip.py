@@ -1,0 +1,137 @@
+"""Decide when to sign a progress report and which reports each peer needs. No I/O.
+
+A node has one `Gossip` for all its connections. In each round, its driver runs `next_job` through
+`features.progress.report_jobs.update_reports`, passes the result to `finished`, and sends every peer its `frame_for`.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Container, Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from meshnode.codec import cose
+from meshnode.errors import CloseCode, ProtocolError
+from meshnode.limits import REPORT_BURST, REPORT_BYTES, REPORT_INTERVAL_MS, REPORT_QUEUE_BYTES, REPORT_SITES
+from meshnode.model.progress_report import (
+    CONTENT_TYPE,
+    NO_VERSION,
+    Arrival,
+    ReportJob,
+    ReportResult,
+    SignedReport,
+    Version,
+)
+from meshnode.wire.frames import Progress
+
+_SMALLEST_RELAYING_MESH: Final = 3
+
+
+@dataclass(slots=True)
+class _Peer:
+    has: dict[bytes, Version] = field(default_factory=dict)  # only members whose reports it can verify
+    announced: set[bytes] = field(default_factory=set)  # members that we have named to it
+
+
+class Gossip:
+    """The report exchange of one node. It can be dropped at any time, since the store holds the reports."""
+
+    def __init__(self, site: bytes) -> None:
+        self._site = site
+        self._peers: dict[bytes, _Peer] = {}
+        self._members: frozenset[bytes] = frozenset()
+        self._reports: Mapping[bytes, SignedReport] = {}
+        self._arrivals: dict[tuple[bytes, bytes], Arrival] = {}  # by peer and member
+        self._queued_bytes: Counter[bytes] = Counter()  # by peer
+        self._refreshed_at: int | None = None  # the store's commit count; None forces a refresh
+        self._bucket_full_ms = 0  # token bucket for signing
+        self.deferred = False  # a refresh is outstanding, so another round must follow
+
+    def connected(self, peer: bytes) -> None:
+        """Start over with a peer that agreed to the feature."""
+        self._peers[peer] = _Peer()
+        self._refreshed_at = None
+
+    def disconnected(self, peer: bytes) -> None:
+        """Forget a peer. The reports that it sent are still stored."""
+        self._peers.pop(peer, None)
+
+    def receive_untrusted(self, peer: bytes, frame: Progress) -> None:
+        """Queue a frame's reports for verification. Raises ProtocolError if the peer exceeds a limit."""
+        state = self._peers.get(peer)
+        if state is None:
+            return
+        for site, version in frame.have.items():
+            state.has[site] = max(version, state.has.get(site, NO_VERSION))
+        if len(state.has) > REPORT_SITES:
+            raise ProtocolError(f"progress of more than {REPORT_SITES} members", CloseCode.LIMIT)
+        for data in frame.reports:
+            site = cose.kid_at(data, CONTENT_TYPE)
+            if site not in state.announced:
+                continue
+            self._queued_bytes[peer] += len(data)
+            if self._queued_bytes[peer] > REPORT_QUEUE_BYTES:
+                raise ProtocolError("progress reports arrive faster than they can be stored", CloseCode.LIMIT)
+            self._arrivals[peer, site] = Arrival(site, peer, data, relayed=site not in self._peers)
+
+    def next_job(
+        self, members: frozenset[bytes], commits: int, monotonic_ms: int, *, publishing: bool, final: bool = False
+    ) -> ReportJob | None:
+        """Return the store work that is due, if any. `final` lifts the rate limit before the node goes offline."""
+        arrivals = tuple(self._arrivals.values())
+        self._arrivals.clear()
+        self._queued_bytes.clear()
+        if any(arrival.site == self._site for arrival in arrivals):
+            self._refreshed_at = None
+        useful = self._site in members and len(members) >= _SMALLEST_RELAYING_MESH
+        # While every member is connected, acks already carry the news.
+        needed = final or self._refreshed_at is None or bool(members - self._peers.keys() - {self._site})
+        changed = bool(arrivals) or commits != self._refreshed_at
+        self.deferred = useful and publishing and needed and changed and bool(self._peers)
+        has_token = self._bucket_full_ms - monotonic_ms <= (REPORT_BURST - 1) * REPORT_INTERVAL_MS
+        refresh = self.deferred and (final or has_token)
+        return ReportJob(arrivals, refresh) if arrivals or refresh or (useful and members != self._members) else None
+
+    def finished(self, result: ReportResult, monotonic_ms: int) -> None:
+        """Take the result of a committed job."""
+        self._reports, self._members = result.reports, result.members
+        if result.refreshed:
+            self._refreshed_at, self.deferred = result.commits, False
+        if result.signed:
+            self._bucket_full_ms = max(self._bucket_full_ms, monotonic_ms) + REPORT_INTERVAL_MS
+
+    def failed(self, job: ReportJob) -> None:
+        """Queue a failed job's reports again, since peers send each one only once per connection."""
+        for arrival in job.arrivals:
+            self._arrivals.setdefault((arrival.peer, arrival.site), arrival)
+
+    def frame_for(self, peer: bytes, linked: Container[bytes]) -> Progress | None:
+        """Return the next frame for a peer, without the reports of members that both sides are `linked` to."""
+        state = self._peers.get(peer)
+        if state is None:
+            return None
+        new = sorted(self._members - state.announced)[: REPORT_SITES - len(state.announced)]
+        state.announced.update(new)
+        have = {site: self._version(site) for site in new}
+        reports, room = [], REPORT_BYTES
+        for site, report in self._reports.items():
+            wanted = site in state.announced and report.version > state.has.get(site, report.version)
+            # The peer's link alone is not enough: a report from before a restore must find its way back to its signer.
+            redundant = site in linked and site in self._peers
+            if wanted and not redundant and len(report.data) <= room:
+                have[site] = state.has[site] = report.version
+                reports.append(report.data)
+                room -= len(report.data)
+        return Progress(have=have, reports=tuple(reports)) if have else None
+
+    def current_sites(self) -> list[bytes]:
+        """Return the members whose stored report is the newest that any connected peer has."""
+        return [
+            site
+            for site, report in self._reports.items()
+            if report.version == max((peer.has.get(site, NO_VERSION) for peer in self._peers.values()), default=None)
+        ]
+
+    def _version(self, site: bytes) -> Version:
+        return self._reports[site].version if site in self._reports else NO_VERSION

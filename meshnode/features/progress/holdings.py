@@ -1,0 +1,95 @@
+"""The events and records that this node holds, in the terms of a progress report."""
+
+from __future__ import annotations
+
+from dataclasses import dataclass
+from math import inf
+from typing import NamedTuple
+
+from meshnode.features.progress import log_checksums
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.policy import TableClass
+from meshnode.model.progress_report import ID_BYTES, NAME_TAG_BYTES, GroupProgress, name_tag, table_tag
+from meshnode.model.scope import WILDCARD, Scope
+from meshnode.store.delivery import policies
+from meshnode.store.log import removed_ranges, watermarks
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+
+class KnownTable(NamedTuple):
+    """A table's name, and how many days back this node replicates it."""
+
+    name: tuple[str, str]
+    days: float
+
+
+@dataclass(frozen=True, slots=True)
+class Holdings:
+    """One snapshot of this node."""
+
+    mesh_id: bytes
+    scope: Scope
+    tables: dict[bytes, KnownTable]  # by tag
+    groups: dict[tuple[bytes, bytes], GroupProgress]  # by author and table tag; only of tables that replicate
+    records: tuple[bytes, ...]  # newest first
+    thinned: bool
+
+    def table(self, tag: bytes) -> KnownTable:
+        """Resolve a tag. For an unknown table, `*` stands for each name that the scope does not mention."""
+        if tag in self.tables:
+            return self.tables[tag]
+        names = {name_tag(self.mesh_id, name): name for part in self.scope.names() for name in part}
+        return KnownTable((names.get(tag[:NAME_TAG_BYTES], WILDCARD), names.get(tag[NAME_TAG_BYTES:], WILDCARD)), inf)
+
+
+def read_holdings(tx: Tx) -> Holdings:
+    """Summarize the store."""
+    mesh_id, policy = meta.read_bytes(tx, meta.MESH_ID), policies.read(tx)
+    tags, tables = {}, {}
+    for number, schema, name, table_class in tx.execute("SELECT no, schema, name, class FROM meshnode_tables"):
+        tag, days = table_tag(mesh_id, schema, name), policy.days(TableClass(table_class))
+        tables[tag] = KnownTable((schema, name), days)
+        if days:
+            tags[number] = tag
+    counting = tx.execute("SELECT record_id FROM meshnode_records WHERE counts = 1 ORDER BY position DESC")
+    records = tuple(record_id[:ID_BYTES] for (record_id,) in counting)
+    return Holdings(mesh_id, policy.scope, tables, _groups(tx, tags), records, _is_thinned(tx))
+
+
+def _groups(tx: Tx, tags: dict[int, bytes]) -> dict[tuple[bytes, bytes], GroupProgress]:
+    sites = dict(tx.execute("SELECT no, site FROM meshnode_sites").fetchall())
+    held = set(tx.execute("SELECT site_no, table_no FROM meshnode_held WHERE events > 0"))
+    sums, marks = log_checksums.by_group(tx), _received_watermarks(tx)
+    groups = {}
+    for key in sorted(sums.keys() | marks.keys()):
+        site, tag = sites.get(key[0]), tags.get(key[1])
+        if site is not None and tag is not None:
+            events, checksum, newest = sums.get(key, (0, 0, ZERO))
+            groups[site, tag] = GroupProgress(site, tag, events, checksum, newest, marks.get(key, ZERO), key in held)
+    return groups
+
+
+def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
+    """Return watermarks that, like acks, pass held events and stop at rejected ones."""
+    groups = watermarks.every(tx)
+    over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNKEPT and group.is_open}
+    return {
+        (group.site_no, group.table_no): group.applied
+        if group.is_open or group.site_no in over_quota
+        else group.reached
+        for group in groups
+    }
+
+
+def _is_thinned(tx: Tx) -> bool:
+    """Return whether this node may lack events on purpose, so that its checksums need not match other members'."""
+    skipped = tx.execute(
+        "SELECT 1 FROM meshnode_tables WHERE horizon_physical <> 0"
+        " UNION ALL SELECT 1 FROM meshnode_forgotten"
+        " UNION ALL SELECT 1 FROM meshnode_log_counts WHERE unresolved > 0"
+        " UNION ALL SELECT 1 FROM meshnode_notices WHERE kind = 'unresolved-key' LIMIT 1"
+    ).fetchone()
+    policy_changed = policies.generation(tx) > 1  # opting in to a table fetches its state without its history
+    reasons = (removed_ranges.EVICTED, removed_ranges.FORGOTTEN, removed_ranges.COMPACTED)
+    return skipped is not None or policy_changed or removed_ranges.any_of(tx, reasons)

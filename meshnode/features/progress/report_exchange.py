@@ -1,0 +1,113 @@
+"""Run the exchange of progress reports over a node's connections and its writer thread."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final
+
+from meshnode.errors import MeshError
+from meshnode.features.progress.gossip import Gossip
+from meshnode.features.progress.report_jobs import active_sites, update_reports
+from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.limits import REPORT_BYTES
+from meshnode.runtime.storage import Storage
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.wire.frames import FEATURE_PROGRESS, Progress
+
+ROUND_PAUSE_S: Final = 0.25
+RETRY_S: Final = 10.0  # after the store failed
+FLUSH_S: Final = 1.0  # the longest that a final report may delay shutdown
+_FLUSH_POLL_S: Final = 0.01
+
+logger = logging.getLogger("meshnode.network")
+
+
+class ReportExchange:
+    """Drives `features.progress.gossip`. It sleeps until the store changes or a frame arrives."""
+
+    def __init__(self, storage: Storage, publishing: Callable[[], bool]) -> None:
+        self.gossip = Gossip(storage.engine.context.site)
+        self._storage = storage
+        self._publishing = publishing
+        self._drivers: dict[bytes, PeerDriver] = {}
+        self._storing = asyncio.Lock()
+
+    def connected(self, driver: PeerDriver) -> None:
+        """Add a connection after its hello, if the peer supports reports."""
+        if FEATURE_PROGRESS in driver.offered.features:
+            self._drivers[driver.peer] = driver
+            self.gossip.connected(driver.peer)
+            self._send(driver)  # at once, so that even a short connection can end with a report
+
+    def disconnected(self, driver: PeerDriver) -> None:
+        """Remove a connection, unless a newer one has replaced it."""
+        if self._drivers.get(driver.peer) is driver:
+            del self._drivers[driver.peer]
+            self.gossip.disconnected(driver.peer)
+
+    def receive_untrusted(self, driver: PeerDriver, frame: Progress) -> None:
+        """Take a peer's frame. Raises ProtocolError if it exceeds a limit."""
+        if self._drivers.get(driver.peer) is driver:
+            self.gossip.receive_untrusted(driver.peer, frame)
+            self._send(driver)
+            self._storage.changed.ring()
+
+    async def run(self) -> None:
+        """Exchange reports until cancelled."""
+        while True:
+            changed = self._storage.changed.listen()
+            if not await self._store():
+                await asyncio.sleep(RETRY_S)
+                continue
+            busy = self._send_all()
+            await asyncio.sleep(ROUND_PAUSE_S)
+            if not busy and not self.gossip.deferred:
+                await changed.wait()
+
+    async def flush(self) -> None:
+        """Store the queued reports and give peers a final one before the node goes offline."""
+        with suppress(TimeoutError):
+            async with asyncio.timeout(FLUSH_S):
+                await self._store(final=True)
+                busy = self._send_all()
+                while busy:
+                    await asyncio.sleep(_FLUSH_POLL_S)
+                    busy = self._send_all() or any(driver.link.control_backlog for driver in self._drivers.values())
+
+    async def _store(self, *, final: bool = False) -> bool:
+        """Run the job that is due, if any. Return False if it failed."""
+        async with self._storing:
+            context = self._storage.engine.context
+            members, publishing = active_sites(context.membership), self._publishing()
+            job = self.gossip.next_job(members, context.commits, _monotonic_ms(), publishing=publishing, final=final)
+            if job is None:
+                return True
+            try:
+                result = await self._storage.write(lambda engine: update_reports(engine.context, job))
+            except MeshError as error:
+                self.gossip.failed(job)
+                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="progress reports", reason=str(error))
+                return False
+            self.gossip.finished(result, _monotonic_ms())
+            return True
+
+    def _send_all(self) -> bool:
+        busy = [self._send(driver) for driver in list(self._drivers.values())]
+        return any(busy)
+
+    def _send(self, driver: PeerDriver) -> bool:
+        """Send a peer at most one frame. Return whether there may be more to send."""
+        if driver.link.control_backlog > REPORT_BYTES:
+            return True
+        frame = self.gossip.frame_for(driver.peer, driver.session.peer_links or ())
+        if frame is not None:
+            driver.progress(frame)
+        return frame is not None
+
+
+def _monotonic_ms() -> int:
+    return time.monotonic_ns() // 1_000_000

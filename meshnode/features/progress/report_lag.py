@@ -1,0 +1,112 @@
+"""Compare members' progress reports with this node's store."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from dataclasses import dataclass
+from functools import cached_property
+from math import inf
+
+from meshnode.features.progress import log_checksums, report_store
+from meshnode.features.progress.holdings import Holdings, read_holdings
+from meshnode.features.progress.report_store import StoredReport
+from meshnode.model.hlc import ZERO, Hlc, beyond_skew
+from meshnode.model.membership import Membership
+from meshnode.model.policy import DAY_MS
+from meshnode.model.progress_report import GroupProgress, Report
+from meshnode.model.scope import Scope
+from meshnode.store.sqlite.database import Tx
+from meshnode.wire.stream_state import GroupName, Told
+
+
+@dataclass(frozen=True, slots=True)
+class ReportedLag:
+    """The difference between a member's report and this node."""
+
+    behind: int  # events and records that the report does not confirm
+    ahead: int  # groups and records in which the member has more
+    told: Mapping[GroupName, Told]  # its applied watermarks
+    tables: frozenset[tuple[str, str]]  # those that it replicates in full
+
+
+class ReportReader:
+    """The reports in one snapshot of the store. Nothing is read until it is needed."""
+
+    def __init__(self, tx: Tx, membership: Membership, applied: Mapping[GroupName, Hlc], now_ms: int) -> None:
+        self._tx = tx
+        self._membership = membership
+        self._applied = applied
+        self._now_ms = now_ms
+
+    def get(self, site: bytes) -> StoredReport | None:
+        """Return a member's report, unless direct contact has since shown that the member lost data."""
+        stored = self._stored.get(site)
+        return stored if stored is not None and report_store.cursor_sum(self._tx, site) >= stored.cursor_sum else None
+
+    def overrides_acks(self, stored: StoredReport) -> bool:
+        """Return whether a report is newer than the member's acks, which a restore may have made untrue."""
+        return stored.via is not None and report_store.cursor_sum(self._tx, stored.signed.site) == stored.cursor_sum
+
+    def lag(self, stored: StoredReport) -> ReportedLag:
+        """Compare a report with this node, within the scope and policy of both."""
+        report, here = stored.signed.content, self._holdings
+        scope, groups = Scope(report.scope), {(group.site, group.table): group for group in report.groups}
+        behind, ahead = len(set(here.records) - set(report.records)), len(set(report.records) - set(here.records))
+        told, tables = {}, set()
+        for key in here.groups.keys() | groups.keys():
+            (site, tag), empty = key, GroupProgress(*key)
+            ours, theirs, table = here.groups.get(key, empty), groups.get(key, empty), here.table(tag).name
+            days = self._days(report, tag)
+            if not days or self._membership.key_of(site) is None:
+                continue
+            missing = self._missing(ours, theirs, days) if scope.contains(*table) else 0
+            has_more = here.scope.contains(*table) and self._has_more(ours, theirs, days)
+            behind, ahead = behind + missing, ahead + has_more
+            if days == inf and tag in here.tables and scope.contains(*table):
+                tables.add(table)
+                # Watermarks trail the events, so equal content counts as an equal watermark.
+                mark = self._watermark(theirs) if missing or has_more else self._applied.get((site, *table), ZERO)
+                if mark > ZERO and not theirs.held:
+                    told[site, *table] = Told(mark, stored.received_ms)
+        return ReportedLag(behind, ahead, told, frozenset(tables))
+
+    def _missing(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> int:
+        """Count our events that the member may lack: 0 only if its report confirms them all."""
+        if not ours.events or (ours.events, ours.checksum) == (theirs.events, theirs.checksum):
+            return 0
+        if days != inf:  # tables with a replay budget have neither equal logs nor watermarks
+            confirmed = max(theirs.newest, self._oldest(days))
+        elif self._logs_converge and theirs.events <= ours.events:
+            return max(ours.events - theirs.events, 1)
+        else:
+            confirmed = self._watermark(theirs)
+        if ours.newest <= confirmed:
+            return 0
+        return max(log_checksums.count_after(self._tx, ours.site, self._holdings.table(ours.table).name, confirmed), 1)
+
+    def _has_more(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> bool:
+        if days == inf and self._logs_converge and theirs.events > ours.events:
+            return True
+        return theirs.newest > max(ours.newest, ours.watermark, self._oldest(days))
+
+    def _days(self, report: Report, tag: bytes) -> float:
+        return min(self._holdings.table(tag).days, report.days.get(tag, inf))
+
+    def _oldest(self, days: float) -> Hlc:
+        return Hlc(int(max(self._now_ms - days * DAY_MS, 0)), 0)
+
+    def _watermark(self, group: GroupProgress) -> Hlc:
+        return ZERO if beyond_skew(group.watermark.physical, self._now_ms) else group.watermark
+
+    @cached_property
+    def _logs_converge(self) -> bool:
+        """Whether all members keep every event. Checksums then decide: they reveal gaps below a watermark."""
+        return not self._holdings.thinned and not any(each.signed.content.thinned for each in self._stored.values())
+
+    @cached_property
+    def _stored(self) -> dict[bytes, StoredReport]:
+        return report_store.read_all(self._tx)
+
+    @cached_property
+    def _holdings(self) -> Holdings:
+        return read_holdings(self._tx)

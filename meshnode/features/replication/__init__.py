@@ -1,0 +1,1 @@
+"""Running sync sessions over peer connections and reporting their state."""

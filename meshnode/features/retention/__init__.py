@@ -1,0 +1,1 @@
+"""Eviction, compaction and erasure of history."""

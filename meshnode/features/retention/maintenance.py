@@ -1,0 +1,164 @@
+"""What a node keeps of its past, driven from the event loop: sweeps a step at a time, so that other work goes on.
+
+And what it does by itself, at its start and for as long as it runs: it finishes what an earlier run did not.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+from collections.abc import Awaitable, Callable, Sequence
+
+from msgspec.structs import replace
+
+from meshnode.api.views.common import RetentionReport, parse_table, table_text
+from meshnode.engine.members import refetch
+from meshnode.errors import MeshError
+from meshnode.features.replication.peer_status import Mesh
+from meshnode.features.retention import disk_space, eviction, risks
+from meshnode.features.retention.erasure import go_on_erasing
+from meshnode.features.retention.erasure_store import EMPTY_WAL, erasure_due
+from meshnode.features.retention.sweep import Sweep
+from meshnode.limits import ERASURE_AGAIN_S, ERASURE_WAIT_MS, SCHEMA_LOOK_S
+from meshnode.model.hlc import Hlc
+from meshnode.runtime import row_queries
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.log_events import LogEvent, log_event
+
+LOG = logging.getLogger("meshnode.node")
+RETRY_S = 5.0
+
+
+async def keep_house(storage: Storage) -> None:
+    """Until it is cancelled.
+
+    Every read notices a schema that the application changed; while nothing else happens, the one here does.
+    """
+    loop = asyncio.get_running_loop()
+    await finish_erasure(storage)
+    await finish_evictions(storage)
+    again = loop.time()
+    while True:
+        await asyncio.sleep(SCHEMA_LOOK_S)
+        try:
+            due = await storage.read(erasure_due)
+        except MeshError as error:
+            _waits("reading the database", error)
+            continue
+        if due is not None and (due == EMPTY_WAL or loop.time() >= again):
+            await finish_erasure(storage)
+            again = loop.time() + ERASURE_AGAIN_S
+
+
+async def finish_erasure(storage: Storage) -> None:
+    """Remove from the files what a forgetting that was cut short, or had a reader in its way, left there."""
+    try:
+        if await storage.read(erasure_due) is not None:
+            await storage.write(lambda engine: go_on_erasing(engine.context, ERASURE_WAIT_MS))
+    except MeshError as error:
+        _waits("removing the traces of a forgotten row", error)
+
+
+async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
+    """After each purge of revoked events, start recovering the history that it needs. Runs until cancelled."""
+    context, followed = storage.engine.context, 0
+    while True:
+        changed, generation = storage.changed.listen(), context.generation
+        if generation != followed and not context.taking_back:
+            try:
+                if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
+                    await ask()
+                    offer()
+                    followed = generation
+            except MeshError as error:
+                _waits("requesting history after a purge", error)
+                await asyncio.sleep(RETRY_S)
+                continue
+        await changed.wait()
+
+
+async def evict(
+    storage: Storage, read_mesh: Callable[[Tx], Mesh], table: str, before_ms: int, *, everything: bool
+) -> RetentionReport:
+    """Set a table's horizon, remove the events below it, and shrink the file."""
+    schema, name = parse_table(table)
+    horizon = Hlc(before_ms, 0)
+
+    def assess(tx: Tx) -> tuple[list[str], str]:
+        mesh = read_mesh(tx)
+        sites = risks.members_lacking(mesh, schema, name, horizon)
+        warning = risks.eviction_warning(mesh, table_text(schema, name), sites) if sites else ""
+        return [mesh.name_of(site) for site in sites], warning
+
+    lacking, warning = await storage.read(assess) if everything else ([], "")
+    size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    sweep = await storage.write(
+        lambda engine: eviction.evict(engine.context, schema, name, horizon, everything=everything, warning=warning)
+    )
+    await _reclaim(storage, schema, name, sweep)
+    report = await _shrink(storage, [(schema, name)], [sweep], size_before)
+    warnings = [warning, *report.warnings] if warning else report.warnings
+    return replace(report, horizon=(before_ms, 0), lacking=lacking, warnings=warnings)
+
+
+async def finish_evictions(storage: Storage) -> None:
+    """Go on with the evictions that an earlier run of the node did not bring to their end."""
+    try:
+        for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context)):
+            await _reclaim(storage, entry.schema, entry.name, sweep)
+            await _shrink(storage, [(entry.schema, entry.name)], [sweep])
+    except MeshError as error:
+        _waits("evicting, until the next start", error)
+
+
+async def compact(storage: Storage, table: str | None) -> RetentionReport:
+    """Take out of one table's log, or of every one's, what no row can need any more."""
+    names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
+    size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    sweeps = []
+    for schema, name in names:
+        sweep = await storage.write(
+            lambda engine, schema=schema, name=name: eviction.compaction(engine.context, schema, name)  # type: ignore[misc]
+        )
+        await _run(storage, sweep)
+        sweeps.append(sweep)
+    return await _shrink(storage, names, sweeps, size_before)
+
+
+async def _shrink(
+    storage: Storage, names: Sequence[tuple[str, str]], sweeps: Sequence[Sweep], size_before: int = 0
+) -> RetentionReport:
+    removed, encrypted = sum(each.bytes for each in sweeps), storage.file.key is not None
+    warnings = await storage.write(
+        lambda engine: disk_space.shrink(engine.context, names, removed, encrypted=encrypted)
+    )
+    size = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
+    return RetentionReport(
+        tables=[table_text(*each) for each in names],
+        events=sum(each.events for each in sweeps),
+        bytes=removed,
+        freed_bytes=max(size_before - size, 0),
+        warnings=warnings,
+    )
+
+
+async def _reclaim(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:
+    await _run(storage, sweep)
+    await storage.write(lambda engine: eviction.evicted(engine.context, schema, name))
+
+
+async def _run(storage: Storage, sweep: Sweep) -> None:
+    def step(_engine: Engine) -> bool:
+        return sweep.step()
+
+    try:
+        while await storage.write(step):
+            pass
+    finally:
+        await storage.write(lambda _engine: sweep.finish())
+
+
+def _waits(work: str, error: MeshError) -> None:
+    log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))

@@ -1,0 +1,95 @@
+"""Read-only previews of the data that a retirement or an eviction puts at risk."""
+
+from __future__ import annotations
+
+from meshnode.api.views.common import RetirementPreview, table_text
+from meshnode.errors import CorruptStateError
+from meshnode.features.replication.peer_status import Heard, Mesh, offered_to
+from meshnode.model.authorization import named
+from meshnode.model.formatting import counted_text
+from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.membership import Membership
+from meshnode.runtime.site_lookup import known_of, site_called
+from meshnode.store.delivery.backlog import backlog
+from meshnode.store.log import clock_ranges, gaps
+from meshnode.store.sqlite import meta
+from meshnode.store.tables import queries
+from meshnode.wire.stream_state import PATH
+
+
+def preview_retirement(mesh: Mesh, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
+    """Return which of this node's events a retirement would revert, and warn if older values may be unrecoverable."""
+    site = site_called(subject, known_of(mesh.tx, mesh.membership.members()))
+    cutoff = max(Hlc(mesh.now_ms, 0), meta.read_clock(mesh.tx)) if at_ms is None else Hlc(at_ms, 0)
+    revoked = {site: cutoff} | ({} if alone else dict.fromkeys(_admitted_after(mesh.membership, site, cutoff), ZERO))
+    written = [each for author, after in revoked.items() for each in clock_ranges.written_after(mesh.tx, author, after)]
+    tables = {table_text(each.schema, each.table) for each in written}
+    # Eviction may have removed the revoked events themselves; the watermarks still show that there were some.
+    claimed = {table_text(*group[1:]) for group, hlc in mesh.applied.items() if hlc > revoked.get(group[0], hlc)}
+    evicted = {entry.text for entry, _ in queries.registered_tables(mesh.tx) if entry.horizon != ZERO}
+    tables |= claimed & evicted
+    since_ms = min((each.first_ms for each in written), default=mesh.now_ms)
+    cause = gaps.cause(mesh.tx, mesh.membership, mesh.own, since_ms)
+    others = [each.site for each in mesh.others() if each.cutoff is None and each.site not in revoked]
+    return RetirementPreview(
+        events=sum(each.events for each in written),
+        tables=sorted(tables),
+        incomplete_history=cause,
+        warnings=[_history_warning(mesh, sorted(tables), cause, others)] if tables and cause else [],
+    )
+
+
+def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[bytes]:
+    """Return the members that `site` vouched for after the cutoff, directly or through others."""
+    found = [each.site for each in membership.members() if each.vouched_by == site and each.vouched_at > cutoff]
+    for voucher in found:
+        found += [each.site for each in membership.members() if each.vouched_by == voucher and each.site not in found]
+    return found
+
+
+def _history_warning(mesh: Mesh, tables: list[str], cause: str, others: list[bytes]) -> str:
+    names = ", ".join(named(mesh.membership, site) for site in others)
+    outlook = f"Unless another member has kept them ({names})," if others else "No other member remains, so"
+    return (
+        f"this retirement reverts writes to {', '.join(tables)}, and this device may lack the values they replaced "
+        f"({cause}). {outlook} cells or whole rows may be lost"
+    )
+
+
+def members_lacking(mesh: Mesh, schema: str, table: str, horizon: Hlc) -> list[bytes]:
+    """Return the members that replicate the table and have not confirmed all of its events below `horizon`."""
+    if not mesh.policy.days(mesh.class_of(schema, table)):
+        return []
+    return [
+        each.site for each in mesh.others() if each.cutoff is None and _lacks(mesh, each.site, schema, table, horizon)
+    ]
+
+
+def _lacks(mesh: Mesh, member: bytes, schema: str, table: str, horizon: Hlc) -> bool:
+    """An event is confirmed by the member's watermark, or by its acknowledgement of our stream."""
+    try:
+        wants = offered_to(mesh.tx, member, mesh.heard.get(member, Heard())).scope.contains
+        stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)
+    except CorruptStateError:
+        return True
+    if not wants(schema, table):
+        return False
+    for author in mesh.membership.by_site.keys() - {member}:
+        told = mesh.told[member].get((author, schema, table))
+        watermark = ZERO if told is None else told.hlc
+        cursor = stream.cursor if author == mesh.own or stream.offer_cursor is None else stream.offer_cursor
+        if stream.backfills:  # the member is waiting for events that it confirmed or skipped before
+            watermark, cursor = ZERO, 0
+        if clock_ranges.any_between(mesh.tx, (author, schema, table), watermark, horizon, after_position=cursor):
+            return True
+    return False
+
+
+def eviction_warning(mesh: Mesh, table: str, lacking: list[bytes]) -> str:
+    """Return the warning for evicting events that these members have not confirmed."""
+    names = ", ".join(named(mesh.membership, site) for site in lacking)
+    return (
+        f"{counted_text(len(lacking), 'member')} had not confirmed events evicted from {table}: {names}. Unless "
+        "another member supplies those events, they will miss writes and keep deleted rows. `meshnode verify` "
+        "compares this device with a member; run `meshnode wait --all` before `evict --all` to avoid this"
+    )

@@ -1,0 +1,1 @@
+"""Status, metrics, and queries of events and notices."""

@@ -1,0 +1,1 @@
+"""Typed tables, transactions, live queries and the change feed."""

@@ -1,0 +1,1 @@
+"""The home directory of a node: keys, configuration, lock and database file."""

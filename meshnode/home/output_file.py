@@ -1,0 +1,103 @@
+"""A file that a user asked for: mode 0600, and either complete and on disk or absent."""
+
+from __future__ import annotations
+
+import os
+from collections.abc import Callable
+from pathlib import Path
+
+from meshnode.errors import UsageError, reason_of
+from meshnode.home.directory import Home
+from meshnode.util.file_guard import SUFFIXES, is_open_database
+from meshnode.util.private_files import sync_folder
+from meshnode.util.temp_files import Draft
+
+
+class OutputFile:
+    """Written under a temporary name until `commit`; `close` discards it otherwise. Methods raise UsageError."""
+
+    def __init__(self, path: Path, *, force: bool) -> None:
+        self.path = path
+        self.size = 0
+        self._force = force
+        if not force and os.path.lexists(path):
+            raise _exists(path)
+        if os.path.isdir(path):
+            raise UsageError(f"{path} is a folder: name a file in it")
+        if os.path.exists(path) and not os.path.isfile(path):  # the file would take its place
+            raise UsageError(f"{path} is a pipe or a device: name a file")
+        try:
+            self._draft = Draft(path.parent)
+        except OSError as error:
+            raise self._failed(error) from error
+
+    def write(self, data: bytes) -> None:
+        """Append bytes."""
+        try:
+            self._draft.file.write(data)
+        except OSError as error:
+            raise self._failed(error) from error
+        self.size += len(data)
+
+    def commit(self, verify: Callable[[Path], None] = lambda _draft: None) -> None:
+        """Sync the file, let `verify` read it, and give it its final name."""
+        file = self._draft.file
+        try:
+            file.flush()
+            os.fsync(file.fileno())
+            if os.name != "posix":
+                file.close()  # on POSIX its lock keeps it from being removed as abandoned
+            verify(self._draft.path)
+            self._rename()
+            sync_folder(self.path.parent)
+        except OSError as error:
+            raise self._failed(error) from error
+
+    def close(self) -> None:
+        """Remove the temporary file."""
+        self._draft.discard()
+
+    def _rename(self) -> None:
+        draft = self._draft.path
+        if self._force:
+            draft.replace(self.path)
+            return
+        try:
+            os.link(draft, self.path)  # unlike a rename, this never overwrites
+        except OSError:  # FAT has no hard links
+            if os.path.lexists(self.path):
+                raise _exists(self.path) from None
+            draft.replace(self.path)
+
+    def _failed(self, error: OSError) -> UsageError:
+        return UsageError(f"cannot write {self.path}: {reason_of(error)}")
+
+
+def state_files(home: Home) -> list[Path]:
+    """Return the files that can make up a device, apart from its database. The site key comes first."""
+    keys = [home.site_key_path, home.renewed_key_path, home.recovery_key_path]
+    return [
+        *keys,
+        home.config_path,
+        home.port_path,
+        home.manifest_path,
+        home.moved_path,
+        home.unfinished_path,
+        home.incarnation_path,
+    ]
+
+
+def database_files(database: Path) -> list[Path]:
+    """Return a database's path and those of its journals."""
+    return [Path(f"{database}{suffix}") for suffix in SUFFIXES]
+
+
+def check_output_path(home: Home, path: Path) -> None:
+    """Raise UsageError if writing `path` would overwrite a file that the node needs."""
+    needed = [*state_files(home), *database_files(home.database_path.resolve()), home.lock_path, home.token_path]
+    if os.path.realpath(path) in map(os.path.realpath, needed) or is_open_database(path):
+        raise UsageError(f"{path} is one of the node's own files: choose another name")
+
+
+def _exists(path: Path) -> UsageError:
+    return UsageError(f"{path} is there already: choose another name, or pass --force to replace it")

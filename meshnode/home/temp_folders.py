@@ -1,0 +1,39 @@
+"""Private temporary folders. One left by a killed process is removed when the next is created beside it."""
+
+from __future__ import annotations
+
+import os
+import shutil
+import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager, nullcontext, suppress
+from pathlib import Path
+from typing import Final
+
+from meshnode.errors import ConfigError
+from meshnode.home.lock import holder_of, try_lock
+
+_PREFIX: Final = ".meshnode-scratch."
+_LOCK: Final = "lock"
+
+
+@contextmanager
+def scratch_folder(parent: Path) -> Iterator[Path]:
+    """Create a folder of mode 0700 in `parent`, and remove it afterwards. Raises OSError."""
+    _remove_abandoned(parent)
+    folder = Path(tempfile.mkdtemp(prefix=_PREFIX, dir=parent))
+    try:
+        with try_lock(folder / _LOCK, "backup") or nullcontext():
+            yield folder
+    finally:
+        shutil.rmtree(folder, ignore_errors=True)
+
+
+def _remove_abandoned(parent: Path) -> None:
+    for folder in parent.glob(f"{_PREFIX}*"):
+        with suppress(OSError, ConfigError):
+            # The parent may be shared with other users, whose folders and links must not be followed.
+            ours = os.name != "posix" or folder.lstat().st_uid == os.getuid()
+            if ours and holder_of(folder / _LOCK) and (lock := try_lock(folder / _LOCK, "backup")):
+                lock.release()
+                shutil.rmtree(folder)

@@ -1,0 +1,1 @@
+"""The network interfaces, addresses and Wi-Fi networks of this machine."""

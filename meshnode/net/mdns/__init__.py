@@ -1,0 +1,1 @@
+"""Announcing this node and browsing for peers over multicast DNS."""

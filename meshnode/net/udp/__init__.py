@@ -1,0 +1,1 @@
+"""The UDP socket underneath QUIC."""

@@ -1,0 +1,1 @@
+"""What all features run on: storage threads, the engine and signature verification workers."""

@@ -1,0 +1,290 @@
+"""The node's database behind two threads: one writes, one reads; nothing on the event loop waits for the disk."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import secrets
+import time
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from contextlib import closing, suppress
+from typing import TYPE_CHECKING, TypeVar
+
+from meshnode.engine.core.environment import Environment
+from meshnode.errors import ClosedError, MeshError, StoreError, UsageError
+from meshnode.home.database_file import DatabaseFile
+from meshnode.home.format_upgrade import in_current_format
+from meshnode.limits import JOIN_S
+from meshnode.model.site import SiteKey, short_text
+from meshnode.runtime.meter import Meter
+from meshnode.runtime.notice_log import NoticeLog
+from meshnode.runtime.read_ahead import ReadAhead
+from meshnode.store.log.notices import Notice
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.migrations import check_readable
+from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import Bell
+
+if TYPE_CHECKING:
+    from meshnode.engine.core.signature_verification import Checked
+    from meshnode.runtime.engine import Engine
+    from meshnode.runtime.verifier_pool import Door, Verifiers
+
+T = TypeVar("T")
+
+LEFT = "this node was left: open its home again to go on"
+
+logger = logging.getLogger("meshnode.storage")
+
+
+def wall_ms() -> int:
+    """The wall clock in milliseconds since the Unix epoch."""
+    return time.time_ns() // 1_000_000
+
+
+def environment(file: DatabaseFile) -> Environment:
+    """The world outside, as a node in production sees it."""
+    from meshnode.home.manifest_file import ManifestFile  # readers do not load libsodium
+
+    manifests = ManifestFile(file.manifest, encrypted=file.key is not None) if file.manifest else None
+    return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite, manifests=manifests)
+
+
+def _verifiers() -> Verifiers:
+    from meshnode.runtime.verifier_pool import Verifiers  # of no use to who only reads
+
+    return Verifiers()
+
+
+class Storage:
+    """Reads on one thread, writes on another; `changed` rings after every write."""
+
+    def __init__(self, file: DatabaseFile, engine: Engine | None, meter: Meter | None = None) -> None:
+        self.file = file
+        self.meter = meter or Meter(time.monotonic)
+        self.changed = Bell()
+        self.ahead = ReadAhead()
+        self._closing = False
+        self._following = False  # rows are being brought up to a changed schema or membership
+        self._notices = NoticeLog(time.monotonic)
+        self._engine = engine
+        self._reader = file.reader(immutable=engine is None and file.stands_alone)
+        self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
+        self._verifiers = _verifiers() if engine is not None else None
+        self._writer: Writer | None = Writer(writer_executor(), self._together) if engine is not None else None
+
+    @classmethod
+    def open(cls, file: DatabaseFile, key: SiteKey | None) -> Storage:
+        """The database of a node; without a site key it is only read. StoreError where it cannot be used."""
+        if not file.path.exists():
+            raise StoreError(
+                f"the database {file.path} is missing: if it was moved, set `database` of config.toml to its path; "
+                "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
+            )
+        if key is None:
+            storage = cls(in_current_format(file), None)
+            try:
+                with storage._reader.snapshot() as tx:
+                    check_readable(tx)
+            except BaseException:
+                storage._close()
+                raise
+            return storage
+        from meshnode.runtime.engine import Engine  # of no use to who only reads
+
+        meter = Meter(time.monotonic)
+        database = file.writer(meter.timing)
+        try:
+            return cls(file, Engine.open(database, environment(file), key), meter)
+        except BaseException:
+            database.close()
+            raise
+
+    @property
+    def engine(self) -> Engine:
+        """What writes; UsageError where this storage only reads."""
+        if self._engine is None:
+            raise UsageError("the node was opened for reading only")
+        return self._engine
+
+    async def read(self, query: Callable[[Tx], T]) -> T:
+        """Run one query over one snapshot."""
+
+        def run() -> tuple[T, int]:
+            with self._reader.snapshot() as tx:
+                return query(tx), tx.execute("PRAGMA schema_version").fetchone()[0]
+
+        self.meter.reads += 1
+        try:
+            result, version = await asyncio.wrap_future(_submitted(lambda: self._readers.submit(run)))
+        finally:
+            self.meter.reads -= 1
+        if self._engine is not None and self._writer is not None:
+            self._follow_schema(self._engine, self._writer, version)
+        return result
+
+    def last_change(self) -> int | None:
+        """The end of the change sequence; None where another process writes it, so that only a look can tell."""
+        return None if self._engine is None else self._engine.context.last_change
+
+    async def read_apart(self, query: Callable[[Tx], T]) -> T:
+        """Run one long query over one snapshot, on a thread and a connection of its own."""
+        if self._closing:
+            raise ClosedError(LEFT)
+
+        def run() -> T:
+            with closing(self.file.reader()) as reader, reader.snapshot() as tx:
+                return query(tx)
+
+        return await asyncio.to_thread(run)
+
+    def verify(self, events: Sequence[bytes], door: Door) -> Future[Sequence[Checked]]:
+        """The door's first step for one batch, which needs no database."""
+        verifiers = self._verifiers
+        assert verifiers is not None
+        return _submitted(lambda: verifiers.verify(events, door))
+
+    async def write(self, job: Callable[[Engine], T], lane: bytes | None = OWN) -> T:
+        """Run one job on the writer thread; what it committed is on disk when this returns.
+
+        `lane` is the site of the peer that it serves: peers take turns with each other and with this node's own work.
+        """
+        return await self.submit(job, lane)
+
+    def submit(
+        self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
+    ) -> asyncio.Future[T]:
+        """As `write`, but the job has its turn when this returns; `joinable` is said in `engine.core.group_commit`.
+
+        Cancelling the answer does not stop the job: the database decides, and the bell rings all the same.
+        """
+        engine, writer, asked = self.engine, self._writer, self.meter.now()
+        assert writer is not None
+        loop = asyncio.get_running_loop()
+        answer: asyncio.Future[T] = loop.create_future()
+
+        def hand_over(done: Future[tuple[T, list[Notice]]]) -> None:
+            with suppress(RuntimeError):  # the loop is gone
+                loop.call_soon_threadsafe(self._written, done, answer)
+
+        try:
+            queued = writer.submit(
+                lambda: self._run(engine, job, OWN if joinable else lane, asked), lane, joinable=joinable
+            )
+        except RuntimeError:
+            answer.set_exception(ClosedError(LEFT))
+        else:
+            queued.add_done_callback(hand_over)
+        return answer
+
+    def _run(
+        self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, asked: float
+    ) -> tuple[T, list[Notice]]:
+        """On the writer thread; `source` is whose events it commits."""
+        context, begun = engine.context, self.meter.now()
+        self.meter.waits.observe(begun - asked)
+        last_change = context.last_change
+        result = job(engine)
+        self._measure(engine, source, self.meter.now() - begun)
+        self.ahead.serve(context.db, context.last_change - last_change)
+        surfaced = context.take_surfaced()
+        self.meter.surfaced(surfaced)
+        return result, surfaced
+
+    def _together(self, first: Job, waiting: Iterable[Job]) -> None:
+        def in_time() -> Iterator[Job]:
+            end = self.meter.now() + JOIN_S
+            for job in waiting:
+                yield job
+                if self.meter.now() > end:
+                    return
+
+        self.engine.together(first, in_time())
+
+    def _written(self, done: Future[tuple[T, list[Notice]]], answer: asyncio.Future[T]) -> None:
+        if (error := done.exception()) is not None:
+            if not answer.cancelled():
+                answer.set_exception(error)
+            return
+        result, surfaced = done.result()
+        if not answer.cancelled():
+            answer.set_result(result)
+        assert self._writer is not None
+        self._follow_schema(self.engine, self._writer)
+        self._notices.tell(surfaced)
+        self.changed.ring()
+
+    def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
+        judged = engine.context.take_judged()
+        self.meter.judged(judged, seconds)
+        if judged:
+            name = "own" if lane is OWN else short_text(lane)
+            log_event(
+                logger, logging.DEBUG, LogEvent.BATCH_COMMITTED, lane=name, events=judged.total(), seconds=seconds
+            )
+
+    def jobs_waiting(self) -> tuple[int, int]:
+        """How many writing jobs of this node wait for their turn, and how many of all peers together."""
+        return (0, 0) if self._writer is None else self._writer.waiting()
+
+    @property
+    def is_free(self) -> bool:
+        """Whether a job of this node that the event loop submits now would be the next to begin."""
+        return not self._following and not any(self.jobs_waiting())  # what follows a schema submits itself
+
+    def _follow_schema(self, engine: Engine, writer: Writer, version: int | None = None) -> None:
+        """Where the schema or the membership changed, bring the rows up to it, one step between the other jobs.
+
+        `version` is the number of the schema that a reader saw: the writer looks by itself only when it has work.
+        """
+        noticed = version is not None and version != engine.context.schema_version
+        if self._following or not (noticed or engine.context.is_behind):
+            return
+        self._following = True
+        loop = asyncio.get_running_loop()
+
+        def run() -> None:
+            if self._closing:
+                return  # the next start goes on
+            more, moved = False, True
+            try:
+                more = engine.follow_schema()
+            except MeshError as error:
+                moved = False
+                work = "bringing rows up to a changed schema or membership"
+                log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
+            with suppress(RuntimeError):  # the node was left meanwhile
+                if more:
+                    writer.submit(run)
+                loop.call_soon_threadsafe(self._followed, more, moved)
+
+        with suppress(RuntimeError):
+            writer.submit(run)
+
+    def _followed(self, more: bool, moved: bool) -> None:
+        self._following = more
+        if moved:
+            self.changed.ring()
+
+    async def close(self) -> None:
+        """Finish what is queued and close both connections."""
+        await asyncio.to_thread(self._close)
+
+    def _close(self) -> None:
+        self._closing = True
+        self._readers.shutdown()
+        if self._verifiers is not None:
+            self._verifiers.close()
+        self._reader.close()
+        if self._writer is not None and self._engine is not None:
+            self._writer.shutdown()
+            self._engine.close()
+
+
+def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
+    try:
+        return submit()
+    except RuntimeError as error:  # what an executor says after its shutdown
+        raise ClosedError(LEFT) from error

@@ -1,0 +1,1 @@
+"""Stored delivery state of each peer: cursors, staged frames and the resend queue."""

@@ -1,0 +1,1 @@
+"""The event log and the bookkeeping that is stored with it."""

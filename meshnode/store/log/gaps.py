@@ -1,0 +1,87 @@
+"""Bookkeeping for incomplete history: why the log has gaps, and which tables a purge leaves in need of it."""
+
+from __future__ import annotations
+
+from typing import Final
+
+from meshnode.model.hlc import Hlc
+from meshnode.model.membership import Membership
+from meshnode.store.delivery import policies
+from meshnode.store.log import removed_ranges
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+# Prefixes of names in `meshnode_meta`; a table number follows.
+_PURGED: Final = "purged_since_"
+_REHYDRATE: Final = "rehydrate_due_"
+_COVERED: Final = "sent_covering_"
+_FORMER_HORIZON: Final = "former_horizon_"
+
+_REMOVALS: Final = (
+    (removed_ranges.COMPACTED, "its log was compacted"),
+    (removed_ranges.EVICTED, "old events were evicted"),
+    (removed_ranges.LOST, "events were lost to damage"),
+)
+
+
+def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
+    """Return why this node may lack the events that a write made at `since_ms` superseded, or "" if it knows none."""
+    for why, text in _REMOVALS:
+        if removed_ranges.any_of(tx, (why,)):
+            return text
+    if policies.generation(tx) > 1:
+        return "tables that it opted into came without their history"
+    member = membership.by_site.get(own)
+    if member is not None and member.vouched_at.physical > since_ms:
+        return "it joined later, possibly through a compacted member"
+    return ""
+
+
+def note_purged(tx: Tx, table_no: int, at_ms: int) -> None:
+    """Record that the running purge reverts a write to the table made at `at_ms`."""
+    earliest = meta.read(tx, f"{_PURGED}{table_no}")
+    if earliest is None or at_ms < earliest:
+        meta.write(tx, f"{_PURGED}{table_no}", min(at_ms, 2**63 - 1))
+
+
+def pop_purged(tx: Tx) -> dict[int, int]:
+    """Return and clear the time of the earliest reverted write, by table number."""
+    return _pop(tx, _PURGED)
+
+
+def note_rehydration_due(tx: Tx, table_no: int) -> None:
+    """Record that rows of the table were rebuilt without the events below its horizon."""
+    meta.write(tx, f"{_REHYDRATE}{table_no}", 1)
+
+
+def pop_rehydrations_due(tx: Tx) -> set[int]:
+    """Return and clear the numbers of the tables that need rehydration."""
+    return set(_pop(tx, _REHYDRATE))
+
+
+def note_sent_covering(tx: Tx, table_no: int) -> None:
+    """Record that a backfill of the table left out superseded events."""
+    meta.write(tx, f"{_COVERED}{table_no}", 1)
+
+
+def has_sent_covering(tx: Tx, table_no: int) -> bool:
+    """Return whether a backfill of the table ever left out superseded events."""
+    return meta.read(tx, f"{_COVERED}{table_no}") is not None
+
+
+def note_former_horizon(tx: Tx, table_no: int, horizon: Hlc) -> None:
+    """Remember a horizon that is being dropped: the events below it may never come back."""
+    if horizon > former_horizon(tx, table_no):
+        meta.write(tx, f"{_FORMER_HORIZON}{table_no}", horizon.physical)
+
+
+def former_horizon(tx: Tx, table_no: int) -> Hlc:
+    """Return the highest horizon that was dropped from the table, or zero."""
+    return Hlc(meta.read(tx, f"{_FORMER_HORIZON}{table_no}") or 0, 0)
+
+
+def _pop(tx: Tx, prefix: str) -> dict[int, int]:
+    found = tx.execute("SELECT name, value FROM meshnode_meta WHERE name GLOB ?", (f"{prefix}*",)).fetchall()
+    for name, _ in found:
+        meta.remove(tx, name)
+    return {int(name.removeprefix(prefix)): value for name, value in found}

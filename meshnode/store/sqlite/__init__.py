@@ -1,0 +1,1 @@
+"""SQLite connections, transactions, the writer thread and format migrations."""

@@ -1,0 +1,96 @@
+"""Whether the node's own tables (`store/sqlite/formats.py`) are there, in which format, and their forward migration.
+
+They may live inside an application's database, so `user_version` and `application_id` are never touched: the format
+number is a row of `meshnode_meta`.
+"""
+
+from __future__ import annotations
+
+import re
+from typing import Final
+
+from meshnode.errors import StoreError
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.formats import MIGRATIONS
+from meshnode.store.tables.capture_triggers import is_trigger
+
+FORMAT: Final = len(MIGRATIONS)
+OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
+"""The names of the node's tables."""
+
+_GATED_FORMAT: Final = 5
+_GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
+
+
+def migrate(tx: Tx) -> None:
+    """Bring the tables to `FORMAT`; raises StoreError for a database newer than this program."""
+    found = format_of(tx)
+    _refuse_newer(found)
+    if found == _GATED_FORMAT:
+        _ungate(tx)
+    for script in MIGRATIONS[found:]:
+        for statement in script.split(";\n"):
+            if statement.strip():
+                tx.execute(statement)
+    if found < FORMAT:
+        tx.execute("INSERT OR REPLACE INTO meshnode_meta (name, value) VALUES ('format', ?)", (FORMAT,))
+
+
+def _ungate(tx: Tx) -> None:
+    """Triggers that capture must not name a table that goes: every write of the application would fail."""
+    for name, sql in tx.execute("SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
+        if is_trigger(name):
+            tx.execute(f"DROP TRIGGER main.{name}")
+            tx.execute(sql.replace(f"{_GATE}AND ", "WHEN ").replace(_GATE, ""))
+
+
+def check_readable(tx: Tx) -> None:
+    """Refuse to read what this program would misread: reading alone migrates nothing. StoreError says what to do."""
+    found = format_of(tx)
+    _refuse_newer(found)
+    if found < FORMAT:
+        raise StoreError(
+            f"the database was written by an older meshnode (format {found}, this program reads {FORMAT}): "
+            "`meshnode up`, or any verb that writes, brings it up to date"
+        )
+
+
+def is_older(tx: Tx) -> bool:
+    """Return whether the database holds a node's tables in a format that needs migrating."""
+    return 0 < format_of(tx) < FORMAT
+
+
+def _refuse_newer(found: int) -> None:
+    if found > FORMAT:
+        raise StoreError(
+            f"the database was written by a newer meshnode (format {found}, this program knows {FORMAT}): "
+            "upgrade meshnode on this device"
+        )
+
+
+def format_of(tx: Tx) -> int:
+    """The format that a database says it has; 0 where it holds no tables of a node."""
+    if not is_present(tx):
+        return 0
+    row = tx.execute("SELECT value FROM meshnode_meta WHERE name = 'format'").fetchone()
+    return int(row[0]) if row else 0
+
+
+def is_present(tx: Tx) -> bool:
+    """Whether the database holds tables of a node."""
+    found = tx.execute("SELECT name FROM pragma_table_info('meshnode_meta', 'main')").fetchall()
+    return [name for (name,) in found] == ["name", "value"]
+
+
+def names_in_use(tx: Tx) -> list[str]:
+    """The names of the node's tables that the database has, in whatever letter case: anything may have them."""
+    found = tx.execute("SELECT name FROM sqlite_master ORDER BY name").fetchall()
+    return [name for (name,) in found if name.lower() in OWN]
+
+
+def remove(tx: Tx) -> None:
+    """Take the node's own tables out again, and leave everything else, an application's `meshnode_…` too."""
+    found = tx.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
+    for (name,) in found:
+        if name in OWN:
+            tx.execute(f'DROP TABLE "{name}"')

@@ -1,0 +1,1 @@
+"""Replicated tables: definitions, row state, writes and queries."""

@@ -1,0 +1,1 @@
+"""Pure encoding and validation of the frames that peers exchange."""
