@@ -59,7 +59,7 @@ COMPARED_RANGES = 256  # ranges, items or names in one question of it: what answ
 COMPARED_BYTES = 512 * KIB  # of one question or answer; one entry always fits
 COMPARED_ITEMS = 16_384  # items in one answer
 COMPARISONS_SERVED = 4  # of other members at a time, each with its trees in memory
-COMPARE_ASKS = 4096  # questions answered in one comparison
+COMPARE_REQUESTS = 4096  # questions answered in one comparison
 COMPARE_WORK_S = 120.0  # seconds of answering in one comparison, apart from reading; against questions without end
 COMPARE_IDLE_S = 60.0  # seconds without a question after which a comparison is over
 COMPARE_WAIT_S = 600.0  # seconds of waiting for answers in one comparison; against a member that trickles them
@@ -84,11 +84,11 @@ PENDING_RECORDS_PER_SIGNER = 1024  # records kept per signer that do not count y
 IGNORED_COLUMNS_PER_TABLE = (
     256  # names of columns that do not exist metered for one table; further ones share one entry
 )
-CAPTURE_LOOK_S = 0.02  # seconds between two looks whether somebody wrote to an adopted database
-CAPTURE_AGAIN_S = 2.0  # seconds until it is asked whatever its files say
-SCHEMA_LOOK_S = 2.0  # seconds at the latest until an idle node notices that the application changed its tables
+CAPTURE_POLL_S = 0.02  # seconds between two looks whether somebody wrote to an adopted database
+CAPTURE_RETRY_S = 2.0  # seconds until it is asked whatever its files say
+SCHEMA_POLL_S = 2.0  # seconds at the latest until an idle node notices that the application changed its tables
 ERASURE_WAIT_MS = 100  # milliseconds the writer waits for readers at each later try to empty the WAL
-ERASURE_AGAIN_S = 60.0  # seconds until the file is written anew once more, after that failed
+ERASURE_RETRY_S = 60.0  # seconds until the file is written anew once more, after that failed
 SCHEMA_DRIFT_MS = 24 * 3_600_000  # milliseconds of ignoring one column from which it is surfaced (SSP/1 §13.6)
 CHANGES_KEPT = 100_000  # rows of the durable change sequence; a subscriber further behind starts from the rows
 CONFLICTS = 10_000  # conflicts kept, whatever became of them
@@ -96,7 +96,7 @@ CONFLICTS_PER_SITE = 1_000  # of those with one other site; against a member tha
 AGREED_PER_BATCH = 64  # equal concurrent writes remembered of one batch; against the cost of importing one file twice
 CONFLICT_VALUE_BYTES = 4 * KIB  # a value that the ledger keeps itself; a larger one stays in the log alone
 CONFLICT_LIST_BYTES = 8 * MIB  # of keys and values in one list of conflicts; against a member that writes large ones
-TAKEN_RANGES = 256  # ranges of our log of which it is remembered by when one peer had them
+ACK_RANGES = 256  # ranges of our log of which it is remembered by when one peer had them
 REQUESTS_PER_PEER = 64  # unanswered requests kept for one peer
 REPORT_BYTES = 768 * 1024  # one progress report; a node stores one per member
 REPORT_GROUPS = 4096  # groups in one progress report
@@ -105,7 +105,9 @@ REPORT_SITES = 1024  # members whose progress is exchanged on one connection; ag
 REPORT_QUEUE_BYTES = 8 * MIB  # one peer's reports that await verification; against a flood
 REPORT_BURST = 10  # reports that a node may sign in quick succession
 REPORT_INTERVAL_MS = 5_000  # milliseconds between two reports after such a burst
-TOLD_GROUPS_PER_PEER = 16_384  # groups of which one peer's watermarks are remembered; against one that invents groups
+REPORTED_GROUPS_PER_PEER = (
+    16_384  # groups of which one peer's watermarks are remembered; against one that invents groups
+)
 
 # --- Transport.
 LIVE_CONNECTIONS = 64  # authenticated links
@@ -119,7 +121,7 @@ DUPLICATE_PING_S = 2.0  # seconds the older of two links has to answer a PING
 LINK_ANSWER_S = 1.0  # seconds a link has to answer where news suggests another path, until that is dialed as well
 LINK_SILENT_S = 3.0  # seconds of acknowledging nothing from which a link is asked without any news
 LINK_MOVE_S = 1.0  # seconds at least between two addresses of a link that the node hears of; against a peer that hops
-LINK_DOUBT_S = 1.0  # seconds at least between two such questions; against a stream of announcements
+LINK_PROBE_S = 1.0  # seconds at least between two such questions; against a stream of announcements
 HANDSHAKE_BYTES = (
     64 * KIB
 )  # bytes of one connection before it is authenticated; against TLS messages announced as 16 MiB
@@ -141,7 +143,7 @@ NOTICE_INTERVAL_S = 60.0  # seconds between two notices of one kind about one pe
 NOTICE_SUBJECTS = 256  # peers told apart in the endpoint's notices; further ones share one entry
 
 # --- Bundles: files that somebody brings.
-BUNDLE_STANDS = 1024  # epochs from which one bundle says that it goes on
+BUNDLE_CURSORS = 1024  # epochs from which one bundle says that it goes on
 BUNDLES_KEPT = 64  # bundles written for one peer, or for any, of which an acknowledgement is still understood
 BUNDLE_WATERMARKS = 4096  # groups in one frame of watermarks of a bundle: well below what a frame holds
 
@@ -167,4 +169,4 @@ TRUSTED_SSIDS = 64  # Wi-Fi names in the settings
 SSID_BYTES = 32  # one of them (IEEE 802.11)
 TOOL_S = 3.0  # seconds that a tool of the platform has to answer; discovery waits for it, nothing else does
 TOOL_BYTES = 256 * KIB  # bytes it may say; against a list of networks that somebody in reach of the radio makes long
-WIFI_LOOK_S = 10.0  # seconds between two looks at which networks this device is joined to, where no address changed
+WIFI_POLL_S = 10.0  # seconds between two looks at which networks this device is joined to, where no address changed

@@ -16,7 +16,7 @@ from hypothesis import HealthCheck, settings
 from meshnode.codec import pkcs8
 from meshnode.features.discovery import dial_plan
 from meshnode.model.notice_kinds import NOTICE_KINDS
-from meshnode.store.log.notices import NoticeBook
+from meshnode.store.log.notices import NoticeBuffer
 
 sys.path.insert(0, str(Path(__file__).parent))
 
@@ -46,14 +46,14 @@ def pytest_runtest_setup(item: pytest.Item) -> None:
 @pytest.fixture(autouse=True, scope="session")
 def known_kinds_of_notices() -> Iterator[None]:
     """Nothing is surfaced under a name that `notices --kind` would refuse."""
-    add = NoticeBook.add
+    add = NoticeBuffer.add
 
-    def checked(book: NoticeBook, kind: str, *rest: Any, **named: Any) -> None:
+    def checked(book: NoticeBuffer, kind: str, *rest: Any, **named: Any) -> None:
         assert kind in NOTICE_KINDS, f"model/notice_kinds.py does not have {kind}"
         add(book, kind, *rest, **named)
 
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(NoticeBook, "add", checked)
+        patch.setattr(NoticeBuffer, "add", checked)
         yield
 
 

@@ -54,10 +54,10 @@ def parse_json(text: str | bytes) -> Any:
 
 def parse_value(text: str | bytes) -> Any:
     """One column value written in JSON; raises UsageError."""
-    return checked_value(parse_json(text))
+    return validate_value(parse_json(text))
 
 
-def checked_value(value: Any) -> Any:
+def validate_value(value: Any) -> Any:
     """The value, if it exists in the profile (§4); raises UsageError."""
     if isinstance(value, str):
         _check_text(value)
@@ -83,14 +83,14 @@ def checked_value(value: Any) -> Any:
     raise UsageError(f'{kind} is no column value: write it as text, and bytes as {{"{BYTES_NAME}": "<hex>"}}')
 
 
-def checked_values(values: Mapping[str, Any]) -> dict[str, Any]:
+def validate_values(values: Mapping[str, Any]) -> dict[str, Any]:
     """Columns with their values, each checked; raises UsageError."""
     if not isinstance(values, (dict, Mapping)):
         raise UsageError(f"columns are given as a mapping of names to values, not as {type(values).__name__}")
     checked = {}
     for name, value in values.items():
         try:
-            checked[name] = checked_value(value)
+            checked[name] = validate_value(value)
         except UsageError as error:
             raise UsageError(f"column {name!r}: {error}") from error
     return checked

@@ -15,11 +15,11 @@ from contextlib import closing
 from itertools import islice
 from pathlib import Path
 
-from meshnode.bench.ceilings import verifying
+from meshnode.bench.ceilings import signature_verifier
 from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.homes import founded, new_author
+from meshnode.bench.homes import create_founder_home, new_author
 from meshnode.bench.results import Apply
-from meshnode.bench.workload import batches, signed
+from meshnode.bench.workload import batches, signed_events
 from meshnode.engine.apply.commit import commit_events
 from meshnode.home.database_file import database_of
 from meshnode.limits import BATCH_EVENTS, WINDOW_FRAMES
@@ -28,14 +28,14 @@ from meshnode.node.local import open_local
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.meter import Meter
 from meshnode.runtime.storage import environment, wall_ms
-from meshnode.runtime.verifier_pool import Door, Verifiers
+from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
 
 TURN_EVENTS = 20 * BATCH_EVENTS  # that are verified raw, then applied
 
 
 async def apply(folder: Path, seconds: float, most: int) -> Apply:
     """For so many seconds of applying, or until `most` events are applied."""
-    home, author = await founded(folder), new_author()
+    home, author = await create_founder_home(folder), new_author()
     async with open_local(home, writing=True) as node:
         await node.vouch(author.public_key.hex(), name="author")
     key, meter = home.site_key(), Meter(time.monotonic)
@@ -43,14 +43,14 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
     children_s = _children_cpu_s()
     with (
         closing(Engine.open(file.writer(meter.timing), environment(file), key)) as engine,
-        closing(Verifiers()) as ahead,
+        closing(VerifierPool()) as ahead,
     ):
         mesh_id, commits = engine.context.mesh_id, meter.commits.read()[0][-1]
         sequence = wal_sequence(home.database_path)
         done, applying_s, verifying_s, cpu_s = 0, 0.0, 0.0, 0.0
         now_ms = wall_ms()
         while applying_s < seconds and done < most:
-            data = signed(author, mesh_id, done, min(TURN_EVENTS, most - done), now_ms)
+            data = signed_events(author, mesh_id, done, min(TURN_EVENTS, most - done), now_ms)
             verifying_s += _verify_all(data, mesh_id, author.public_key)
             cpu, begun = time.process_time(), time.perf_counter()
             _apply(engine, author.site, data, ahead)
@@ -75,17 +75,17 @@ def _children_cpu_s() -> float:
 
 def _verify_all(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> float:
     """Seconds that one core takes for these signatures alone."""
-    verify = verifying(data, mesh_id, public_key)
+    verify = signature_verifier(data, mesh_id, public_key)
     begun = time.perf_counter()
     for number in range(len(data)):
         verify(number)
     return time.perf_counter() - begun
 
 
-def _apply(engine: Engine, author: bytes, data: Sequence[bytes], ahead: Verifiers) -> None:
+def _apply(engine: Engine, author: bytes, data: Sequence[bytes], ahead: VerifierPool) -> None:
     context, snapshot = engine.context, engine.context.snapshot
     assert snapshot is not None
-    door = Door(snapshot.mesh_id, snapshot.membership, snapshot.generation)
+    door = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
     coming = (ahead.verify(batch, door) for batch in batches(data, BATCH_EVENTS))
     waiting = deque(islice(coming, WINDOW_FRAMES - 1))
     while waiting:

@@ -16,7 +16,7 @@ from blake3 import blake3
 
 from meshnode.bench.durability import fsyncs, wal_sequence
 from meshnode.bench.results import Ceilings
-from meshnode.bench.workload import COLUMNS, KEY, TABLE, key, signed, values
+from meshnode.bench.workload import COLUMNS, KEY, TABLE, key, signed_events, values
 from meshnode.codec.cose import signature_input
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import split_event_untrusted
@@ -32,13 +32,13 @@ Call = Callable[[int], object]
 """Does the work once; the number tells which of the inputs to take."""
 
 
-def ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
+def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
     """Each measured for so many seconds, files in `folder`."""
     seed = bytes(range(32))
     author, mesh_id = SiteKey.from_seed(seed), bytes(16)
-    data = signed(author, mesh_id, 0, _EVENTS, now_ms)
+    data = signed_events(author, mesh_id, 0, _EVENTS, now_ms)
     inputs = [signature_input(split_event_untrusted(each), mesh_id) for each in data]
-    verify = verifying(data, mesh_id, author.public_key)
+    verify = signature_verifier(data, mesh_id, author.public_key)
     _, secret = nacl.bindings.crypto_sign_seed_keypair(seed)
     cores = os.cpu_count() or 1
 
@@ -62,7 +62,7 @@ def ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
     )
 
 
-def verifying(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> Call:
+def signature_verifier(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> Call:
     """Verifies one of these events' signatures, over the very bytes that it covers; nothing else is done then."""
     envelopes = [split_event_untrusted(each) for each in data]
     signed_messages = [each.signature + signature_input(each, mesh_id) for each in envelopes]
@@ -77,7 +77,9 @@ def verifying(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> Call:
 def verify_rate(seconds: float, now_ms: int) -> float:
     """Signatures of the workload that one core verifies in a second, at this moment."""
     author, mesh_id = SiteKey.from_seed(bytes(32)), bytes(16)
-    return rate(verifying(signed(author, mesh_id, 0, BATCH_EVENTS, now_ms), mesh_id, author.public_key), seconds)
+    return rate(
+        signature_verifier(signed_events(author, mesh_id, 0, BATCH_EVENTS, now_ms), mesh_id, author.public_key), seconds
+    )
 
 
 def rate(call: Call, seconds: float) -> float:

@@ -11,9 +11,9 @@ import time
 from pathlib import Path
 from typing import Final
 
-from meshnode.bench.homes import founded, joined
-from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, embedded, free_port, patience, program
-from meshnode.bench.results import Live, live_of
+from meshnode.bench.homes import create_founder_home, create_member_homes
+from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, embedded, fail_on_timeout, free_port, run_module
+from meshnode.bench.results import Live, latency_summary
 from meshnode.bench.workload import TABLE, values
 
 GAP_S: Final = 0.02  # between two writes, as the alternatives are measured: each finds both programs asleep
@@ -22,19 +22,19 @@ GAP_S: Final = 0.02  # between two writes, as the alternatives are measured: eac
 async def live_embedded(folder: Path, writes: int) -> Live:
     """From `put` at one to `changes` at the other."""
     port, taken = free_port(), list[float]()
-    home, address = await founded(folder / "follows"), f"{LOOPBACK}:{port}"
-    (other,) = await joined(home, [folder / "writes"], address)
+    home, address = await create_founder_home(folder / "follows"), f"{LOOPBACK}:{port}"
+    (other,) = await create_member_homes(home, [folder / "writes"], address)
     async with (
         embedded(home.path, port) as node,
-        program(__name__, str(other.path), address, str(writes)),
-        patience(PATIENCE_S + writes, f"not all of {writes} writes were seen at the other node"),
+        run_module(__name__, str(other.path), address, str(writes)),
+        fail_on_timeout(TIMEOUT_S + writes, f"not all of {writes} writes were seen at the other node"),
     ):
         async for change in node.changes(since=0):
             if "rank" in change.columns:
                 taken.append((time.perf_counter() - change.columns["rank"]) * 1000)
             if len(taken) == writes:
                 break
-    return live_of(taken)
+    return latency_summary(taken)
 
 
 async def _write(folder: str, address: str, writes: str) -> None:

@@ -6,7 +6,7 @@ import asyncio
 import sys
 from typing import Final
 
-from meshnode.bench.nodes import PATIENCE_S, environment, free_port, patience
+from meshnode.bench.nodes import TIMEOUT_S, environment, fail_on_timeout, free_port
 from meshnode.bench.results import Goodput
 from meshnode.errors import StoreError
 
@@ -31,7 +31,7 @@ async def _stream(kind: str, seconds: float) -> float:
         return process
 
     try:
-        async with patience(PATIENCE_S + 2 * seconds, f"the bulk stream of {kind} did not end"):
+        async with fail_on_timeout(TIMEOUT_S + 2 * seconds, f"the bulk stream of {kind} did not end"):
             server = await begin("serve")
             assert server.stdout is not None
             if await server.stdout.readline():

@@ -15,20 +15,20 @@ from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode, open_local
-from meshnode.runtime.bootstrap import SEED_BYTES, Found, found, settle_joined
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, initialize_joined_home
 
 
-async def founded(folder: Path) -> Home:
+async def create_founder_home(folder: Path) -> Home:
     """A home with a mesh of its own, and the table."""
     home = Home(folder, Config())
     home.prepare()
-    await found(home, name=folder.name)
+    await create_mesh(home, name=folder.name)
     async with open_local(home.reloaded(), writing=True) as node:
         await add_table(node)
     return home.reloaded()
 
 
-async def joined(founder: Home, folders: list[Path], address: str) -> list[Home]:
+async def create_member_homes(founder: Home, folders: list[Path], address: str) -> list[Home]:
     """Homes of further members, with the table, that know at which address the founder answers."""
     async with open_local(founder, writing=True) as node:
         homes = [await _let_in(node, folder, address) for folder in folders]
@@ -43,11 +43,13 @@ async def _let_in(node: LocalNode, folder: Path, address: str) -> Home:
     home.prepare()
     home.begin(JOINING)
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
-    records = await StoreJobs(node.storage).let_in(key.public_key, folder.name)
+    records = await StoreJobs(node.storage).grant_access(key.public_key, folder.name)
     if isinstance(records, CloseCode):
         raise StoreError(f"the member {folder.name} could not be let in: {records.name.lower()}")
     context = node.storage.engine.context
-    settle_joined(home, key, Found(context.mesh_id, context.founder, context.site, records, address), folder.name)
+    initialize_joined_home(
+        home, key, JoinedMesh(context.mesh_id, context.founder, context.site, records, address), folder.name
+    )
     return home.reloaded()
 
 
@@ -57,7 +59,7 @@ def new_author() -> SiteKey:
 
 
 @contextmanager
-def looking_at(path: Path) -> Iterator[sqlite3.Connection]:
+def open_read_only(path: Path) -> Iterator[sqlite3.Connection]:
     """The database of a node that may run, for looks that cost it nothing."""
     with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as connection:
         yield connection

@@ -6,7 +6,7 @@ import asyncio
 from pathlib import Path
 from typing import Final
 
-from meshnode.bench.peer_group import Crowd, crowd
+from meshnode.bench.peer_group import PeerGroup, create_peer_group
 from meshnode.bench.process import fine_cpu_s, memory_mb
 from meshnode.bench.results import FanOut, Idle
 from meshnode.bench.workload import write_rows
@@ -20,7 +20,7 @@ _SETTLED: Final = (
 
 async def idle(folder: Path, peers: int, seconds: float) -> Idle:
     """Watched for so long with one peer, then with all; the peers are in a process of their own."""
-    async with crowd(folder, peers) as they:
+    async with create_peer_group(folder, peers) as they:
         one = await _watched(they, 1, seconds)
         everybody = await _watched(they, peers, seconds)
     return Idle(
@@ -34,22 +34,22 @@ async def idle(folder: Path, peers: int, seconds: float) -> Idle:
 
 async def fan_out(folder: Path, peers: int, events: int) -> FanOut:
     """CPU of the author, in transactions of 500, from the first write until all who are there acknowledged the last."""
-    async with crowd(folder, peers) as they:
+    async with create_peer_group(folder, peers) as they:
         one = await _written(they, 1, 0, events)
         everybody = await _written(they, peers, events, events)
     return FanOut(events=events, peers=peers, one_cpu_s=one, all_cpu_s=everybody)
 
 
-async def _watched(they: Crowd, peers: int, seconds: float) -> tuple[float, float]:
-    await they.let_run(peers)
+async def _watched(they: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
+    await they.start_peers(peers)
     await asyncio.sleep(SETTLE_S)
     before = fine_cpu_s(they.node.pid)
     await asyncio.sleep(seconds)
     return (fine_cpu_s(they.node.pid) - before) / seconds * 100, memory_mb(they.node.pid)
 
 
-async def _written(they: Crowd, peers: int, first: int, events: int) -> float:
-    await they.let_run(peers)
+async def _written(they: PeerGroup, peers: int, first: int, events: int) -> float:
+    await they.start_peers(peers)
     before = fine_cpu_s(they.node.pid)
     await write_rows(they.node.client, first, events)
     await they.node.has(_SETTLED, peers)  # asking the node itself, again and again, would count as its work

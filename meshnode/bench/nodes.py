@@ -14,7 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final, Self
 
-from meshnode.bench.homes import looking_at
+from meshnode.bench.homes import open_read_only
 from meshnode.bench.process import cpu_s, family, memory_mb
 from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
@@ -22,13 +22,13 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.node.node import Node
 
-PATIENCE_S: Final = 60.0  # until what a scenario waits for has failed
+TIMEOUT_S: Final = 60.0  # until what a scenario waits for has failed
 LOOK_S: Final = 0.005  # between two looks at something that no bell tells of
 LOOPBACK: Final = "127.0.0.1"
 
 
 @asynccontextmanager
-async def patience(seconds: float, what: str) -> AsyncIterator[None]:
+async def fail_on_timeout(seconds: float, what: str) -> AsyncIterator[None]:
     """StoreError that says what did not happen, where the block takes longer."""
     try:
         async with asyncio.timeout(seconds):
@@ -57,7 +57,7 @@ def embedded(folder: Path, port: int, *addresses: str) -> Node:
 
 
 @asynccontextmanager
-async def program(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
+async def run_module(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
     """A module of the benchmark as a process, which ends when its input does."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
@@ -74,7 +74,7 @@ async def program(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.
 async def _ended(process: asyncio.subprocess.Process) -> None:
     """Wait for one that was asked to end, and make sure."""
     try:
-        async with asyncio.timeout(PATIENCE_S):
+        async with asyncio.timeout(TIMEOUT_S):
             await process.wait()
     except (TimeoutError, asyncio.CancelledError):
         process.kill()
@@ -139,7 +139,7 @@ class NodeProcess:
             env=environment(),
             start_new_session=True,
         )
-        end = self.started + PATIENCE_S
+        end = self.started + TIMEOUT_S
         while not await self._answers():
             if self._process.returncode is not None or time.perf_counter() > end:
                 raise StoreError(f"the node in {self.home.path} did not start: try `meshnode --home … up` by hand")
@@ -156,7 +156,7 @@ class NodeProcess:
 
     async def linked(self, count: int) -> None:
         """Wait until it has so many links. StoreError where it does not get them."""
-        end = time.perf_counter() + PATIENCE_S
+        end = time.perf_counter() + TIMEOUT_S
         while sum(peer.linked for peer in await self.client.peers()) < count:
             if time.perf_counter() > end:
                 raise StoreError(f"no {count} nodes linked to each other on this machine: see `meshnode doctor`")
@@ -178,11 +178,11 @@ class NodeProcess:
 
     async def has(self, sql: str, *values: object) -> float:
         """When its database first answers this query with a row, by `time.perf_counter`; StoreError if it does not."""
-        with looking_at(self.home.database_path) as database:
-            end = time.perf_counter() + PATIENCE_S
+        with open_read_only(self.home.database_path) as database:
+            end = time.perf_counter() + TIMEOUT_S
             while database.execute(sql, values).fetchone() is None:
                 if time.perf_counter() > end:
-                    raise StoreError(f"what was written at one node did not reach the other within {PATIENCE_S:g} s")
+                    raise StoreError(f"what was written at one node did not reach the other within {TIMEOUT_S:g} s")
                 await asyncio.sleep(LOOK_S / 2)
         return time.perf_counter()
 

@@ -14,40 +14,40 @@ from contextlib import AsyncExitStack, asynccontextmanager
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshnode.bench.homes import founded, joined
-from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, NodeProcess, embedded, free_port, patience, program
+from meshnode.bench.homes import create_founder_home, create_member_homes
+from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, embedded, fail_on_timeout, free_port, run_module
 from meshnode.errors import StoreError
 
 
 @dataclass(slots=True)
-class Crowd:
+class PeerGroup:
     """The node that is measured, and the process of its peers."""
 
     node: NodeProcess
     peers: asyncio.subprocess.Process
 
-    async def let_run(self, count: int) -> None:
+    async def start_peers(self, count: int) -> None:
         """Let so many peers run, and wait until all are linked to the node and it has settled with them."""
         assert self.peers.stdin is not None
         assert self.peers.stdout is not None
         self.peers.stdin.write(b"%d\n" % count)
-        async with patience(PATIENCE_S, f"{count} peers did not start"):
+        async with fail_on_timeout(TIMEOUT_S, f"{count} peers did not start"):
             if not await self.peers.stdout.readline():
                 raise StoreError("the process of the peers has ended: try with fewer, or more memory")
         await self.node.linked(count)
-        await self.node.client.wait(timeout_s=PATIENCE_S, live_only=True)
+        await self.node.client.wait(timeout_s=TIMEOUT_S, live_only=True)
 
 
 @asynccontextmanager
-async def crowd(folder: Path, count: int) -> AsyncIterator[Crowd]:
+async def create_peer_group(folder: Path, count: int) -> AsyncIterator[PeerGroup]:
     """A node and so many members, none of which runs yet."""
     port = free_port()
-    home = await founded(folder / "node")
+    home = await create_founder_home(folder / "node")
     address = f"{LOOPBACK}:{port}"
-    homes = await joined(home, [folder / f"peer-{number:02}" for number in range(count)], address)
+    homes = await create_member_homes(home, [folder / f"peer-{number:02}" for number in range(count)], address)
     folders = [str(each.path) for each in homes]
-    async with NodeProcess(home, port) as node, program(__name__, address, *folders) as peers:
-        yield Crowd(node, peers)
+    async with NodeProcess(home, port) as node, run_module(__name__, address, *folders) as peers:
+        yield PeerGroup(node, peers)
 
 
 async def _run(address: str, folders: Sequence[str]) -> None:

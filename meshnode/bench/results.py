@@ -159,31 +159,31 @@ def ratios(figures: Figures) -> dict[str, float]:
     found: dict[str, float] = {}
     ceilings, apply, catch_up = figures.ceilings, figures.apply, figures.catch_up
     if apply is not None:
-        found["apply_to_verify"] = over(apply.per_s, apply.verify_per_s)
+        found["apply_to_verify"] = safe_ratio(apply.per_s, apply.verify_per_s)
     if catch_up is not None:
-        found["catchup_to_verify"] = over(catch_up.per_s, catch_up.verify_per_s)
+        found["catchup_to_verify"] = safe_ratio(catch_up.per_s, catch_up.verify_per_s)
     if ceilings is not None and figures.author is not None:
-        found["author_to_sign"] = over(figures.author.per_s, ceilings.sign_per_s)
+        found["author_to_sign"] = safe_ratio(figures.author.per_s, ceilings.sign_per_s)
     if ceilings is not None and apply is not None:
-        found["apply_to_upserts"] = over(apply.per_s, ceilings.upserts_per_s)
+        found["apply_to_upserts"] = safe_ratio(apply.per_s, ceilings.upserts_per_s)
     if figures.goodput is not None:
-        found["goodput_to_aioquic"] = over(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
+        found["goodput_to_aioquic"] = safe_ratio(figures.goodput.own_mb_per_s, figures.goodput.bare_mb_per_s)
     if figures.fan_out is not None:
-        found["fan_out_to_one"] = over(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
+        found["fan_out_to_one"] = safe_ratio(figures.fan_out.all_cpu_s, figures.fan_out.one_cpu_s)
     if (idle := figures.idle) is not None and idle.peers > 1:
         found["memory_mb_per_peer"] = (idle.all_memory_mb - idle.one_memory_mb) / (idle.peers - 1)
     grown = [window for window in figures.growth if window.events >= GROWTH_FROM]
     if len(grown) > 1:
-        found["growth_last_to_first"] = over(grown[-1].per_s, grown[0].per_s)
+        found["growth_last_to_first"] = safe_ratio(grown[-1].per_s, grown[0].per_s)
     return found
 
 
-def over(part: float, whole: float) -> float:
+def safe_ratio(part: float, whole: float) -> float:
     """Their quotient; 0 where nothing was measured below the line."""
     return part / whole if whole else 0.0
 
 
-def middle(rounds: Sequence[F]) -> F:
+def median_result(rounds: Sequence[F]) -> F:
     """The median of each number over the rounds."""
     first = rounds[0]
     numbers = {name: [getattr(each, name) for each in rounds] for name in first.__struct_fields__}
@@ -192,7 +192,7 @@ def middle(rounds: Sequence[F]) -> F:
     return msgspec.structs.replace(first, **kept)
 
 
-def live_of(taken_ms: Sequence[float]) -> Live:
+def latency_summary(taken_ms: Sequence[float]) -> Live:
     """Of how long each write took."""
     return Live(
         writes=len(taken_ms), median_ms=median(taken_ms), p99_ms=percentile(taken_ms, 0.99), max_ms=max(taken_ms)

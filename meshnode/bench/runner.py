@@ -18,12 +18,12 @@ import msgspec
 
 from meshnode import __version__
 from meshnode.bench.apply_rate import apply
-from meshnode.bench.ceilings import ceilings
+from meshnode.bench.ceilings import measure_ceilings
 from meshnode.bench.embedded import live_embedded
 from meshnode.bench.goodput import goodput
 from meshnode.bench.idle_cost import fan_out, idle
 from meshnode.bench.plan import Plan
-from meshnode.bench.results import CatchUp, Figure, Figures, Live, Machine, Start, Window, middle
+from meshnode.bench.results import CatchUp, Figure, Figures, Live, Machine, Start, Window, median_result
 from meshnode.bench.two_nodes import catch_up, live, pair, start
 from meshnode.bench.write_rate import author
 from meshnode.errors import UsageError
@@ -61,7 +61,7 @@ def machine() -> Machine:
     )
 
 
-def chosen(only: Collection[str]) -> frozenset[str]:
+def select_scenarios(only: Collection[str]) -> frozenset[str]:
     """The scenarios of these names, or all; UsageError where one is none."""
     if unknown := sorted(set(only) - set(SCENARIOS)):
         raise UsageError(f"there is no scenario {unknown[0]!r}: name {', '.join(SCENARIOS[:-1])} or {SCENARIOS[-1]}")
@@ -70,7 +70,7 @@ def chosen(only: Collection[str]) -> frozenset[str]:
 
 async def measure(plan: Plan, only: Collection[str], folder: Path, say: Say) -> Figures:
     """Run what was chosen; `folder` is there and keeps nothing. MeshError where a scenario fails."""
-    return await _Run(plan, chosen(only), folder, say).all()
+    return await _Run(plan, select_scenarios(only), folder, say).all()
 
 
 @dataclass(slots=True)
@@ -105,7 +105,7 @@ class _Run:
         for name in SCENARIOS:
             if name in single and name in self.wanted:
                 rounds = [await self._round(name, single[name], number) for number in self._rounds]
-                found = msgspec.structs.replace(found, **{name.replace("-", "_"): middle(rounds)})
+                found = msgspec.structs.replace(found, **{name.replace("-", "_"): median_result(rounds)})
             elif name == "start" and self.wanted & _OF_A_PAIR:
                 found = await self._pairs(found)
         return msgspec.structs.replace(found, seconds=time.perf_counter() - self.begun)
@@ -115,7 +115,7 @@ class _Run:
         return range(self.plan.rounds)
 
     async def _ceilings(self, folder: Path) -> Figure:
-        return ceilings(folder, self.plan.ceiling_s, wall_ms())
+        return measure_ceilings(folder, self.plan.ceiling_s, wall_ms())
 
     async def _round(self, name: str, scenario: Callable[[Path], Awaitable[F]], number: int) -> F:
         async with self._place(name, number) as folder:
@@ -128,7 +128,7 @@ class _Run:
         rounds = [] if alone else [await self._pair_round(number) for number in self._rounds]
         for name in ("start", "live_control", "catch_up"):
             if values := [getattr(each, name) for each in rounds if getattr(each, name) is not None]:
-                found = msgspec.structs.replace(found, **{name: middle(values)})
+                found = msgspec.structs.replace(found, **{name: median_result(values)})
         if "growth" not in self.wanted:
             return found
         if not plan.growth_events:
@@ -143,7 +143,7 @@ class _Run:
         names = ", ".join(name for name in SCENARIOS if name in self.wanted & _OF_A_PAIR)
         async with self._place(names, number) as folder, pair(folder) as both:
             if "start" in self.wanted:
-                found.start = middle([await start(both) for _ in range(plan.starts)])
+                found.start = median_result([await start(both) for _ in range(plan.starts)])
             else:
                 await both.b.start()
             if "live" in self.wanted:

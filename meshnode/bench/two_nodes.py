@@ -13,9 +13,16 @@ from typing import Final, cast
 from meshnode.api.views.common import ChangeView
 from meshnode.bench.ceilings import verify_rate
 from meshnode.bench.durability import fsyncs, wal_sequence
-from meshnode.bench.homes import database_bytes, event_bytes, founded, joined, log_end, looking_at
-from meshnode.bench.nodes import LOOPBACK, PATIENCE_S, NodeProcess, free_port, patience
-from meshnode.bench.results import CatchUp, Live, Start, Window, live_of, over
+from meshnode.bench.homes import (
+    create_founder_home,
+    create_member_homes,
+    database_bytes,
+    event_bytes,
+    log_end,
+    open_read_only,
+)
+from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, NodeProcess, fail_on_timeout, free_port
+from meshnode.bench.results import CatchUp, Live, Start, Window, latency_summary, safe_ratio
 from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.runtime.storage import wall_ms
@@ -43,8 +50,8 @@ class Pair:
 async def pair(folder: Path) -> AsyncIterator[Pair]:
     """Homes and processes for one round."""
     ports = free_port(), free_port()
-    home = await founded(folder / "a")
-    (other,) = await joined(home, [folder / "b"], f"{LOOPBACK}:{ports[0]}")
+    home = await create_founder_home(folder / "a")
+    (other,) = await create_member_homes(home, [folder / "b"], f"{LOOPBACK}:{ports[0]}")
     async with NodeProcess(home, ports[0]) as a:
         b = NodeProcess(other, ports[1], (ports[0],))
         try:
@@ -68,9 +75,9 @@ async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> 
     """Cut `b` off, write at `a` for so long or so many events, let `b` catch up; `b` runs, and has all before."""
     a, b = both.a, both.b
     await b.linked(1)
-    await a.client.wait(timeout_s=PATIENCE_S)
+    await a.client.wait(timeout_s=TIMEOUT_S)
     await b.client.set_online(False)
-    with looking_at(a.home.database_path) as source, looking_at(b.home.database_path) as target:
+    with open_read_only(a.home.database_path) as source, open_read_only(b.home.database_path) as target:
         before, have = log_end(source), log_end(target)
         await _load(both, events, load_s)
         wanted, size = log_end(source) - before, event_bytes(source)
@@ -82,16 +89,16 @@ async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> 
         samples = await _sampled(lambda: log_end(target) - have, wanted)
         used = a.cpu_s() - used[0], b.cpu_s() - used[1]
         peaks = a.peak_mb(), b.peak_mb()
-        await a.client.wait(timeout_s=PATIENCE_S)
+        await a.client.wait(timeout_s=TIMEOUT_S)
         synced = fsyncs(await b.commits() - commits, sequence, wal_sequence(b.home.database_path))
         grown = database_bytes(target) - bytes_before
     seconds, done = samples[-1]
     found = CatchUp(
         events=done,
         seconds=seconds,
-        per_s=over(done, seconds),
+        per_s=safe_ratio(done, seconds),
         verify_per_s=(ceiling + verify_rate(ceiling_s, wall_ms())) / 2,
-        mb_per_s=over(done * size / 1e6, seconds),
+        mb_per_s=safe_ratio(done * size / 1e6, seconds),
         sender_cpu_s=used[0],
         receiver_cpu_s=used[1],
         sender_peak_mb=peaks[0],
@@ -114,8 +121,8 @@ async def live(both: Pair, writes: int) -> Live:
         while not waiting.done():  # until the subscription stands
             await a.put(TABLE, {"id": "warm-up"}, values(0))
             await asyncio.wait({waiting}, timeout=0.1)
-        await a.wait(timeout_s=PATIENCE_S)
-        async with patience(PATIENCE_S + writes, f"not all of {writes} writes were seen at the other node"):
+        await a.wait(timeout_s=TIMEOUT_S)
+        async with fail_on_timeout(TIMEOUT_S + writes, f"not all of {writes} writes were seen at the other node"):
             for number in range(writes):
                 key = {"id": f"live-{number}"}
                 begun = time.perf_counter()
@@ -127,7 +134,7 @@ async def live(both: Pair, writes: int) -> Live:
         waiting.cancel()
         await asyncio.wait({waiting})
         await changes.aclose()
-    return live_of(taken)
+    return latency_summary(taken)
 
 
 def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:

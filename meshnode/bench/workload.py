@@ -42,7 +42,7 @@ def values(number: int) -> dict[str, str | int | float]:
     }
 
 
-def signed(author: SiteKey, mesh_id: bytes, first: int, count: int, now_ms: int) -> list[bytes]:
+def signed_events(author: SiteKey, mesh_id: bytes, first: int, count: int, now_ms: int) -> list[bytes]:
     """The exact bytes of the events of these changes, one after the other by their clocks."""
     return [
         author_event(

@@ -9,12 +9,12 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
 from meshnode.api.interface import Operations
-from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW, checked_value, parse_value
+from meshnode.api.json_values import INTEGER_HIGH, INTEGER_LOW, parse_value, validate_value
 from meshnode.api.views.common import ColumnView, TableView, Values, parse_table, table_text
 from meshnode.errors import NotFoundError, UsageError
 
 if TYPE_CHECKING:
-    from meshnode.node.read_only import Reading
+    from meshnode.node.read_only import ReadOnlyNode
 
 _INTEGER = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 _REAL = re.compile(r"[+-]?([0-9]+\.?[0-9]*|\.[0-9]+)([eE][+-]?[0-9]+)?", re.ASCII)
@@ -35,7 +35,7 @@ def affinity(declared: str) -> str:
     return "real" if any(part in name for part in ("REAL", "FLOA", "DOUB")) else "numeric"
 
 
-def value_of_text(text: str, column: ColumnView) -> Any:
+def parse_column_value(text: str, column: ColumnView) -> Any:
     """The text as a value of this column's type; raises UsageError where it is none."""
     match affinity(column.type):
         case "integer":
@@ -47,7 +47,7 @@ def value_of_text(text: str, column: ColumnView) -> Any:
         case "numeric":
             return _numeric(text, column)
         case _:
-            return checked_value(text)
+            return validate_value(text)
 
 
 def split_key(table: TableView, values: Mapping[str, Any]) -> tuple[Values, Values]:
@@ -80,11 +80,11 @@ def parse_fields(fields: list[str], table: TableView) -> Values:
             raise UsageError(f"the column {name!r} is given twice")
         if name not in types:
             raise NotFoundError(f"table {table.table} has no column {name!r}{_nearest(name, types)}")
-        values[name] = _json_field(name, text) if is_json else value_of_text(text, types[name])
+        values[name] = _json_field(name, text) if is_json else parse_column_value(text, types[name])
     return values
 
 
-async def find_table(operations: Operations | Reading, text: str) -> TableView:
+async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableView:
     """The registered table of this name; raises NotFoundError with the nearest one."""
     wanted = table_text(*parse_table(text))
     tables = {table.table: table for table in await operations.tables()}
@@ -133,7 +133,7 @@ def _numeric(text: str, column: ColumnView) -> Any:
         return _real(text, column)
     if "BOOL" in column.type.upper() and text.lower() in _TRUTHS:
         return _TRUTHS[text.lower()]
-    return checked_value(text)
+    return validate_value(text)
 
 
 def _nearest(name: str, known: Mapping[str, Any] | set[str]) -> str:

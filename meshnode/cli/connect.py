@@ -12,17 +12,17 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from meshnode.api.interface import Operations
 from meshnode.cli.output import print_warnings
-from meshnode.cli.passphrase import passphrase_of
+from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.address import control_address
 from meshnode.errors import MeshError, UsageError
 from meshnode.home.config import Config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.lock import lock_alone, lock_or
+from meshnode.home.lock import acquire_lock, acquire_lock_or
 
 if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
-    from meshnode.node.read_only import Reading
+    from meshnode.node.read_only import ReadOnlyNode
 
 T = TypeVar("T")
 
@@ -34,14 +34,16 @@ def home_path(options: argparse.Namespace) -> Path:
     return Path(options.home) if options.home else default_home()
 
 
-def home_of(options: argparse.Namespace) -> Home:
+def resolve_home(options: argparse.Namespace) -> Home:
     """That home, whether or not a node lives there."""
-    return Home(home_path(options), passphrase=passphrase_of(options), encrypt=getattr(options, "encrypt", False))
+    return Home(
+        home_path(options), passphrase=passphrase_from_options(options), encrypt=getattr(options, "encrypt", False)
+    )
 
 
 def loaded_home(options: argparse.Namespace) -> Home:
     """That home, with a node."""
-    return Home.load(home_path(options), passphrase=passphrase_of(options))
+    return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
 def _unread_home(options: argparse.Namespace) -> Home:
@@ -72,20 +74,20 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 
 @asynccontextmanager
-async def reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | Reading]:
+async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | ReadOnlyNode]:
     """A node to read from: takes no lock."""
     running = await _running(_unread_home(options))
     if running is not None:
         yield running
         return
-    from meshnode.node.read_only import open_reading
+    from meshnode.node.read_only import open_read_only
 
-    async with open_reading(loaded_home(options)) as operations:
+    async with open_read_only(loaded_home(options)) as operations:
         yield operations
 
 
 @asynccontextmanager
-async def looking(options: argparse.Namespace) -> AsyncIterator[Operations]:
+async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Operations]:
     """The same, where more than the store is read."""
     running = await _running(_unread_home(options))
     if running is not None:
@@ -98,12 +100,14 @@ async def looking(options: argparse.Namespace) -> AsyncIterator[Operations]:
 
 
 @asynccontextmanager
-async def writing(options: argparse.Namespace, verb: str, *, taking_back: bool = False) -> AsyncIterator[Operations]:
+async def open_for_writing(
+    options: argparse.Namespace, verb: str, *, taking_back: bool = False
+) -> AsyncIterator[Operations]:
     """A node to write to: waits for the home's lock, looking for the control socket of a starting node meanwhile."""
     from meshnode.control.client import ControlClient
 
     home = _unread_home(options)
-    found = await lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    found = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         yield found
         await _warn_about_clock(found)
@@ -132,7 +136,9 @@ async def _running(home: Home) -> ControlClient | None:
 
 
 @asynccontextmanager
-async def configuring(options: argparse.Namespace, verb: str | None) -> AsyncIterator[tuple[Home, Operations | None]]:
+async def open_for_config(
+    options: argparse.Namespace, verb: str | None
+) -> AsyncIterator[tuple[Home, Operations | None]]:
     """A home for its settings, which may be what has to be mended, and its node if one runs.
 
     With a verb, whoever else changes something here is waited for.
@@ -144,7 +150,7 @@ async def configuring(options: argparse.Namespace, verb: str | None) -> AsyncIte
     if verb is None or found is not None:
         yield home, found
         return
-    taken = await lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    taken = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
     if isinstance(taken, ControlClient):
         yield home, taken
         return
@@ -153,19 +159,19 @@ async def configuring(options: argparse.Namespace, verb: str | None) -> AsyncIte
 
 
 @asynccontextmanager
-async def resting(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
+async def lock_stopped_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
     """A home, locked: no node runs there, and none starts meanwhile."""
     home = loaded_home(options)
-    with await lock_alone(home.lock_path, verb):
+    with await acquire_lock(home.lock_path, verb):
         yield home
 
 
 @asynccontextmanager
 async def new_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
     """A home in which no node lives yet, locked while a mesh is founded or joined in it."""
-    home = home_of(options)
+    home = resolve_home(options)
     home.refuse_founded()
     home.prepare()
-    with await lock_alone(home.lock_path, verb):
+    with await acquire_lock(home.lock_path, verb):
         home.refuse_founded()  # somebody else may have been faster
         yield home

@@ -5,13 +5,13 @@ from __future__ import annotations
 import argparse
 from typing import Final
 
-EVERY_VERB: Final = "options of every verb"
+GLOBAL_OPTIONS_TITLE: Final = "options of every verb"
 
 
-def add_globals(parser: argparse.ArgumentParser, *, defaults: bool = False) -> None:
+def add_global_options(parser: argparse.ArgumentParser, *, defaults: bool = False) -> None:
     """Accepted before and after the verb; after it, an absent option leaves what was said before it."""
     absent = None if defaults else argparse.SUPPRESS
-    group = parser.add_argument_group(EVERY_VERB)
+    group = parser.add_argument_group(GLOBAL_OPTIONS_TITLE)
     group.add_argument(
         "--home", metavar="DIR", default=absent, help="the node's folder (default: $MESHNODE_HOME, or the platform's)"
     )

@@ -8,7 +8,7 @@ from typing import Final
 
 from meshnode.api.views.common import GroupView, LaggingView, PeerView, Status
 from meshnode.cli.output import printable
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 _OWN_LINES: Final = 5  # of this node's groups; JSON has the others
 _SPANS: Final = ((86_400_000, "d"), (3_600_000, "h"), (60_000, "min"), (1_000, "s"), (1, "ms"))
@@ -67,7 +67,7 @@ def _most(peer: PeerView, side: str, nothing: str) -> str:
 
 def _why(view: LaggingView) -> str:
     if view.reason == "held":
-        return f"held until there is such a table: {counted_text(view.events, 'event')}"
+        return f"held until there is such a table: {pluralize(view.events, 'event')}"
     if view.reason == "missing":
         return f"{printable(view.told_by)} told of later events"
     return _WHY.get(view.reason, view.reason)
@@ -82,7 +82,7 @@ def _label(peer: PeerView) -> str:
 
 
 def _groups(count: int) -> str:
-    return counted_text(count, "group")
+    return pluralize(count, "group")
 
 
 def ago(at_ms: int) -> str:

@@ -10,7 +10,7 @@ from datetime import UTC, datetime
 from typing import Final
 
 from meshnode.cli.output import printable
-from meshnode.util.log_events import Line, LogEvent, clean, without_invites
+from meshnode.util.log_events import LogEvent, LogLine, redact_invites, sanitize
 
 FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")
@@ -50,11 +50,11 @@ class Limit(logging.Filter):
         return lines < LINES
 
 
-def line_of(record: logging.LogRecord) -> Line:
+def line_of(record: logging.LogRecord) -> LogLine:
     """The event of a record; what a library says is one too."""
-    if isinstance(record.args, tuple) and len(record.args) == 1 and isinstance(record.args[0], Line):
+    if isinstance(record.args, tuple) and len(record.args) == 1 and isinstance(record.args[0], LogLine):
         return record.args[0]
-    return Line(LogEvent.LIBRARY, {"source": record.name, "text": record.getMessage()})
+    return LogLine(LogEvent.LIBRARY, {"source": record.name, "text": record.getMessage()})
 
 
 class TextLines(logging.Formatter):
@@ -71,7 +71,7 @@ class JsonLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         line = line_of(record)
-        said = {name: clean(value) if isinstance(value, str) else value for name, value in line.values.items()}
+        said = {name: sanitize(value) if isinstance(value, str) else value for name, value in line.values.items()}
         whole: dict[str, object] = {"time": _time(record), "level": record.levelname.lower(), "event": line.event.value}
         whole.update(said)
         if _left_out(record):
@@ -86,7 +86,7 @@ def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> Sequence[
     """The lines of a traceback: messages in it may be a peer's words."""
     if not record.exc_info:
         return ()
-    return [without_invites(line) for line in formatter.formatException(record.exc_info).split("\n")]
+    return [redact_invites(line) for line in formatter.formatException(record.exc_info).split("\n")]
 
 
 def _left_out(record: logging.LogRecord) -> int:

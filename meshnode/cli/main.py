@@ -19,14 +19,14 @@ from types import ModuleType
 from typing import NoReturn
 
 from meshnode import __version__
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.global_options import add_global_options
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
 FAILED, MISUSED, INTERRUPTED = 1, 2, 130
 DEBUG_VARIABLE = "MESHNODE_DEBUG"
 _WITH_VALUE = ("--home", "--output", "--passphrase-fd")
 
-_VERBS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
+_COMMANDS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
     ("init", "start.init", "found a mesh on this device"),
     ("up", "start.up", "run the node in the foreground"),
     ("service", "start.service", "have the system run the node"),
@@ -101,9 +101,9 @@ class Parser(argparse.ArgumentParser):
 
     def format_help(self) -> str:
         """With all that is loaded only where somebody asks for help."""
-        from meshnode.cli.help.formatter import complete
+        from meshnode.cli.help.formatter import add_help_sections
 
-        complete(self, _VERBS)
+        add_help_sections(self, _COMMANDS)
         return super().format_help()
 
 
@@ -146,23 +146,23 @@ def parsed(arguments: list[str]) -> tuple[ModuleType, argparse.Namespace]:
     options = main_parser().parse_args(head)
     if verb is None:
         raise UsageError("which verb? `meshnode --help` lists them")
-    module, parser = verb_parser(verb)
+    module, parser = command_parser(verb)
     parser.parse_args(tail, options)
     return module, options
 
 
-def verb_parser(verb: str) -> tuple[ModuleType, Parser]:
+def command_parser(verb: str) -> tuple[ModuleType, Parser]:
     """The module of a verb and what reads its words; UsageError where there is no such verb."""
-    module = _verb_module(verb)
+    module = _command_module(verb)
     parser = Parser(prog=f"meshnode {verb}", description=module.__doc__, allow_abbrev=False)
     module.configure(parser)
-    add_globals(parser)
+    add_global_options(parser)
     return module, parser
 
 
-def verbs() -> tuple[tuple[str, str, str], ...]:
+def list_commands() -> tuple[tuple[str, str, str], ...]:
     """Each verb, the module that has it, and what it does."""
-    return _VERBS
+    return _COMMANDS
 
 
 def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
@@ -185,7 +185,7 @@ def main_parser() -> Parser:
         allow_abbrev=False,
     )
     parser.add_argument("--version", action=_Version, nargs=0, help="show the version and exit")
-    add_globals(parser, defaults=True)
+    add_global_options(parser, defaults=True)
     return parser
 
 
@@ -195,8 +195,8 @@ class _Version(argparse.Action):
         parser.exit()
 
 
-def _verb_module(verb: str) -> ModuleType:
-    modules = {name: module for name, module, _ in _VERBS}
+def _command_module(verb: str) -> ModuleType:
+    modules = {name: module for name, module, _ in _COMMANDS}
     if verb not in modules:
         near = difflib.get_close_matches(verb, modules, n=1)
         hint = f", did you mean {near[0]!r}?" if near else "; `meshnode --help` lists them"
@@ -206,9 +206,9 @@ def _verb_module(verb: str) -> ModuleType:
 
 def _complain(error: MeshError, code: int) -> int:
     from meshnode.cli.output import printable
-    from meshnode.util.log_events import without_invites
+    from meshnode.util.log_events import redact_invites
 
-    print(f"meshnode: {without_invites(printable(str(error)))}", file=sys.stderr)
+    print(f"meshnode: {redact_invites(printable(str(error)))}", file=sys.stderr)
     return code
 
 

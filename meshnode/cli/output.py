@@ -55,7 +55,7 @@ def print_many(values: Sequence[Any], output: str | None, columns: Sequence[str]
         print_table([to_json_builtins(value) for value in values], columns)
 
 
-def print_summed(value: Any, lines: str, output: str) -> None:
+def print_with_summary(value: Any, lines: str, output: str) -> None:
     """One object that is mostly a list: JSON, or a line for each of its `lines`, then one with all the rest."""
     if output == "json":
         print(json_line(value))

@@ -30,7 +30,7 @@ def add_protection_flags(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def passphrase_of(options: argparse.Namespace) -> Passphrase:
+def passphrase_from_options(options: argparse.Namespace) -> Passphrase:
     """What opens the home that the options name, and what the keys of one that is made go under.
 
     It is the same one each time: a verb that asks before it writes opens the home twice, and is given it once.
@@ -48,7 +48,7 @@ def _passphrase(options: argparse.Namespace) -> Passphrase:
         return Passphrase(lambda: read_descriptor(number, "--passphrase-fd"))
     if getattr(options, "passphrase", False):
         return Passphrase(new_passphrase)
-    return Passphrase(ask=asked)
+    return Passphrase(ask=prompt_hidden)
 
 
 def read_descriptor(number: int, flag: str) -> str:
@@ -69,15 +69,15 @@ def read_descriptor(number: int, flag: str) -> str:
 
 def new_passphrase() -> str:
     """Ask for one that is new, twice: nobody sees what they type."""
-    first = asked("New passphrase: ")
+    first = prompt_hidden("New passphrase: ")
     if first is None:
         raise UsageError("there is no terminal to ask for a passphrase at: give one by `--passphrase-fd N`")
-    if first != asked("The same again: "):
+    if first != prompt_hidden("The same again: "):
         raise UsageError("the two passphrases are not the same: nothing was changed")
     return first
 
 
-def asked(question: str) -> str | None:
+def prompt_hidden(question: str) -> str | None:
     """Ask at the terminal, without showing the answer; None where there is no terminal."""
     with warnings.catch_warnings(), _interruptible():
         warnings.simplefilter("error", getpass.GetPassWarning)  # it would be shown

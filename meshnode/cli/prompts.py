@@ -14,7 +14,9 @@ import threading
 
 from meshnode.errors import UsageError
 
-LAST = "It is the only one that can let others in or retire them: after that only the recovery key can."
+LAST_AUTHORITY_WARNING = (
+    "It is the only one that can let others in or retire them: after that only the recovery key can."
+)
 _LINE_BYTES = 1000  # of an answer
 
 
@@ -36,7 +38,7 @@ def ask(question: str) -> bool | None:
     return _answer(_read_line())
 
 
-async def ask_meanwhile(question: str) -> bool | None:
+async def ask_async(question: str) -> bool | None:
     """The same, without holding anything up; cancelled, it leaves the question where it is."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     loop = asyncio.get_running_loop()

@@ -6,9 +6,9 @@ import argparse
 from pathlib import Path
 from typing import TypedDict
 
-from meshnode.cli.passphrase import asked, read_descriptor
-from meshnode.home.key_file import is_protected, kept_as
-from meshnode.home.passphrase import unasked
+from meshnode.cli.passphrase import prompt_hidden, read_descriptor
+from meshnode.home.key_file import is_protected, keyring_entry_name
+from meshnode.home.passphrase import passphrase_required_error
 
 _FLAG = "--recovery-passphrase-fd"
 
@@ -20,7 +20,7 @@ class Recovery(TypedDict):
     passphrase: str | None
 
 
-def add_recovery(parser: argparse.ArgumentParser) -> None:
+def add_recovery_flag(parser: argparse.ArgumentParser) -> None:
     """The flag by which the recovery key signs instead of this device's own key."""
     parser.add_argument(
         "--recovery", metavar="FILE", help="sign with the recovery key instead: its file, or one with its words"
@@ -33,7 +33,7 @@ def add_recovery(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def recovery_of(options: argparse.Namespace) -> Recovery:
+def recovery_from_options(options: argparse.Namespace) -> Recovery:
     """The file, named so that a node which runs in another folder finds it, and what it is under, if anything."""
     if options.recovery is None:
         return {"recovery": None, "passphrase": None}
@@ -46,9 +46,9 @@ def _passphrase(path: Path, descriptor: int | None) -> str | None:
         return None
     if descriptor is not None:
         return read_descriptor(descriptor, _FLAG)
-    if kept_as(path) is not None:
+    if keyring_entry_name(path) is not None:
         return None  # the keyring has it
-    answer = asked(f"Passphrase of {path}: ")
+    answer = prompt_hidden(f"Passphrase of {path}: ")
     if answer is None:
-        raise unasked(path, "", _FLAG)
+        raise passphrase_required_error(path, "", _FLAG)
     return answer

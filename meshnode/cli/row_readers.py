@@ -11,9 +11,9 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any, BinaryIO, TextIO
 
-from meshnode.api.json_values import checked_value, parse_json
+from meshnode.api.json_values import parse_json, validate_value
 from meshnode.api.views.common import ColumnView, RowChange, TableView, Values
-from meshnode.cli.columns import affinity, split_key, value_of_text
+from meshnode.cli.columns import affinity, parse_column_value, split_key
 from meshnode.errors import UsageError, reason_of
 from meshnode.limits import EVENT_BYTES
 
@@ -33,7 +33,7 @@ class UnreadableError(UsageError):
 
 
 @dataclass(frozen=True, slots=True)
-class Read:
+class ParsedRow:
     """One row read, or why the row at this line is none."""
 
     line: int  # where the row begins, from 1
@@ -41,7 +41,7 @@ class Read:
     problem: str = ""
 
 
-def format_of(name: str, first_bytes: bytes) -> str:
+def detect_format(name: str, first_bytes: bytes) -> str:
     """By the file's name, else by its first character: JSONL begins with a brace."""
     for suffix, kind in _SUFFIXES.items():
         if name.lower().endswith(suffix):
@@ -49,7 +49,7 @@ def format_of(name: str, first_bytes: bytes) -> str:
     return "jsonl" if first_bytes.removeprefix(b"\xef\xbb\xbf").lstrip()[:1] == b"{" else "csv"
 
 
-def read_rows(binary: BinaryIO, kind: str, encoding: str, table: TableView) -> Iterator[Read]:
+def read_rows(binary: BinaryIO, kind: str, encoding: str, table: TableView) -> Iterator[ParsedRow]:
     """The rows of a file; raises UnreadableError where it cannot be read on."""
     text = io.TextIOWrapper(binary, encoding=encoding, errors="surrogateescape", newline="")
     try:
@@ -59,7 +59,7 @@ def read_rows(binary: BinaryIO, kind: str, encoding: str, table: TableView) -> I
         text.detach()  # the file stays its opener's
 
 
-def check_mark(first_bytes: bytes, encoding: str) -> None:
+def check_bom(first_bytes: bytes, encoding: str) -> None:
     """Refuse what a spreadsheet saved as UTF-16, with what to do about it."""
     if first_bytes.startswith(_UTF16_MARKS) and not encoding.lower().startswith("utf-16"):
         raise UnreadableError(1, "the file is UTF-16: save it as UTF-8, or give --encoding utf-16")
@@ -94,7 +94,7 @@ class _Lines:
         return line.removeprefix("\ufeff") if self.number == 1 else line
 
 
-def _csv_rows(lines: _Lines, delimiter: str, table: TableView) -> Iterator[Read]:
+def _csv_rows(lines: _Lines, delimiter: str, table: TableView) -> Iterator[ParsedRow]:
     csv.field_size_limit(LINE_CHARACTERS)
     reader = csv.reader(lines, delimiter=delimiter, strict=True)
     columns = _header(reader, lines, table)
@@ -105,10 +105,10 @@ def _csv_rows(lines: _Lines, delimiter: str, table: TableView) -> Iterator[Read]
         except StopIteration:
             return
         except csv.Error as error:
-            yield Read(first, problem=_csv_problem(str(error)))
+            yield ParsedRow(first, problem=_csv_problem(str(error)))
             continue
         except _TooLongError:
-            yield Read(first, problem=f"the line is longer than {LINE_CHARACTERS} characters")
+            yield ParsedRow(first, problem=f"the line is longer than {LINE_CHARACTERS} characters")
             reader = csv.reader(lines, delimiter=delimiter, strict=True)  # the old one may be inside a quoted field
             continue
         if cells:
@@ -143,11 +143,11 @@ def _cells(cells: list[str], columns: list[ColumnView]) -> Values:
     for cell, column in zip(cells, columns, strict=True):
         _check_encoding(cell, column.name)
         empty = not cell and affinity(column.type) not in ("text", "any")
-        values[column.name] = None if empty else value_of_text(cell, column)
+        values[column.name] = None if empty else parse_column_value(cell, column)
     return values
 
 
-def _jsonl_rows(lines: _Lines, table: TableView) -> Iterator[Read]:
+def _jsonl_rows(lines: _Lines, table: TableView) -> Iterator[ParsedRow]:
     while True:
         number = lines.number + 1
         try:
@@ -155,7 +155,7 @@ def _jsonl_rows(lines: _Lines, table: TableView) -> Iterator[Read]:
         except StopIteration:
             return
         except _TooLongError:
-            yield Read(number, problem=f"the line is longer than {LINE_CHARACTERS} characters")
+            yield ParsedRow(number, problem=f"the line is longer than {LINE_CHARACTERS} characters")
             continue
         if line.strip():
             yield _read(number, lambda line=line: _object(line), table)
@@ -168,18 +168,18 @@ def _object(line: str) -> Values:
         raise UsageError("not a JSON object: its keys name the columns")
     for name, value in values.items():
         try:
-            checked_value(value)
+            validate_value(value)
         except UsageError as error:
             raise UsageError(f"column {name!r}: {error}") from error
     return values
 
 
-def _read(line: int, parse: Any, table: TableView) -> Read:
+def _read(line: int, parse: Any, table: TableView) -> ParsedRow:
     try:
         key, columns = split_key(table, parse())
     except UsageError as error:
-        return Read(line, problem=str(error))
-    return Read(line, row=RowChange(key=key, columns=columns))
+        return ParsedRow(line, problem=str(error))
+    return ParsedRow(line, row=RowChange(key=key, columns=columns))
 
 
 def _check_encoding(text: str, column: str | None) -> None:

@@ -36,7 +36,7 @@ def derive_key(context: str, material: bytes, length: int = DIGEST_BYTES) -> byt
     return blake3(material, derive_key_context=context).digest(length)
 
 
-def keyed(key: bytes, data: bytes) -> bytes:
+def keyed_hash(key: bytes, data: bytes) -> bytes:
     """The 32-byte MAC of `data` under a 32-byte `key`."""
     return blake3(data, key=key).digest()
 

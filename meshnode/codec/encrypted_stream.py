@@ -36,7 +36,7 @@ def seal(mark: bytes, pieces: Iterable[bytes], passphrase: bytes, *, salt: bytes
     yield _seal_chunk(mark, bytes(waiting), key, number, last=True)
 
 
-class Opening:
+class StreamDecryptor:
     """Reads a sealed stream again."""
 
     __slots__ = ("_ahead", "_first", "_key", "_mark", "_number", "_read", "_salt")

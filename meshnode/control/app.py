@@ -17,16 +17,16 @@ from meshnode.api.interface import Operations
 from meshnode.control.error_mapping import RefusedError
 from meshnode.control.operation import Call, Operation, Stream
 from meshnode.control.operations import OPERATIONS
-from meshnode.control.request_parser import Bodies
+from meshnode.control.request_parser import BodyBudget
 from meshnode.control.requests import API
-from meshnode.control.responses import JSON_TYPE, error_answer, json_answer, lines_answer, unless_stopped
+from meshnode.control.responses import JSON_TYPE, error_response, json_response, jsonl_response, unless_stopped
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.util.log_events import LogEvent, log_event
 
 DOCUMENT: Final = "openapi.json"
 DOCUMENT_PATH: Final = f"{API}/{DOCUMENT}"
 
-Answer = Callable[[Operations, Any], Any]
+Handler = Callable[[Operations, Any], Any]
 
 LOG = logging.getLogger("meshnode.control")
 
@@ -36,7 +36,7 @@ def control_app(
     *,
     token: str | None,
     stopping: asyncio.Event,
-    answers: Mapping[str, Answer] | None = None,
+    answers: Mapping[str, Handler] | None = None,
 ) -> ASGIApp:
     """The API over some operations. With a token, every request must bear it; streams end when `stopping` is set.
 
@@ -49,13 +49,13 @@ class _Api:
     """Answers one request after the other, and as many at a time as come."""
 
     def __init__(
-        self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Answer]
+        self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Handler]
     ) -> None:
         self._operations = operations
         self._expected = None if token is None else f"Bearer {token}".encode()
         self._stopping = stopping
         self._answers = answers
-        self._bodies = Bodies()
+        self._bodies = BodyBudget()
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
         """An ASGI application."""
@@ -65,7 +65,7 @@ class _Api:
         except ClientDisconnect:
             return  # nobody is there to be told
         except Exception as error:
-            response = error_answer(error)
+            response = error_response(error)
         await response(scope, receive, send)
 
     async def _response(self, request: Request) -> Response:
@@ -89,16 +89,16 @@ class _Api:
             if isinstance(operation, Call):
                 return await self._called(operation, arguments, request)
         assert isinstance(operation, Stream)
-        return lines_answer(self._answer_of(operation)(self._operations, arguments), self._stopping)
+        return jsonl_response(self._answer_of(operation)(self._operations, arguments), self._stopping)
 
     async def _called(self, operation: Call[Any, Any], arguments: Any, request: Request) -> Response:
         work = self._answer_of(operation)(self._operations, arguments)
         result = await (unless_stopped(work, self._stopping) if operation.waits else work)
         if operation.text is not None and request.method == "GET":
             return Response(operation.text.write(result), media_type=operation.text.content_type)
-        return json_answer(result)
+        return json_response(result)
 
-    def _answer_of(self, operation: Call[Any, Any] | Stream[Any, Any]) -> Answer:
+    def _answer_of(self, operation: Call[Any, Any] | Stream[Any, Any]) -> Handler:
         return self._answers.get(operation.name, operation.answer)
 
     def _check_token(self, request: Request) -> None:

@@ -49,7 +49,7 @@ from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
 from meshnode.control import requests as asked
 from meshnode.control.address import ControlAddress, control_address
 from meshnode.control.dashboard_view import DashboardView
-from meshnode.control.error_mapping import error_of
+from meshnode.control.error_mapping import decode_error
 from meshnode.control.http_client import LOST, Exchange
 from meshnode.control.operation import A, Operation, T
 from meshnode.control.operations import apps, conflicts, log, members, node, pairing, tables
@@ -397,7 +397,7 @@ class ControlClient:
             async for line in _lines(exchange.chunks()):
                 raw = parse_json(line)
                 if "error" in raw:
-                    raise error_of(from_json_builtins(raw, asked.Failure))
+                    raise decode_error(from_json_builtins(raw, asked.Failure))
                 yield from_json_builtins(raw, operation.gives)
         finally:
             await exchange.close()
@@ -406,7 +406,7 @@ class ControlClient:
         """Ask, and raise what the answer says if it is an error."""
         body = to_json(asked.arguments_builtins(arguments)).encode()
         if await exchange.ask(operation.path, body) != 200:
-            raise error_of(_converted(await exchange.body(), asked.Failure))
+            raise decode_error(_converted(await exchange.body(), asked.Failure))
 
 
 def _converted(body: bytes, kind: type[T]) -> T:

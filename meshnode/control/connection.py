@@ -15,7 +15,7 @@ import h11
 from uvicorn.protocols.http.h11_impl import H11Protocol
 
 from meshnode.api.json_values import to_json
-from meshnode.control.error_mapping import failure_of
+from meshnode.control.error_mapping import encode_error
 from meshnode.control.responses import JSON_TYPE, STOPPED
 from meshnode.errors import BusyError, MeshError, TransportError, UsageError
 from meshnode.util.log_events import LogEvent, log_event
@@ -28,7 +28,7 @@ KNOWN: Final = "meshnode.known"  # in a request's scope, where some are stranger
 STALLED_S: Final = 60.0  # seconds for which an answer was not read, from which its connection makes room for others
 
 
-class Heard(logging.Logger):
+class ServerLogger(logging.Logger):
     """What uvicorn has to say of a connection: what strangers send is answered and no line, a fault of ours is one.
 
     It is no logger that another part of the program could have, or silence: uvicorn's own may be in use beside us.
@@ -51,7 +51,7 @@ class Connection(H11Protocol):
 
     def __init__(self, *args: Any, **named: Any) -> None:
         super().__init__(*args, **named)
-        self.logger = Heard("meshnode.control", logging.ERROR)
+        self.logger = ServerLogger("meshnode.control", logging.ERROR)
         self.lost = asyncio.Event()
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
@@ -143,7 +143,7 @@ class Connection(H11Protocol):
         if self.transport.is_closing():
             return
         if self.conn.our_state in (h11.IDLE, h11.SEND_RESPONSE):
-            body = to_json(failure_of(error)).encode() + b"\n"
+            body = to_json(encode_error(error)).encode() + b"\n"
             headers = [("Content-Type", JSON_TYPE), ("Content-Length", str(len(body))), ("Connection", "close")]
             for event in (h11.Response(status_code=status, headers=headers), h11.Data(data=body), h11.EndOfMessage()):
                 self.transport.write(self.conn.send(event) or b"")

@@ -45,7 +45,7 @@ class DashboardPort:
                     write_private(self._last, f"{self._dashboard.port}\n".encode())
         if self._clearing is not None:
             self._clearing.cancel()
-        view, lives_s = self._dashboard.let_in()
+        view, lives_s = self._dashboard.grant_access()
         self._clearing = asyncio.get_running_loop().call_later(lives_s, self.clear)
         return view
 

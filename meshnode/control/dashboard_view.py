@@ -17,6 +17,6 @@ class DashboardView(View, frozen=True, kw_only=True):
     expires_ms: int
 
 
-def way_in(home: Path) -> Path:
+def login_page_path(home: Path) -> Path:
     """The page that takes the browser there."""
     return home / WAY_IN

@@ -33,7 +33,7 @@ STATUSES: Final[Mapping[type[MeshError], int]] = {
 """The HTTP status of an error and of those derived from it, unless they have one of their own."""
 
 
-AT_THE_DOOR: Final[Mapping[int, type[MeshError]]] = {
+REQUEST_ERRORS: Final[Mapping[int, type[MeshError]]] = {
     401: UsageError,  # no token, or a wrong one
     408: UsageError,  # the request took too long to arrive
     413: UsageError,  # it is too large
@@ -53,13 +53,13 @@ class RefusedError(Exception):
         self.headers = headers or {}
 
 
-def failure_of(error: MeshError) -> Failure:
+def encode_error(error: MeshError) -> Failure:
     """What the server sends."""
     code = getattr(error, "code", None)
     return Failure(error=type(error).__name__, message=str(error), code=None if code is None else int(code))
 
 
-def error_of(failure: Failure) -> MeshError:
+def decode_error(failure: Failure) -> MeshError:
     """What the client raises: a class that it does not know becomes its base."""
     kind = getattr(errors, failure.error, None)
     if not (isinstance(kind, type) and issubclass(kind, MeshError)):
@@ -70,7 +70,7 @@ def error_of(failure: Failure) -> MeshError:
     return kind(failure.message)
 
 
-def status_of(kind: type[MeshError]) -> int:
+def http_status(kind: type[MeshError]) -> int:
     """The HTTP status of an error, for people with curl: programs look at its name."""
     return next(STATUSES[base] for base in kind.__mro__ if base in STATUSES)
 

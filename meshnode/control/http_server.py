@@ -20,7 +20,7 @@ TICK_S = 1.0  # seconds between two ticks of the server: the `Date` of its answe
 
 
 @asynccontextmanager
-async def serving(app: ASGIApp, listener: socket.socket, stopping: asyncio.Event) -> AsyncIterator[None]:
+async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Event) -> AsyncIterator[None]:
     """While it is entered requests are answered; `stopping` is set when it is left, for answers that take long."""
     config = uvicorn.Config(
         app,

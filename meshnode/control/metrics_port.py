@@ -20,7 +20,7 @@ from starlette.routing import Route
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.metrics import CONTENT_TYPE, exposition
-from meshnode.control.http_server import loopback_listener, serving
+from meshnode.control.http_server import loopback_listener, serve_http
 from meshnode.errors import ConfigError, MeshError
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -55,5 +55,5 @@ async def metrics_port(operations: Operations, port: int) -> AsyncIterator[None]
     if listener is None:
         yield
         return
-    async with serving(metrics_app(operations), listener, asyncio.Event()):
+    async with serve_http(metrics_app(operations), listener, asyncio.Event()):
         yield

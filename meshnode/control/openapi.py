@@ -12,12 +12,12 @@ from typing import Any, Final
 import msgspec
 
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
-from meshnode.control.error_mapping import AT_THE_DOOR, error_kinds, status_of
+from meshnode.control.error_mapping import REQUEST_ERRORS, error_kinds, http_status
 from meshnode.control.operation import Call, Operation, Stream
 from meshnode.control.operations import OPERATIONS, SUBJECTS, declared
 from meshnode.control.requests import BODY_BYTES, Failure
 from meshnode.control.responses import JSON_TYPE, LINES_TYPE
-from meshnode.control.schemas import VALUES, described, paragraphs
+from meshnode.control.schemas import VALUES, add_descriptions, paragraphs
 from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError
 
 PLACE: Final = Path(__file__).with_name(DOCUMENT)
@@ -51,7 +51,7 @@ def document() -> dict[str, Any]:
     kinds = [Failure, *(each.takes for each in operations), *(each.gives for each in operations)]
     schemas_of, schemas = msgspec.json.schema_components(kinds, ref_template=REF)
     given = dict(zip([each.path for each in operations], schemas_of[1 + len(operations) :], strict=True))
-    schemas = described(schemas, kinds) | VALUES | {"ErrorName": _error_names()}
+    schemas = add_descriptions(schemas, kinds) | VALUES | {"ErrorName": _error_names()}
     schemas["Failure"]["properties"]["error"] = {"$ref": REF.format(name="ErrorName")}
     responses: dict[str, Any] = {"Failure": _failure("Any other error.", [])}
     paths = {each.path: _path(each, given[each.path], schemas, responses) for each in operations}
@@ -127,7 +127,7 @@ def _errors(operation: Operation[Any, Any], responses: dict[str, Any]) -> dict[s
         kinds.add(TransportError)
     by_status: dict[int, list[str]] = {}
     found: dict[str, Any] = {"default": {"$ref": "#/components/responses/Failure"}}
-    for status, kind in [*((status_of(kind), kind) for kind in kinds), *AT_THE_DOOR.items()]:
+    for status, kind in [*((http_status(kind), kind) for kind in kinds), *REQUEST_ERRORS.items()]:
         by_status.setdefault(status, []).append(kind.__name__)
     for status, names in by_status.items():
         name = ".".join([str(status), *sorted(names)])
@@ -153,7 +153,7 @@ def _error_names() -> dict[str, Any]:
         "description": "The names of `meshnode.errors`, with what each means and its HTTP status.",
         "type": "string",
         "oneOf": [
-            {"const": kind.__name__, "description": f"{paragraphs(kind.__doc__ or '')} HTTP {status_of(kind)}."}
+            {"const": kind.__name__, "description": f"{paragraphs(kind.__doc__ or '')} HTTP {http_status(kind)}."}
             for kind in error_kinds()
         ],
     }

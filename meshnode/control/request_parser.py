@@ -27,7 +27,7 @@ _JSON: Final = "application/json"
 A = TypeVar("A", bound=Arguments)
 
 
-class Bodies:
+class BodyBudget:
     """Holds what the requests under way have in their bodies to one budget."""
 
     def __init__(self) -> None:
@@ -53,7 +53,7 @@ class Bodies:
 class Share:
     """Reads one request."""
 
-    def __init__(self, bodies: Bodies) -> None:
+    def __init__(self, bodies: BodyBudget) -> None:
         self._bodies = bodies
         self.taken = 0
 

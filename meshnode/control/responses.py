@@ -10,7 +10,7 @@ from typing import Any, Final, TypeVar
 from starlette.responses import Response, StreamingResponse
 
 from meshnode.api.json_values import to_json
-from meshnode.control.error_mapping import RefusedError, failure_of, status_of
+from meshnode.control.error_mapping import RefusedError, encode_error, http_status
 from meshnode.errors import MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -23,22 +23,22 @@ LINES_TYPE: Final = "application/jsonl"
 T = TypeVar("T")
 
 
-def json_answer(value: Any) -> Response:
+def json_response(value: Any) -> Response:
     """A view, or anything made of views and row values."""
     return Response(_line(value), media_type=JSON_TYPE)
 
 
-def lines_answer(views: AsyncIterator[Any], stopping: asyncio.Event) -> Response:
+def jsonl_response(views: AsyncIterator[Any], stopping: asyncio.Event) -> Response:
     """Views as they come, a line each."""
     return StreamingResponse(_lines(views, stopping), media_type=LINES_TYPE)
 
 
-def error_answer(error: Exception) -> Response:
+def error_response(error: Exception) -> Response:
     """The answer to a request that failed."""
     if isinstance(error, RefusedError):
-        return Response(_line(failure_of(error.error)), error.status, dict(error.headers), JSON_TYPE)
+        return Response(_line(encode_error(error.error)), error.status, dict(error.headers), JSON_TYPE)
     told = _known(error)
-    return Response(_line(failure_of(told)), status_of(type(told)), media_type=JSON_TYPE)
+    return Response(_line(encode_error(told)), http_status(type(told)), media_type=JSON_TYPE)
 
 
 async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
@@ -70,7 +70,7 @@ async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIte
     except StopAsyncIteration:
         return
     except Exception as error:
-        yield _line(failure_of(_known(error)))
+        yield _line(encode_error(_known(error)))
     finally:
         pending = [task for task in (stop, following) if task is not None]
         for task in pending:

@@ -36,7 +36,7 @@ VALUES: Final[dict[str, Any]] = {
 """What `meshnode.api.views.common.Value` refers to, and what is in it."""
 
 
-def described(schemas: dict[str, Any], kinds: Iterable[Any]) -> dict[str, Any]:
+def add_descriptions(schemas: dict[str, Any], kinds: Iterable[Any]) -> dict[str, Any]:
     """The schemas with what is said of each struct and field."""
     found: dict[str, type[msgspec.Struct]] = {}
     for kind in kinds:

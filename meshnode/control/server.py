@@ -13,11 +13,11 @@ from types import TracebackType
 
 from meshnode.api.interface import Operations
 from meshnode.control.address import control_address, unix_socket_usable
-from meshnode.control.app import Answer, control_app
+from meshnode.control.app import Handler, control_app
 from meshnode.control.dashboard_port import DashboardPort
-from meshnode.control.dashboard_view import way_in
+from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.http_client import Exchange
-from meshnode.control.http_server import BACKLOG, loopback_listener, serving
+from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
 from meshnode.control.operations.node import OPEN_DASHBOARD, PING
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.directory import Home
@@ -34,7 +34,9 @@ class ControlServer:
 
     def __init__(self, operations: Operations, home: Home, *, dashboard_port: int = 0) -> None:
         self._operations = operations
-        self._dashboard = DashboardPort(operations, dashboard_port, way_in(home.path), home.dashboard_port_path)
+        self._dashboard = DashboardPort(
+            operations, dashboard_port, login_page_path(home.path), home.dashboard_port_path
+        )
         self._home = home
         self._stopping = asyncio.Event()
         self._entered = AsyncExitStack()
@@ -43,11 +45,11 @@ class ControlServer:
         await self._refuse_second()
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
-        answers: dict[str, Answer] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
+        answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
         app = control_app(self._operations, token=token, stopping=self._stopping, answers=answers)
         self._dashboard.clear()
         self._entered.push_async_callback(self._dashboard.close)
-        await self._entered.enter_async_context(serving(app, listener, self._stopping))
+        await self._entered.enter_async_context(serve_http(app, listener, self._stopping))
         if token is not None:
             address = {"port": listener.getsockname()[1], "token": token}
             write_private(self._home.token_path, json.dumps(address).encode())

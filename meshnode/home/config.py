@@ -125,7 +125,7 @@ _LIST = 'a list of texts, such as ["a", "b"]'
 SETTINGS: Mapping[str, Setting] = {setting.name: setting for setting in _settings()}
 
 
-def setting_of(name: str) -> Setting:
+def find_setting(name: str) -> Setting:
     """The setting of this name; ConfigError that has the nearest one."""
     if name not in SETTINGS:
         raise ConfigError(no_such(name))
@@ -139,7 +139,7 @@ def no_such(name: str) -> str:
     return f"there is no setting {_shown(name)}{hint}"
 
 
-def fault_of(name: str, value: Any) -> str | None:
+def setting_error(name: str, value: Any) -> str | None:
     """Why a setting cannot be this, or is none at all; None where all is well."""
     if name not in SETTINGS:
         return no_such(name)
@@ -153,13 +153,13 @@ def fault_of(name: str, value: Any) -> str | None:
 def with_overrides(config: Config, **overrides: Any) -> Config:
     """The settings with what the command line says instead; None leaves a setting as it is."""
     changed = {name: value for name, value in overrides.items() if value is not None}
-    return checked(msgspec.structs.replace(config, **changed), "command line")
+    return validate_config(msgspec.structs.replace(config, **changed), "command line")
 
 
 def with_settings(config: Config, values: Mapping[str, Any]) -> Config:
     """The settings with some changed; ConfigError for what they cannot be."""
     for name, value in values.items():
-        fault = fault_of(name, value)
+        fault = setting_error(name, value)
         if fault is not None:
             raise ConfigError(fault)
     return msgspec.structs.replace(config, **values)
@@ -180,7 +180,7 @@ def wifi_policy_of(config: Config) -> WifiPolicy:
     )
 
 
-def checked(config: Config, source: str) -> Config:
+def validate_config(config: Config, source: str) -> Config:
     """Refuse what has the right type and yet cannot be: each with the source and the setting's name."""
     for fault in _faults(config):
         raise ConfigError(f"{source}: {fault}")

@@ -12,7 +12,14 @@ from typing import Any
 
 from meshnode.errors import ConfigError, reason_of
 from meshnode.home.config import Config, with_settings
-from meshnode.home.config_toml import Said, changed_text, config_text, parse_config, said_in, usable_in
+from meshnode.home.config_toml import (
+    ParsedConfig,
+    config_text,
+    parse_config,
+    parse_config_text,
+    parse_valid_settings,
+    update_config_text,
+)
 from meshnode.limits import CONFIG_BYTES
 from meshnode.util.private_files import open_file, write_private
 
@@ -24,22 +31,22 @@ class FileChange:
     """What a file said, and says now."""
 
     before: Config
-    after: Said
+    after: ParsedConfig
 
 
 class _MovedOnError(Exception):
     """The file is not any more what the change was made of."""
 
 
-def load_said(path: Path) -> Said:
+def load_parsed_config(path: Path) -> ParsedConfig:
     """What a configuration file says; one that does not exist is all defaults. ConfigError names file and setting."""
     text = read_text(path)
-    return Said(Config()) if text is None else said_in(text, str(path))
+    return ParsedConfig(Config()) if text is None else parse_config_text(text, str(path))
 
 
 def load_config(path: Path) -> Config:
     """The settings alone."""
-    return load_said(path).config
+    return load_parsed_config(path).config
 
 
 def read_text(path: Path) -> str | None:
@@ -58,15 +65,15 @@ def change_settings(path: Path, values: Mapping[str, Any]) -> FileChange:
     def edit(kept: str | None) -> tuple[Config, str]:
         if kept is None:
             return Config(), config_text(fresh)
-        return parse_config(kept, str(path)), changed_text(kept, values)
+        return parse_config(kept, str(path)), update_config_text(kept, values)
 
     return _change(path, edit)
 
 
 def replace_settings(path: Path, text: str) -> FileChange:
     """Put this text in place of the file, whatever that says; ConfigError where it cannot be used."""
-    said_in(text)
-    return _change(path, lambda kept: (Config() if kept is None else usable_in(kept), text))
+    parse_config_text(text)
+    return _change(path, lambda kept: (Config() if kept is None else parse_valid_settings(kept), text))
 
 
 def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> FileChange:
@@ -76,7 +83,7 @@ def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> Fil
         with suppress(_MovedOnError):
             if text != kept:
                 _write(path, kept, text)
-            return FileChange(before, said_in(text))
+            return FileChange(before, parse_config_text(text))
     raise ConfigError(f"{path} is being changed by another program: nothing was written, try again")
 
 

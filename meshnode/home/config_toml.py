@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from meshnode.errors import ConfigError, UsageError
-from meshnode.home.config import SETTINGS, Config, fault_of, setting_of
+from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
 
 _HEAD = (
     "# Settings of this meshnode; a line `# name = value` shows a default. `meshnode config` shows and changes them."
@@ -25,7 +25,7 @@ _DIGITS = 9  # of a number on a command line: more are none of a setting, and in
 
 
 @dataclass(frozen=True, slots=True)
-class Said:
+class ParsedConfig:
     """What a text says: every setting, and the names of those that stand in it."""
 
     config: Config
@@ -53,27 +53,27 @@ class _Statement:
 # --- reading
 
 
-def said_in(text: str, source: str = "config.toml") -> Said:
+def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
     """TOML text to settings; raises ConfigError with the source's name and every fault."""
-    faults = faults_in(text)
+    faults = find_config_errors(text)
     if faults:
         raise ConfigError(f"{source}: " + "; ".join(f"line {fault.line}: {fault.reason}" for fault in faults))
     raw = tomllib.loads(text)
-    return Said(msgspec.convert(raw, Config), frozenset(raw))
+    return ParsedConfig(msgspec.convert(raw, Config), frozenset(raw))
 
 
 def parse_config(text: str, source: str = "config.toml") -> Config:
     """The settings alone."""
-    return said_in(text, source).config
+    return parse_config_text(text, source).config
 
 
-def faults_in(text: str) -> list[Fault]:
+def find_config_errors(text: str) -> list[Fault]:
     """Everything that is wrong with a text, by lines."""
     try:
         raw = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
         return [_no_toml(text, str(error))]
-    reasons = {name: fault for name, value in raw.items() if (fault := fault_of(name, value)) is not None}
+    reasons = {name: fault for name, value in raw.items() if (fault := setting_error(name, value)) is not None}
     if not reasons:
         return []
     lines: dict[str, int] = {}
@@ -95,21 +95,21 @@ def _no_toml(text: str, error: str) -> Fault:
     return Fault(line, written if written in SETTINGS else "", f"not TOML: {reason[:1].lower()}{reason[1:]}")
 
 
-def usable_in(text: str) -> Config:
+def parse_valid_settings(text: str) -> Config:
     """What of a text that has faults can be used: what stands there for people who are told of a change."""
     try:
         raw = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError):
         return Config()
-    return msgspec.convert({name: value for name, value in raw.items() if fault_of(name, value) is None}, Config)
+    return msgspec.convert({name: value for name, value in raw.items() if setting_error(name, value) is None}, Config)
 
 
 def parsed_value(name: str, text: str) -> Any:
     """A value as it is written on a command line: lists as JSON or TOML; ConfigError where it is none of the setting.
 
-    Whether the setting may be that is another question (`fault_of`).
+    Whether the setting may be that is another question (`setting_error`).
     """
-    setting = setting_of(name)
+    setting = find_setting(name)
     if isinstance(setting.default, str):
         return text
     if isinstance(setting.default, bool):
@@ -128,7 +128,7 @@ def parsed_values(words: list[str]) -> dict[str, Any]:
     at = 0
     while at < len(words):
         name, texts = words[at], words[at + 1 : at + 2]
-        setting = setting_of(name)
+        setting = find_setting(name)
         if isinstance(setting.default, list) and texts and not texts[0].lstrip().startswith("["):
             texts += takewhile(lambda word: word not in SETTINGS, words[at + 2 :])
         if not texts:
@@ -183,17 +183,17 @@ def config_text(config: Config) -> str:
     for setting in SETTINGS.values():
         value = getattr(config, setting.name)
         mark = "# " if value == setting.default else ""
-        parts.append(f"\n# {about_text(setting.name)}\n{mark}{setting.name} = {value_text(value)}")
+        parts.append(f"\n# {setting_description(setting.name)}\n{mark}{setting.name} = {value_text(value)}")
     return "\n".join(parts) + "\n"
 
 
-def about_text(name: str) -> str:
+def setting_description(name: str) -> str:
     """One line on a setting, as a fresh file has it."""
     setting = SETTINGS[name]
     return f"{setting.about[0].upper()}{setting.about[1:]}.{'' if setting.live else ' At the next start.'}"
 
 
-def changed_text(text: str, values: Mapping[str, Any]) -> str:
+def update_config_text(text: str, values: Mapping[str, Any]) -> str:
     """A `config.toml` that says these settings otherwise; everything else stays as its owner wrote it.
 
     ConfigError where the text cannot be used as it is, or where that cannot be done.

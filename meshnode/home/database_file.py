@@ -18,7 +18,7 @@ from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.store.sqlite import connection
-from meshnode.store.sqlite.connection import connect, unreadable
+from meshnode.store.sqlite.connection import connect, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Database, Timing
 from meshnode.store.sqlite.reader import Reader
 from meshnode.util.file_guard import is_open_database
@@ -121,7 +121,7 @@ def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_onl
         opened = connect(file.sqlite, target, file.key, uri=True)
         opened.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
     except file.sqlite.DatabaseError as error:
-        raise unreadable(file.path, error, file.key) from error
+        raise unreadable_error(file.path, error, file.key) from error
     return opened
 
 

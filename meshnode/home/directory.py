@@ -18,11 +18,17 @@ from meshnode.home.config import Config
 from meshnode.home.config_file import change_settings, load_config
 from meshnode.home.config_toml import config_text
 from meshnode.home.default_path import DATABASE
-from meshnode.home.key_file import is_protected, kept_as, read_key, write_key
+from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.sqlcipher import sqlcipher
 from meshnode.limits import DEFAULT_PORT
-from meshnode.util.private_files import drafts_of, refuse_open_file, refuse_open_folder, sync_folder, write_private
+from meshnode.util.private_files import (
+    leftover_temp_files,
+    require_private_file,
+    require_private_folder,
+    sync_folder,
+    write_private,
+)
 
 if TYPE_CHECKING:  # libsodium is on no reading verb's start-up path
     from meshnode.model.site import SiteKey
@@ -148,7 +154,7 @@ class Home:
                     self.path.chmod(0o700)
         except OSError as error:
             raise ConfigError(f"cannot make the node's home {self.path}: {reason_of(error)}") from error
-        refuse_open_folder(self.path)
+        require_private_folder(self.path)
 
     def refuse_empty(self) -> None:
         """Raise NotFoundError where no node lives yet, UsageError where none can."""
@@ -165,7 +171,7 @@ class Home:
 
     def site_key(self) -> SiteKey:
         """Read the site key; refused as well where others can read the one that stands above it."""
-        refuse_open_file(self.recovery_key_path)
+        require_private_file(self.recovery_key_path)
         return self._read_key(self.site_key_path)
 
     def recovery_key(self) -> SiteKey:
@@ -229,7 +235,7 @@ class Home:
         """Remove drafts of what was being written when a process was killed, which may hold a key; under the lock."""
         whole = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
         for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
-            for draft in drafts_of(path):
+            for draft in leftover_temp_files(path):
                 draft.unlink(missing_ok=True)
 
     def finish(self) -> None:
@@ -270,12 +276,12 @@ class Home:
         """Keep it, as the site key is kept; one that is there is returned instead."""
         if not self.renewed_key_path.exists():
             self.site_key()  # its passphrase, where it is under one, is known from here on
-            protected, entry = is_protected(self.site_key_path), kept_as(self.site_key_path)
+            protected, entry = is_protected(self.site_key_path), keyring_entry_name(self.site_key_path)
             write_key(self.renewed_key_path, seed, self.passphrase.said() if protected else None, entry)
         return self.renewed_key()
 
     def _read_key(self, path: Path) -> SiteKey:
-        refuse_open_folder(self.path)
+        require_private_folder(self.path)
         return read_key(path, self.passphrase)
 
     def _write_key(self, path: Path, seed: bytes) -> SiteKey:

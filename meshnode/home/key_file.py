@@ -47,7 +47,7 @@ def write_key(path: Path, seed: bytes, passphrase: bytes | None, entry: str | No
     write_private(path, kept + pkcs8.seal_seed(seed, passphrase, salt=salt, iv=iv))
 
 
-def text_in(path: Path) -> str | None:
+def read_plain_text(path: Path) -> str | None:
     """What a file says that holds text, and no key: a person may have written it."""
     data = _read(path)
     return data.decode("ascii") if data.isascii() and not pkcs8.is_sealed(data) else None
@@ -58,7 +58,7 @@ def is_protected(path: Path) -> bool:
     return pkcs8.is_sealed(_read(path))
 
 
-def kept_as(path: Path) -> str | None:
+def keyring_entry_name(path: Path) -> str | None:
     """The entry of the keyring that a key file names."""
     return _entry(_read(path))
 

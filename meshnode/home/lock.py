@@ -80,7 +80,7 @@ def holder_of(path: Path) -> Holder | None:
         return None
 
 
-async def lock_or(
+async def acquire_lock_or(
     path: Path, verb: str, instead: Callable[[], Awaitable[T | None]], *, wait_s: float = LOCK_WAIT_S
 ) -> HomeLock | T:
     """The lock, or what `instead` finds meanwhile (a running node's control socket); after `wait_s`, BusyError."""
@@ -98,13 +98,13 @@ async def lock_or(
         await asyncio.sleep(LOCK_POLL_S)
 
 
-async def lock_alone(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
+async def acquire_lock(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
     """The lock; after `wait_s`, BusyError that names who holds it."""
 
     async def nothing() -> None:
         return None
 
-    lock: HomeLock | None = await lock_or(path, verb, nothing, wait_s=wait_s)
+    lock: HomeLock | None = await acquire_lock_or(path, verb, nothing, wait_s=wait_s)
     assert lock is not None
     return lock
 

@@ -15,13 +15,13 @@ _SEED_BYTES = 32
 _WORDS = (_SEED_BYTES + _CHECK_BYTES) // 2
 
 
-def words_of(seed: bytes) -> list[str]:
+def encode_mnemonic(seed: bytes) -> list[str]:
     """The words of a key's seed; the last one is a check."""
     data = seed + blake3_256(seed)[:_CHECK_BYTES]
     return [_word(int.from_bytes(data[at : at + 2], "big")) for at in range(0, len(data), 2)]
 
 
-def seed_of_words(text: str) -> bytes:
+def decode_mnemonic(text: str) -> bytes:
     """The seed behind words as a person types them; raises IdentityError that says which word is wrong."""
     words = text.lower().replace("-", " ").split()
     if len(words) != _WORDS:

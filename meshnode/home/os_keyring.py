@@ -12,7 +12,7 @@ from meshnode.errors import IdentityError, UsageError
 SERVICE = "meshnode"
 
 
-def keep(entry: str, passphrase: str) -> None:
+def save_passphrase(entry: str, passphrase: str) -> None:
     """Keep a passphrase. UsageError where the package is missing, IdentityError where no keyring keeps it."""
     keyring = _keyring()
     try:
@@ -24,7 +24,7 @@ def keep(entry: str, passphrase: str) -> None:
         raise _unusable("what was put there does not come back")
 
 
-def find(entry: str) -> str | None:
+def load_passphrase(entry: str) -> str | None:
     """The passphrase under this name; None where there is none."""
     keyring = _keyring()
     try:
@@ -34,7 +34,7 @@ def find(entry: str) -> str | None:
     return kept
 
 
-def drop(entry: str) -> None:
+def delete_passphrase(entry: str) -> None:
     """Keep it no longer."""
     keyring = _keyring()
     try:

@@ -10,7 +10,7 @@ from meshnode.errors import UsageError, reason_of
 from meshnode.home.directory import Home
 from meshnode.util.file_guard import SUFFIXES, is_open_database
 from meshnode.util.private_files import sync_folder
-from meshnode.util.temp_files import Draft
+from meshnode.util.temp_files import TempFile
 
 
 class OutputFile:
@@ -27,7 +27,7 @@ class OutputFile:
         if os.path.exists(path) and not os.path.isfile(path):  # the file would take its place
             raise UsageError(f"{path} is a pipe or a device: name a file")
         try:
-            self._draft = Draft(path.parent)
+            self._draft = TempFile(path.parent)
         except OSError as error:
             raise self._failed(error) from error
 

@@ -45,7 +45,7 @@ class Passphrase:
     def said(self) -> bytes | None:
         """What a new key goes under; None where it goes under nothing."""
         if self._known is None and self._say is not None:
-            self._known = checked(self._say if isinstance(self._say, str) else self._say())
+            self._known = normalize_passphrase(self._say if isinstance(self._say, str) else self._say())
         return self._known
 
     def forget(self) -> None:
@@ -72,8 +72,10 @@ class Passphrase:
             return self._opened(path, found, kept)
         answer = self._ask(f"Passphrase of {path}: ")
         if answer is None:
-            raise unasked(path, trouble, "--passphrase-fd", " (in Python, `Home(folder, passphrase=…)`)")
-        passphrase = checked(answer)
+            raise passphrase_required_error(
+                path, trouble, "--passphrase-fd", " (in Python, `Home(folder, passphrase=…)`)"
+            )
+        passphrase = normalize_passphrase(answer)
         return self._opened(path, unseal(passphrase), passphrase)
 
     def _opened(self, path: Path, found: bytes | None, passphrase: bytes) -> bytes:
@@ -83,7 +85,7 @@ class Passphrase:
         return found
 
 
-def unasked(path: Path, trouble: str, flag: str, otherwise: str = "") -> LockedError:
+def passphrase_required_error(path: Path, trouble: str, flag: str, otherwise: str = "") -> LockedError:
     """What to tell where nobody is there to be asked for the passphrase of a file."""
     return LockedError(
         f"{path} is under a passphrase{trouble}: run this at a terminal, or let `{flag} N` name an open descriptor "
@@ -91,7 +93,7 @@ def unasked(path: Path, trouble: str, flag: str, otherwise: str = "") -> LockedE
     )
 
 
-def checked(text: str) -> bytes:
+def normalize_passphrase(text: str) -> bytes:
     """A passphrase as bytes: one that was typed elsewhere in other combining characters is the same."""
     data = unicodedata.normalize("NFC", text).encode("utf-8", "surrogateescape")
     if not 0 < len(data) <= _BYTES:
@@ -102,9 +104,9 @@ def checked(text: str) -> bytes:
 def _from_keyring(entry: str) -> tuple[bytes | None, str]:
     """What the keyring has, else why not: the passphrase can still be typed."""
     try:
-        kept = os_keyring.find(entry)
+        kept = os_keyring.load_passphrase(entry)
     except MeshError as error:
         return None, f" ({error})"
     if kept is None:
         return None, " that the keyring of this system no longer has"
-    return checked(kept), ""
+    return normalize_passphrase(kept), ""

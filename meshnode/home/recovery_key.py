@@ -5,8 +5,8 @@ from __future__ import annotations
 from pathlib import Path
 
 from meshnode.errors import IdentityError
-from meshnode.home.key_file import read_key, text_in
-from meshnode.home.mnemonic import seed_of_words
+from meshnode.home.key_file import read_key, read_plain_text
+from meshnode.home.mnemonic import decode_mnemonic
 from meshnode.home.passphrase import Passphrase
 from meshnode.model.site import SiteKey
 from meshnode.util.file_guard import is_open_database
@@ -16,10 +16,10 @@ def read_recovery(path: Path, passphrase: Passphrase) -> SiteKey:
     """Read it; IdentityError says what is wrong with the file or with the words, and shows none of them."""
     if is_open_database(path):  # reading it would drop SQLite's locks
         raise IdentityError(f"{path} is part of the node's open database, not a recovery key")
-    text = text_in(path)
+    text = read_plain_text(path)
     if text is None:
         return read_key(path, passphrase)
     try:
-        return SiteKey.from_seed(seed_of_words(text))
+        return SiteKey.from_seed(decode_mnemonic(text))
     except IdentityError as error:
         raise IdentityError(f"{path} holds neither a recovery key nor its words: {error}") from error

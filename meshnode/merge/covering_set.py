@@ -33,7 +33,7 @@ Acceptance: TypeAlias = Callable[[Scalar], int]
 """The kinds of column that take a value, as bits: what takes the later value of two must take the earlier one's."""
 
 
-class Needed:
+class CoveringSet:
     """One row's events, from the highest rank down."""
 
     __slots__ = ("_acceptance", "_columns", "_deleted", "_upserted")

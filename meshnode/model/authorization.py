@@ -9,7 +9,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.record import AUTHORITY, Retirement, Role, Vouch
 from meshnode.model.site import short_text, site_id_of
 
-Issued: TypeAlias = Vouch | Role | Retirement
+RecordBody: TypeAlias = Vouch | Role | Retirement
 
 RETIRED_HERE: Final = (
     "this device was retired from the mesh: what it holds can be read, nothing can be written; it comes back as a new "
@@ -21,12 +21,12 @@ NO_MEMBER_HERE: Final = (
     "`meshnode vouch SITE` on an authority lets it in again"
 )
 """And at one that nobody's record admits any more."""
-COMPANY_ENDS: Final = "--and-whom-it-let-in ends them with it"
+CASCADE_HINT: Final = "--and-whom-it-let-in ends them with it"
 """The last words to who would retire others too: by them the dashboard knows that it can offer this."""
 READER_HERE: Final = "this device is a reader of the mesh: it receives, and writes nothing"
 
 
-def objection(membership: Membership, signer: bytes, body: Issued) -> str | None:
+def cannot_issue_reason(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
     """Why a record of `signer` with this body, issued above all that counts, would be without effect; None: it has."""
     if body.site == membership.founder:
         return "no record about the recovery key ever has effect"
@@ -38,9 +38,9 @@ def objection(membership: Membership, signer: bytes, body: Issued) -> str | None
     return _of_signer(membership, signer, body) or _of_subject(membership, signer, subject, body)
 
 
-def who_could(membership: Membership, body: Issued) -> list[Member]:
+def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:
     """The authorities whose record with this body would have effect, seniors first."""
-    return [each for each in authorities(membership) if objection(membership, each.site, body) is None]
+    return [each for each in authorities(membership) if cannot_issue_reason(membership, each.site, body) is None]
 
 
 def authorities(membership: Membership) -> list[Member]:
@@ -53,7 +53,7 @@ def authorities(membership: Membership) -> list[Member]:
     return sorted(standing, key=lambda each: (each.path, each.site))
 
 
-def named(membership: Membership, site: bytes) -> str:
+def site_label(membership: Membership, site: bytes) -> str:
     """A site as a message calls it."""
     if site == membership.founder:
         return "the recovery key"
@@ -61,28 +61,28 @@ def named(membership: Membership, site: bytes) -> str:
     return short_text(site) if member is None else f"{member.name!r} ({short_text(site)})"
 
 
-def _of_signer(membership: Membership, signer: bytes, body: Issued) -> str | None:
+def _of_signer(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
     if signer == membership.founder:
         return None
     member = membership.by_site.get(signer)
     if member is None:
         return f"{short_text(signer)} is no member"
     if member.cutoff is not None and body.issued > member.cutoff:
-        return f"{named(membership, signer)} was retired"
+        return f"{site_label(membership, signer)} was retired"
     if isinstance(body, Retirement) and body.site == signer and member.path is None:
         return None  # whoever is no authority may retire itself
     role = member.role_at(body.issued)
     if member.path is not None and role == AUTHORITY:
         return None
     if isinstance(body, Retirement) and body.site == signer:
-        return f"{named(membership, signer)} was an authority before, and such a device is retired by a senior one"
-    return f"{named(membership, signer)} is no authority but a {role}"
+        return f"{site_label(membership, signer)} was an authority before, and such a device is retired by a senior one"
+    return f"{site_label(membership, signer)} is no authority but a {role}"
 
 
-def _of_subject(membership: Membership, signer: bytes, subject: Member | None, body: Issued) -> str | None:
+def _of_subject(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
     if subject is None:
         return None
-    who = named(membership, subject.site)
+    who = site_label(membership, subject.site)
     if isinstance(body, Retirement):
         if subject.cutoff is not None and body.cutoff >= subject.cutoff:
             return f"{who} was retired already"
@@ -93,4 +93,4 @@ def _of_subject(membership: Membership, signer: bytes, subject: Member | None, b
     path = membership.by_site[signer].path
     if path is not None and (path, signer) < (subject.path, subject.site):
         return None
-    return f"{who} is senior to {named(membership, signer)}, and nothing that a junior signs touches a senior"
+    return f"{who} is senior to {site_label(membership, signer)}, and nothing that a junior signs touches a senior"

@@ -20,7 +20,7 @@ EVENT_ID_OF_RANK: Final = slice(32, 64)
 
 _COMPARED_AS_THEY_ARE: Final = (type(None), bool, int, str, bytes)
 
-Written: TypeAlias = "Scalar | dict[str, Scalar]"
+WrittenValue: TypeAlias = "Scalar | dict[str, Scalar]"
 """A cell's value; where the row's existence is contested, the columns that were written, None for a delete."""
 
 
@@ -47,7 +47,7 @@ class Side:
     """One of the two writes; `kept` is False where its value is known no more."""
 
     rank: Rank
-    value: Written
+    value: WrittenValue
     kept: bool = True
 
     @property
@@ -72,7 +72,7 @@ def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, o
     return blake3_256(cbor.encode([schema, table, key_bytes, column, *pair]))[:ID_BYTES]
 
 
-def same(one: Any, other: Any) -> bool:
+def same_value(one: Any, other: Any) -> bool:
     """Whether two values are one as SSP/1 writes them: `true`, 1 and 1.0 are three, 0.0 and -0.0 two (profile §2)."""
     if type(one) is not type(other):
         return False

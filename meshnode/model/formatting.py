@@ -64,12 +64,12 @@ def date_text(ms: int, now_ms: int) -> str:
     return f"{int(day)} {_MONTHS[int(month) - 1]}{shown_year} {time[:5]} UTC"
 
 
-def counted_text(number: int, noun: str) -> str:
+def pluralize(number: int, noun: str) -> str:
     """`1 row`, `2 rows`."""
     return f"{number:,} {noun}{'' if number == 1 else 's'}"
 
 
-def nearest(name: str, known: Iterable[str]) -> str:
+def did_you_mean(name: str, known: Iterable[str]) -> str:
     """`, did you mean …?`, with the known name that is most like it; empty where none is."""
     names = {each.casefold(): each for each in known}
     near = difflib.get_close_matches(name.casefold(), names, n=1)

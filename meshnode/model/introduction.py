@@ -6,7 +6,7 @@ from collections.abc import Iterable, Mapping
 
 from meshnode.codec.cose import Envelope, check_signature
 from meshnode.errors import EnvelopeError
-from meshnode.model.membership import Membership, walk
+from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import AUTHORITY, Record, Retirement, parse_record_untrusted, split_record_untrusted
 
 
@@ -18,7 +18,7 @@ def introduction(membership: Membership, records: Mapping[bytes, Record], site: 
     return list(_way_to(membership, records, [site], signing=False).values())
 
 
-def proof_of_end(membership: Membership, records: Mapping[bytes, Record], site: bytes) -> list[Record]:
+def retirement_proof(membership: Membership, records: Mapping[bytes, Record], site: bytes) -> list[Record]:
     """The retirements of `site` that count, and what makes their signers authorities: enough for the site itself."""
     ends = [
         each
@@ -49,12 +49,12 @@ def _way_to(
     return shown
 
 
-def walk_untrusted(records: Iterable[bytes], *, mesh_id: bytes, founder_key: bytes) -> Membership:
+def evaluate_records_untrusted(records: Iterable[bytes], *, mesh_id: bytes, founder_key: bytes) -> Membership:
     """The membership that a set of signed records amounts to; what is malformed or forged is left out."""
     waiting = [each for each in map(_read_untrusted, records) if each is not None]
     verified: list[Record] = []
     while True:
-        membership = walk(verified, founder_key)
+        membership = evaluate_membership(verified, founder_key)
         ready = [each for each in waiting if membership.key_of(each[1].signer) is not None]
         if not ready:
             return membership

@@ -122,7 +122,7 @@ class _Subject:
         self.honours = honours if self.honours is None else self.honours & honours
 
 
-class _Walk:
+class _Evaluation:
     """One run over a set of records; `settled` maps a settled site to its path."""
 
     def __init__(self, records: Iterable[Record], founder_key: bytes) -> None:
@@ -252,9 +252,9 @@ class _Walk:
         )
 
 
-def walk(records: Iterable[Record], founder_key: bytes) -> Membership:
+def evaluate_membership(records: Iterable[Record], founder_key: bytes) -> Membership:
     """Settle a set of verified records, in any order and with repeats, under the founder's public key.
 
     A record by a signer that the walk does not admit never has effect, so its signature does not matter yet.
     """
-    return _Walk(records, founder_key).run()
+    return _Evaluation(records, founder_key).run()

@@ -51,6 +51,6 @@ class Policy:
         """Whether any event of this table is taken from others."""
         return self.days(table_class) > 0 and self.scope.contains(schema, table)
 
-    def takes_whole(self, schema: str, table: str, table_class: TableClass) -> bool:
+    def accepts_full_history(self, schema: str, table: str, table_class: TableClass) -> bool:
         """Whether every event of this table is, however old: only then may a watermark of it be told or believed."""
         return self.days(table_class) == math.inf and self.scope.contains(schema, table)

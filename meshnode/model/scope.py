@@ -58,7 +58,7 @@ class Scope:
         return {rule[0] for rule in self._rules} | {WILDCARD}, {rule[1] for rule in self._rules} | {WILDCARD}
 
 
-def gained(before: Scope, after: Scope) -> list[tuple[str, str]]:
+def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
     """What `after` lets in and `before` did not, as (schema, table) with `*` for every name that neither mentions.
 
     Patterns tell only the names that they mention from all others, so one name that nobody mentions stands for the

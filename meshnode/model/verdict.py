@@ -40,7 +40,7 @@ UNRESOLVED_KEY: Final = "unresolved-key"
 ADVANCING_DROPS: Final = frozenset({SCOPE, RESERVED_NAME, EMPTY_KEY, FORGOTTEN, UNRESOLVED_KEY})
 
 
-def key_differs(table: str) -> str:
+def key_mismatch_message(table: str) -> str:
     """What `unresolved-key` means to a person, and what to do."""
     return (
         "the key of this table has other columns or types there than here; compare `meshnode table list` on both, make "
@@ -48,7 +48,7 @@ def key_differs(table: str) -> str:
     )
 
 
-class Judgement(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
+class ValidationResult(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     """A verdict with its reason, which only `rejected` and `dropped` have."""
 
     verdict: Verdict

@@ -36,7 +36,7 @@ from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver, Subscription
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
-from meshnode.node.threaded import BlockingIterator, Failed
+from meshnode.node.threaded import BlockingIterator, ErrorCallback
 from meshnode.util.loop_thread import LoopThread
 
 T = TypeVar("T")
@@ -107,12 +107,12 @@ class BlockingNode(BlockingTables[Node]):
 
     def put(self, table: str, key: Values, columns: Values) -> Receipt:
         """Write these columns of one row."""
-        self._refuse_in_transaction()
+        self._check_no_transaction()
         return self.run(lambda node: node.put(table, key, columns))
 
     def remove(self, table: str, key: Values) -> Receipt:
         """Delete one row."""
-        self._refuse_in_transaction()
+        self._check_no_transaction()
         return self.run(lambda node: node.remove(table, key))
 
     def get(self, table: str, key: Values) -> RowView | None:
@@ -132,20 +132,24 @@ class BlockingNode(BlockingTables[Node]):
         *,
         since: int | None = None,
         table: str | None = None,
-        failed: Failed | None = None,
+        failed: ErrorCallback | None = None,
     ) -> Subscription[ChangeView]:
         """The same as calls of `callback`, until it is cancelled or the node ends."""
         since = self.beginning(since)
         return self.subscribe(lambda node: node.changes(since=since, table=table), callback, failed)
 
     def on_notices(
-        self, callback: Callable[[NoticeView], object], *, kind: str | None = None, failed: Failed | None = None
+        self, callback: Callable[[NoticeView], object], *, kind: str | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[NoticeView]:
         """Notices, those there are first, then each as it arises."""
         return self.subscribe(lambda node: node.follow_notices(kind=kind), callback, failed)
 
     def on_conflicts(
-        self, callback: Callable[[ConflictView], object], *, since: int | None = None, failed: Failed | None = None
+        self,
+        callback: Callable[[ConflictView], object],
+        *,
+        since: int | None = None,
+        failed: ErrorCallback | None = None,
     ) -> Subscription[ConflictView]:
         """Conflicts as they are recorded and change."""
         return self.subscribe(lambda node: node.conflict_changes(since=since), callback, failed)

@@ -9,7 +9,7 @@ from meshnode.features.tables.live_query import Params, live_rows, query_rows, r
 from meshnode.features.tables.table import Table
 from meshnode.node.blocking_table import BlockingTable
 from meshnode.node.callbacks import Subscription
-from meshnode.node.threaded import BlockingIterator, Failed, N, Threaded
+from meshnode.node.threaded import BlockingIterator, ErrorCallback, N, Threaded
 
 T = TypeVar("T")
 
@@ -87,7 +87,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         sql: str,
         params: Params = ...,
         *,
-        failed: Failed | None = ...,
+        failed: ErrorCallback | None = ...,
     ) -> Subscription[list[dict[str, Any]]]: ...
 
     @overload
@@ -98,7 +98,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         params: Params = ...,
         *,
         row: type[T],
-        failed: Failed | None = ...,
+        failed: ErrorCallback | None = ...,
     ) -> Subscription[list[T]]: ...
 
     def on_live(
@@ -108,7 +108,7 @@ class BlockingTables(Threaded[N], Generic[N]):
         params: Params = (),
         *,
         row: type[Any] = dict,
-        failed: Failed | None = None,
+        failed: ErrorCallback | None = None,
     ) -> Subscription[list[Any]]:
         """The same as calls of `callback`."""
         return self.subscribe(lambda node: live_rows(node, sql, params, row), callback, failed)

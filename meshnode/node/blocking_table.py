@@ -8,10 +8,10 @@ from typing import Any, Final, Generic, Self, TypeVar
 from meshnode.api.views.common import Receipt
 from meshnode.features.tables.change import Change
 from meshnode.features.tables.row_writes import Write
-from meshnode.features.tables.table import Key, Misfit, Table
+from meshnode.features.tables.table import Key, MismatchHandler, Table
 from meshnode.features.tables.where import Where
 from meshnode.node.callbacks import Subscription
-from meshnode.node.threaded import BlockingIterator, Failed, Threaded
+from meshnode.node.threaded import BlockingIterator, ErrorCallback, Threaded
 
 T = TypeVar("T")
 
@@ -56,7 +56,7 @@ class BlockingTable(Generic[T]):
         return self._node.run(lambda _: self._table.get(key))
 
     def rows(
-        self, where: Where | Mapping[str, Any] | None = None, *, misfit: Misfit | None = None
+        self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
     ) -> BlockingIterator[T]:
         """The rows, in the order of their keys, fetched some hundred at a time."""
         return self._node.follow(lambda _: self._table.rows(where, misfit=misfit), at_once=_ROWS_AT_ONCE)
@@ -71,7 +71,7 @@ class BlockingTable(Generic[T]):
         return self._node.follow(lambda _: self._table.changes(since=since))
 
     def on_changes(
-        self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: Failed | None = None
+        self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[Change[T]]:
         """The same as calls of `callback`, until it is cancelled or the node ends."""
         since = self._node.beginning(since)

@@ -107,7 +107,7 @@ class Subscription(Generic[T]):
         await done.wait()
 
 
-def delivery_of(deliver: Deliver) -> Callable[[Call], object]:
+def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:
     """As a function. What a callback raises on an executor, which would keep it to itself, is logged."""
     if not isinstance(deliver, Executor):
         return deliver

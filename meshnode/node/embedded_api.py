@@ -10,14 +10,14 @@ from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.tables.service import TypedTables
 from meshnode.model.site import site_text
 from meshnode.node.local import LocalNode
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
-WAIT_LOOK_S = 1.0  # seconds at most between two looks of `wait`
+WAIT_POLL_S = 1.0  # seconds at most between two looks of `wait`
 _PAUSE_LOOKS = 10  # times as long as a look took, until the next one
 _PAUSE_S = 0.1  # at most
 
 
-class Embedding(TypedTables, LocalNode):
+class EmbeddedOperations(TypedTables, LocalNode):
     """These operations over a node's storage."""
 
     async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
@@ -65,8 +65,8 @@ class Embedding(TypedTables, LocalNode):
             if result.complete or left <= 0 or self._ended():
                 return result
             if loop.time() >= hurry_at:
-                hurry_at = loop.time() + WAIT_LOOK_S  # what it starts rings the bell too
+                hurry_at = loop.time() + WAIT_POLL_S  # what it starts rings the bell too
                 self._hurry()
             # Every ack rings: looking at all peers each time would take more of the node than delivering does.
             await asyncio.sleep(min((loop.time() - begun) * _PAUSE_LOOKS, _PAUSE_S, left))
-            await Bell.wait(rung, min(end - loop.time(), WAIT_LOOK_S))
+            await ChangeNotifier.wait(rung, min(end - loop.time(), WAIT_POLL_S))

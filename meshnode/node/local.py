@@ -11,7 +11,7 @@ from typing import TypeVar
 import msgspec
 
 from meshnode.api.interface import LEAVE_S
-from meshnode.api.json_values import checked_values
+from meshnode.api.json_values import validate_values
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.api.views.common import (
     CheckReport,
@@ -35,37 +35,46 @@ from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import SyncRequest
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.delivery import incarnation as delivery_incarnation
-from meshnode.engine.delivery.policy import PolicyChange, classify, take_policy
+from meshnode.engine.delivery.policy import PolicyChange, apply_policy, classify
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.apps.service import Projecting
-from meshnode.features.bundles.service import Bundling
+from meshnode.features.apps.service import ProjectionOperations
+from meshnode.features.bundles.service import BundleOperations
 from meshnode.features.clock.service import read_clock, repair_clock
-from meshnode.features.conflicts.service import Contesting
-from meshnode.features.doctor.context import Patient
+from meshnode.features.conflicts.service import ConflictOperations
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.members import administration
 from meshnode.features.members.retirement_acks import await_acknowledgements
-from meshnode.features.pairing.service import LettingIn
+from meshnode.features.pairing.service import PairingOperations
 from meshnode.features.replication import sync_status
 from meshnode.features.retention import eviction, maintenance
 from meshnode.features.retention.erasure import forget, unforget
-from meshnode.features.settings.service import Configuring
-from meshnode.features.status.discovery_report import Discovering
-from meshnode.features.status.notice_acknowledgement import Acknowledging
+from meshnode.features.settings.service import ConfigOperations
+from meshnode.features.status.discovery_report import DiscoveryOperations
+from meshnode.features.status.notice_acknowledgement import NoticeOperations
 from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
-from meshnode.features.tables.transaction_scope import Transacting
+from meshnode.features.tables.transaction_scope import TransactionOperations
 from meshnode.home.config import Config, policy_of
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.home.move_marker import refuse_moved, take_back
+from meshnode.home.move_marker import check_not_moved, clear_move_marker
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage, wall_ms
 
 T = TypeVar("T")
 
 
-class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Contesting, Acknowledging, Bundling):
+class LocalNode(
+    TransactionOperations,
+    ProjectionOperations,
+    PairingOperations,
+    ConfigOperations,
+    DiscoveryOperations,
+    ConflictOperations,
+    NoticeOperations,
+    BundleOperations,
+):
     """Implements `api.interface.Operations` over the store alone."""
 
     # --- asking
@@ -74,14 +83,16 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         """What is wrong, and what to do about it."""
         from meshnode.features.doctor.checks import diagnose  # it looks at the network, which most verbs do not
 
-        return await diagnose(await self._patient(), checks)
+        return await diagnose(await self._diagnostic_context(), checks)
 
     async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
         """Ask, durably, and start a cycle where a node runs."""
         named = None if table is None else parse_table(table)
         members = [each for each in await self.storage.read(lambda tx: self._others(tx, peer)) if each.cutoff is None]
         linked = self._linked()
-        asked = await self.storage.write(lambda engine: sync_status.ask_members(engine.context, members, named, linked))
+        asked = await self.storage.write(
+            lambda engine: sync_status.request_from_members(engine.context, members, named, linked)
+        )
         await self._wake([each.site for each in members])
         return SyncRequest(asked=asked)
 
@@ -100,9 +111,9 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         """Recompute everything from the log; mend what differs where asked to."""
         if not repair:
             return await super().check()
-        from meshnode.features.integrity.service import repaired  # of no use to most verbs
+        from meshnode.features.integrity.service import check_and_repair  # of no use to most verbs
 
-        report = await repaired(self.storage, self._membership, self._reconnect)
+        report = await check_and_repair(self.storage, self._membership, self._reconnect)
         await self._ask()
         return report
 
@@ -138,10 +149,10 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
         What they hold is signed soon after. Raises RegistrationError, with nothing changed, where one cannot be.
         """
-        from meshnode.features.adoption.capture_task import fit_tables  # of no use to most verbs
+        from meshnode.features.adoption.capture_task import adoptable_tables  # of no use to most verbs
 
         wanted, linked = None if table_class is None else parse_class(table_class), self._linked()
-        named = await fit_tables(self.storage, tables, own_numbers=own_numbers)
+        named = await adoptable_tables(self.storage, tables, own_numbers=own_numbers)
         specs = [TableSpec(*name, own_numbers=own_numbers, table_class=wanted) for name in named]
         await self._write(lambda engine: engine.adopt_tables(specs, linked=linked))
         if wanted is not None:
@@ -164,7 +175,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         """Delete one row."""
         self.refuse_in_transaction()
         schema, name = parse_table(table)
-        return await self._author_changes(table, [LocalChange(schema, name, checked_values(key), None)])
+        return await self._author_changes(table, [LocalChange(schema, name, validate_values(key), None)])
 
     async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
         """Write these rows in one transaction: all of them, or none and an error."""
@@ -205,7 +216,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
         """Forget one row on this device, or take it again."""
         schema, name = parse_table(table)
-        checked, text = checked_values(key), table_text(schema, name)
+        checked, text = validate_values(key), table_text(schema, name)
         if not undo:
             events = await self._write(lambda engine: forget(engine.context, schema, name, checked))
             return ForgetReport(table=text, events=events)
@@ -218,7 +229,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
         incarnation = secrets.token_bytes(INCARNATION_BYTES)
         asked = await self.storage.write(lambda engine: delivery_incarnation.resume(engine.context, incarnation))
         await asyncio.to_thread(self.home.write_incarnation, incarnation)
-        take_back(self.home)
+        clear_move_marker(self.home)
         await self._resumed()
         status = await self.status()
         return IdentityView(
@@ -280,13 +291,13 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
 
     # --- for the running node to refine
 
-    async def _patient(self) -> Patient:
-        return Patient(self.home, wall_ms(), await self._settings_now(), self, self.storage.file)
+    async def _diagnostic_context(self) -> DiagnosticContext:
+        return DiagnosticContext(self.home, wall_ms(), await self._current_settings(), self, self.storage.file)
 
     def _invite_addresses(self) -> list[str]:
-        from meshnode.home.interfaces import addresses_of  # of no use to most verbs
+        from meshnode.home.interfaces import reachable_addresses  # of no use to most verbs
 
-        return addresses_of(self.home.config, self.home.port)
+        return reachable_addresses(self.home.config, self.home.port)
 
     def _linked(self) -> frozenset[bytes]:
         return frozenset()
@@ -294,10 +305,10 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def _policy_changed(self, change: PolicyChange) -> None:
         """What follows from it for peers is stored: a running node tells its links."""
 
-    async def _put_in_force(self, config: Config) -> None:
+    async def _apply_settings(self, config: Config) -> None:
         policy, linked = policy_of(config), self._linked()
         await self._policy_changed(
-            await self.storage.write(lambda engine: take_policy(engine.context, policy, linked=linked))
+            await self.storage.write(lambda engine: apply_policy(engine.context, policy, linked=linked))
         )
 
     async def _reconnect(self) -> None:
@@ -318,7 +329,7 @@ class LocalNode(Transacting, Projecting, LettingIn, Configuring, Discovering, Co
     async def _author(self, table: str, rows: Sequence[RowChange]) -> Receipt:
         self.refuse_in_transaction()
         schema, name = parse_table(table)
-        changes = [LocalChange(schema, name, checked_values(row.key), checked_values(row.columns)) for row in rows]
+        changes = [LocalChange(schema, name, validate_values(row.key), validate_values(row.columns)) for row in rows]
         if not changes:
             raise UsageError("there is nothing to write")
         return await self._author_changes(table, changes)
@@ -340,7 +351,7 @@ async def open_local(home: Home, *, writing: bool, taking_back: bool = False) ->
     if writing:
         finish_renewal(home)
     if writing and not taking_back:
-        refuse_moved(home)
+        check_not_moved(home)
     key = home.site_key() if writing else None
     storage = await asyncio.to_thread(lambda: Storage.open(database_of(home, key), key))
     try:

@@ -17,56 +17,56 @@ import msgspec
 from meshnode.api.interface import LEAVE_S
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.clock import ClockRepair
-from meshnode.api.views.common import HOW_TO_CHOOSE, CheckReport, Status, parse_table
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, CheckReport, Status, parse_table
 from meshnode.api.views.members import LeaveView
 from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.pairing import InviteView, NearbyView
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.engine.delivery.policy import PolicyChange
-from meshnode.engine.members.authority import refuse_leaving
+from meshnode.engine.members.authority import check_can_leave
 from meshnode.errors import BusyError, CloseCode, ClosedError, NotFoundError, UsageError
 from meshnode.features.adoption.capture_task import sign_captured
 from meshnode.features.backup.backup import backup
-from meshnode.features.discovery.snapshot import MDNS_OFF, TOLD_OFF, Surroundings
-from meshnode.features.doctor.context import Patient
+from meshnode.features.discovery.snapshot import DISABLED_AT_START, MDNS_OFF, DiscoverySnapshot
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.features.members import administration
 from meshnode.features.pairing import invite_management
 from meshnode.features.pairing.nearby_host import PairingMode
 from meshnode.features.reconcile.service import Verification, named_peer
 from meshnode.features.replication.network import Network
-from meshnode.features.replication.peer_status import Heard
-from meshnode.features.retention.maintenance import follow_purges, keep_house
-from meshnode.features.settings.reload import Reloading
-from meshnode.features.status.discovery_report import CUT_OFF
-from meshnode.features.status.metrics import Now, kept, link_numbers, metrics_of
+from meshnode.features.replication.peer_status import PeerState
+from meshnode.features.retention.maintenance import follow_purges, run_maintenance
+from meshnode.features.settings.reload import ReloadOperations
+from meshnode.features.status.discovery_report import OFFLINE_MESSAGE
+from meshnode.features.status.metrics import RuntimeMetrics, collect_metrics, link_metrics, read_stored_metrics
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.interfaces import addresses_of, selection_of
-from meshnode.home.lock import LOCK_WAIT_S, HomeLock, holder_of, lock_alone
-from meshnode.home.move_marker import refuse_moved
+from meshnode.home.interfaces import reachable_addresses, select_interfaces
+from meshnode.home.lock import LOCK_WAIT_S, HomeLock, acquire_lock, holder_of
+from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey, site_text
-from meshnode.node.embedded_api import WAIT_LOOK_S, Embedding
+from meshnode.node.embedded_api import WAIT_POLL_S, EmbeddedOperations
 from meshnode.node.local import LocalNode
-from meshnode.node.open_options import Settings, Wanted, database_path, path_of, refuse_other_mesh, take_database
-from meshnode.runtime.bootstrap import found
+from meshnode.node.open_options import OpenOptions, Settings, check_same_mesh, database_path, path_of, use_database
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.notifier import Bell
-from meshnode.util.tasks import to_the_end
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import run_in_thread_shielded
 
 T = TypeVar("T")
 
 
-class Node(Embedding, Reloading, LocalNode):
+class Node(EmbeddedOperations, ReloadOperations, LocalNode):
     """A running node: `async with Node.open(folder) as node:`. One event loop only; see `BlockingNode` for threads.
 
     `config` stands for all that `config.toml` says, and `lock` is the home's lock where the caller took it already; the
@@ -82,12 +82,12 @@ class Node(Embedding, Reloading, LocalNode):
         lock: HomeLock | None = None,
         patience_s: float = LOCK_WAIT_S,
         freeze: bool = False,
-        wanted: Wanted | None = None,
+        wanted: OpenOptions | None = None,
     ) -> None:
         if not isinstance(home, Home):
             home = Home(default_home() if home is None else path_of(home, "home"))
         super().__init__(home, None)
-        self._wanted = wanted or Wanted(config)
+        self._wanted = wanted or OpenOptions(config)
         self._entered = False
         self._freeze = freeze
         self._patience_s = patience_s
@@ -95,7 +95,7 @@ class Node(Embedding, Reloading, LocalNode):
         self._network: Network | None = None
         self._started_ms = 0
         self._closed = asyncio.Event()
-        self._last_heard: Mapping[bytes, Heard] = {}
+        self._last_heard: Mapping[bytes, PeerState] = {}
         self._chores: list[asyncio.Task[None]] = []
         self._nearby: PairingMode | None = None
         self._repairing = asyncio.Lock()
@@ -126,7 +126,7 @@ class Node(Embedding, Reloading, LocalNode):
         seconds, ConfigError for settings that cannot be, InviteError and PairingError for an invite that leads
         nowhere, StoreError or TransportError where the database or the UDP port cannot be used.
         """
-        wanted = Wanted(None, settings, database_path(database), invite)
+        wanted = OpenOptions(None, settings, database_path(database), invite)
         return cls(home, patience_s=patience_s, freeze=freeze, wanted=wanted.refused())
 
     async def __aenter__(self) -> Self:
@@ -136,7 +136,7 @@ class Node(Embedding, Reloading, LocalNode):
         if self._wanted.invite and not self.home.founded:
             await self._join()
         await asyncio.to_thread(self.home.prepare)
-        self._lock = self._lock or await lock_alone(self.home.lock_path, "an embedded Node", wait_s=self._patience_s)
+        self._lock = self._lock or await acquire_lock(self.home.lock_path, "an embedded Node", wait_s=self._patience_s)
         try:
             await self._open()
         except BaseException:
@@ -164,32 +164,34 @@ class Node(Embedding, Reloading, LocalNode):
         from meshnode.features.pairing.invite_join import join  # of no use to most nodes
 
         await asyncio.to_thread(self.home.prepare)
-        await to_the_end(lambda: take_database(self.home, self._wanted.database))
+        await run_in_thread_shielded(lambda: use_database(self.home, self._wanted.database))
         name = self._wanted.settings.get("name", self.home.config.name)
         await join(self.home, self._wanted.invite, name=name)
 
     async def _found(self) -> None:
         self.home.refuse_joining()
-        await to_the_end(lambda: take_database(self.home, self._wanted.database))
+        await run_in_thread_shielded(lambda: use_database(self.home, self._wanted.database))
         given = self._wanted.settings_of(self.home)
-        await found(self.home, name=(given and given.name) or self.home.config.name or platform.node() or "meshnode")
+        await create_mesh(
+            self.home, name=(given and given.name) or self.home.config.name or platform.node() or "meshnode"
+        )
 
     def _ready(self) -> SiteKey:
-        take_database(self.home, self._wanted.database)
+        use_database(self.home, self._wanted.database)
         self.home = self.home.reloaded()
         finish_renewal(self.home)
-        refuse_moved(self.home)
+        check_not_moved(self.home)
         return self.home.site_key()
 
     async def _open(self, *, online: bool = True) -> None:
         if not self.home.founded:
             await self._found()
-        key = self._ready() if self.home.passphrase.may_ask else await to_the_end(self._ready)
+        key = self._ready() if self.home.passphrase.may_ask else await run_in_thread_shielded(self._ready)
         config = await self._begin(self._wanted.settings_of(self.home))
         self._storage = await asyncio.to_thread(lambda: Storage.open(database_of(self.home, key), key))
         engine = self.storage.engine
         if self._wanted.invite:
-            refuse_other_mesh(self._wanted.invite, engine.context.mesh_id)
+            check_same_mesh(self._wanted.invite, engine.context.mesh_id)
         self._settings = NetworkSettings(
             key=key,
             mesh_id=engine.context.mesh_id,
@@ -199,13 +201,13 @@ class Node(Embedding, Reloading, LocalNode):
             port_asked=config.port not in (0, self.home.port),
             publishing=await self._may_publish(),
         )
-        await self._put_in_force(config)
+        await self._apply_settings(config)
         self._started_ms = wall_ms()
         if online:
             await self._connect()
         engine.context.silent = self._recovering
         self._chores = [
-            asyncio.create_task(keep_house(self.storage), name="meshnode-house"),
+            asyncio.create_task(run_maintenance(self.storage), name="meshnode-house"),
             asyncio.create_task(follow_purges(self.storage, self._ask, self._log_grew), name="meshnode-purges"),
             asyncio.create_task(sign_captured(self.storage, self._log_grew), name="meshnode-capture"),
             asyncio.create_task(self.watch_settings(), name="meshnode-settings"),
@@ -266,8 +268,10 @@ class Node(Embedding, Reloading, LocalNode):
     async def _warn_of_copy(self) -> None:
         """The database was copied or restored alone (profile §8): say so, and offer nothing until somebody chose."""
         assert self._network is not None
-        text = f"the database may be a copy, so nothing is offered to others until its owner chose: {HOW_TO_CHOOSE}"
-        await self._network.jobs.surface("incarnation", None, text)
+        text = (
+            f"the database may be a copy, so nothing is offered to others until its owner chose: {IDENTITY_CHOICE_HINT}"
+        )
+        await self._network.jobs.record_notice("incarnation", None, text)
 
     # --- what a running node does otherwise
 
@@ -288,7 +292,7 @@ class Node(Embedding, Reloading, LocalNode):
             discovery=network.finder.state if network else "off",
             discovery_off=await self._what_turned_mdns_off() if network else "",
             skipped_interfaces=dict(network.finder.selection.skipped) if network else {},
-            restart_required=list((await self._in_force()).pending),
+            restart_required=list((await self._effective_config()).pending),
         )
 
     async def check(self, *, repair: bool = False) -> CheckReport:
@@ -311,10 +315,10 @@ class Node(Embedding, Reloading, LocalNode):
     async def metrics(self) -> list[MetricView]:
         """What is measured of the node; whoever scrapes keeps no other reader waiting."""
         network, heard = self._network, self._heard()
-        links = {driver.peer: link_numbers(driver) for driver in network.live()} if network is not None else {}
-        now = Now(links, network.handshaking if network is not None else 0, self.storage.jobs_waiting())
-        stored = await self.storage.read_apart(lambda tx: kept(self._mesh(tx, heard)))
-        return metrics_of(stored, self.home.database_path, self.storage.meter, now)
+        links = {driver.peer: link_metrics(driver) for driver in network.live()} if network is not None else {}
+        now = RuntimeMetrics(links, network.handshaking if network is not None else 0, self.storage.jobs_waiting())
+        stored = await self.storage.read_isolated(lambda tx: read_stored_metrics(self._mesh(tx, heard)))
+        return collect_metrics(stored, self.home.database_path, self.storage.meter, now)
 
     async def backup(
         self,
@@ -327,7 +331,9 @@ class Node(Embedding, Reloading, LocalNode):
         """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
         self.refuse_ended()
         home = self.home
-        return await to_the_end(lambda: backup(file, home, passphrase=passphrase, force=force, progress=progress))
+        return await run_in_thread_shielded(
+            lambda: backup(file, home, passphrase=passphrase, force=force, progress=progress)
+        )
 
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
         """Open an invite and answer whoever comes with it."""
@@ -342,7 +348,7 @@ class Node(Embedding, Reloading, LocalNode):
         self.refuse_ended()
         if not 0 < ttl_ms <= NEARBY_LONGEST_MS:
             raise UsageError(f"it can be open for at most {NEARBY_LONGEST_MS // 60_000} minutes")
-        founder = await self.storage.write(invite_management.founder_of_mine)
+        founder = await self.storage.write(invite_management.founder_public_key)
         async with self._switching:
             await self._close_nearby("it was opened again")
             if self._network is None:
@@ -362,7 +368,7 @@ class Node(Embedding, Reloading, LocalNode):
             left = end - loop.time()
             if view.state != seen or left <= 0 or self._ended():
                 return view
-            await Bell.wait(rung, left)
+            await ChangeNotifier.wait(rung, left)
 
     async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
         """The word of the person here on the digits."""
@@ -385,7 +391,7 @@ class Node(Embedding, Reloading, LocalNode):
         """Retire this device once the linked members have what it wrote, and wait until they have turned it away."""
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout_s
-        await self.storage.write(lambda engine: refuse_leaving(engine.context))
+        await self.storage.write(lambda engine: check_can_leave(engine.context))
         if self._linked():
             await self.wait(timeout_s=timeout_s, live_only=True)
         left = await self._sign(administration.leave)
@@ -395,7 +401,7 @@ class Node(Embedding, Reloading, LocalNode):
             patience = end - loop.time()
             if self._linked() <= told or patience <= 0 or self._ended():
                 return administration.with_told(left, await self.peers(), set(map(site_text, told)))
-            await Bell.wait(rung, min(patience, WAIT_LOOK_S))
+            await ChangeNotifier.wait(rung, min(patience, WAIT_POLL_S))
 
     async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
         """Trust the system clock, and reissue everything that this device dated later."""
@@ -431,8 +437,8 @@ class Node(Embedding, Reloading, LocalNode):
 
     # --- what LocalNode leaves open
 
-    async def _patient(self) -> Patient:
-        return replace(await super()._patient(), running=True)
+    async def _diagnostic_context(self) -> DiagnosticContext:
+        return replace(await super()._diagnostic_context(), running=True)
 
     def _linked(self) -> frozenset[bytes]:
         return self._network.linked if self._network is not None else frozenset()
@@ -450,7 +456,7 @@ class Node(Embedding, Reloading, LocalNode):
 
     async def _follow(self, config: Config, changed: Sequence[str]) -> None:
         others = {name: getattr(config, name) for name in changed}
-        await self._put_in_force(config)
+        await self._apply_settings(config)
         self._settings = replace(self._settings, config=msgspec.structs.replace(self._settings.config, **others))
         if self._network is not None:
             await self._network.follow(self._settings.config)
@@ -462,7 +468,7 @@ class Node(Embedding, Reloading, LocalNode):
     def _membership(self, _tx: Tx) -> Membership:
         return self.storage.engine.context.membership
 
-    def _heard(self) -> Mapping[bytes, Heard]:
+    def _heard(self) -> Mapping[bytes, PeerState]:
         return self._network.heard if self._network is not None else self._last_heard
 
     def _hurry(self) -> None:
@@ -477,21 +483,23 @@ class Node(Embedding, Reloading, LocalNode):
 
     def _invite_addresses(self) -> list[str]:
         port = self._network.port if self._network is not None else self._settings.config.port
-        return addresses_of(self._settings.config, port)
+        return reachable_addresses(self._settings.config, port)
 
-    async def _look_around(self, seconds: float) -> tuple[Surroundings, str]:
+    async def _scan_network(self, seconds: float) -> tuple[DiscoverySnapshot, str]:
         if self._network is None:
-            return Surroundings(CUT_OFF, selection_of(self._settings.config), deaf=CUT_OFF), CUT_OFF
+            return DiscoverySnapshot(
+                OFFLINE_MESSAGE, select_interfaces(self._settings.config), deaf=OFFLINE_MESSAGE
+            ), OFFLINE_MESSAGE
         around = await self._network.finder.look(seconds)
         off = await self._what_turned_mdns_off()
         return replace(around, deaf=off or around.deaf), ""
 
     async def _what_turned_mdns_off(self) -> str:
         """The settings, or whoever started the node; nothing while it is on."""
-        force = await self._in_force()
+        force = await self._effective_config()
         if force.config.mdns_enabled:
             return ""
-        return TOLD_OFF if "mdns_enabled" in force.overridden else MDNS_OFF
+        return DISABLED_AT_START if "mdns_enabled" in force.overridden else MDNS_OFF
 
     async def _wake(self, sites: Sequence[bytes]) -> None:
         if self._network is not None:

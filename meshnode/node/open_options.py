@@ -12,7 +12,7 @@ import msgspec
 
 from meshnode.errors import ConfigError, StoreError, UsageError
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.home.config import Config, checked, with_settings
+from meshnode.home.config import Config, validate_config, with_settings
 from meshnode.home.config_file import change_settings
 from meshnode.home.database_file import is_encrypted
 from meshnode.home.directory import Home
@@ -41,7 +41,7 @@ class Settings(TypedDict, total=False):
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class OpenOptions:
     """What a program opens its node with."""
 
     config: Config | None = None  # instead of the file
@@ -49,7 +49,7 @@ class Wanted:
     database: Path | None = None
     invite: str = ""
 
-    def refused(self) -> Wanted:
+    def refused(self) -> OpenOptions:
         """This, if it can be at all: ConfigError for a setting that is none, or cannot have that value."""
         with_settings(Config(), self.settings)
         if self.config is not None and self.settings:
@@ -62,7 +62,7 @@ class Wanted:
         """What stands for the file's settings in this run; None where nothing does."""
         if not self.settings:
             return self.config
-        return checked(msgspec.structs.replace(home.config, **self.settings), "Node.open")
+        return validate_config(msgspec.structs.replace(home.config, **self.settings), "Node.open")
 
 
 def database_path(database: str | os.PathLike[str] | None) -> Path | None:
@@ -78,7 +78,7 @@ def path_of(given: str | os.PathLike[str], what: str) -> Path:
         raise UsageError(f"`{what}` is a path, not {given!r}") from error
 
 
-def take_database(home: Home, database: Path | None) -> None:
+def use_database(home: Home, database: Path | None) -> None:
     """Let the node of this home live in that file; of one that is founded only see that it does. Touches the disk.
 
     ConfigError where it lives in another, StoreError where it cannot in this one.
@@ -106,7 +106,7 @@ def _refuse_useless(home: Home, database: Path) -> None:
         )
 
 
-def refuse_other_mesh(invite: str, mesh_id: bytes) -> None:
+def check_same_mesh(invite: str, mesh_id: bytes) -> None:
     """UsageError for an invite to another mesh than the one that this node is in."""
     if parse_invite_untrusted(invite).mesh_id != mesh_id:
         raise UsageError("this device is in another mesh than that of the invite: give a new `home` to join that one")

@@ -11,12 +11,12 @@ from contextlib import asynccontextmanager
 
 from meshnode.api.views.common import PolicyView, RetirementPreview, WaitResult
 from meshnode.api.views.members import MemberView
-from meshnode.features.conflicts.conflict_queries import Contested
+from meshnode.features.conflicts.conflict_queries import ConflictQueries
 from meshnode.features.members import roster
 from meshnode.features.replication.peer_status import wait_result
 from meshnode.features.retention import risks
-from meshnode.features.status.log_queries import Logbook
-from meshnode.features.status.service import Telling
+from meshnode.features.status.log_queries import LogQueries
+from meshnode.features.status.service import StatusQueries
 from meshnode.home.config import POLICY, Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
@@ -24,12 +24,12 @@ from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage
 
 
-class Reading(Telling, Contested, Logbook):
+class ReadOnlyNode(StatusQueries, ConflictQueries, LogQueries):
     """Those of `api.interface.Operations` that write nothing."""
 
     async def policy(self) -> PolicyView:
         """The policy as the settings say it, and the classes of tables."""
-        config, classes = await self._settings_now(), await self.storage.read(row_queries.table_classes)
+        config, classes = await self._current_settings(), await self.storage.read(row_queries.table_classes)
         return PolicyView(classes=classes, **{name: getattr(config, name) for name in POLICY})
 
     async def members(self) -> list[MemberView]:
@@ -53,16 +53,16 @@ class Reading(Telling, Contested, Logbook):
 
     # --- for the running node to refine
 
-    async def _settings_now(self) -> Config:
+    async def _current_settings(self) -> Config:
         return self.home.config
 
 
 @asynccontextmanager
-async def open_reading(home: Home) -> AsyncIterator[Reading]:
+async def open_read_only(home: Home) -> AsyncIterator[ReadOnlyNode]:
     """The store of a node that does not run, without its lock."""
     storage = await asyncio.to_thread(lambda: Storage.open(database_of(home), None))
     try:
-        yield Reading(home, storage)
+        yield ReadOnlyNode(home, storage)
     finally:
         await storage.close()
 

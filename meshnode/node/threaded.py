@@ -16,14 +16,14 @@ from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.service import Host
 from meshnode.features.tables.transaction import Transaction
 from meshnode.model.formatting import quoted
-from meshnode.node.callbacks import Deliver, Subscription, delivery_of, log_failure
+from meshnode.node.callbacks import Deliver, Subscription, log_failure, make_dispatcher
 from meshnode.store.tables import queries
 from meshnode.util.loop_thread import LoopThread
 
 T = TypeVar("T")
 N = TypeVar("N", bound=Host)
 
-Failed: TypeAlias = Callable[[MeshError], object]
+ErrorCallback: TypeAlias = Callable[[MeshError], object]
 """Told, as a callback, of the error that ended a subscription."""
 
 
@@ -36,7 +36,7 @@ class Threaded(Generic[N]):
             deliver = self._own = ThreadPoolExecutor(1, thread_name_prefix="meshnode-callbacks")
         self._node = node
         self._loop = loop
-        self._deliver = delivery_of(deliver)
+        self._deliver = make_dispatcher(deliver)
         self._collecting: set[int] = set()  # threads in the middle of a transaction
 
     def close(self) -> None:
@@ -46,7 +46,7 @@ class Threaded(Generic[N]):
             self._own.shutdown(wait=False, cancel_futures=True)
 
     def __enter__(self) -> Self:
-        self._loop.refuse_closed()
+        self._loop.check_open()
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
@@ -66,7 +66,7 @@ class Threaded(Generic[N]):
 
         ClosedError where the node was closed already, or is before such a one has come to its end.
         """
-        self._loop.refuse_closed()
+        self._loop.check_open()
         return BlockingIterator(self._loop, items(self._node), at_once)
 
     def seq(self) -> int:
@@ -78,10 +78,13 @@ class Threaded(Generic[N]):
 
         On that thread nobody can wait: there None stays, and what is written until it begins is not told.
         """
-        return self.seq() if since is None and not self._loop.is_here else since
+        return self.seq() if since is None and not self._loop.on_loop_thread else since
 
     def subscribe(
-        self, items: Callable[[N], AsyncIterator[T]], callback: Callable[[T], object], failed: Failed | None = None
+        self,
+        items: Callable[[N], AsyncIterator[T]],
+        callback: Callable[[T], object],
+        failed: ErrorCallback | None = None,
     ) -> Subscription[T]:
         """Any iterator of the node as calls of `callback`; an error that ends it goes to `failed`, else to the log.
 
@@ -101,7 +104,7 @@ class Threaded(Generic[N]):
 
     def write(self, writes: Sequence[Write]) -> Receipt:
         """Write them together."""
-        self._refuse_in_transaction()
+        self._check_no_transaction()
         return self.run(lambda node: node.write_rows(writes))
 
     @contextmanager
@@ -110,7 +113,7 @@ class Threaded(Generic[N]):
 
         As `Node.transaction`, with threads in place of tasks.
         """
-        self._refuse_in_transaction()
+        self._check_no_transaction()
         here, transaction = threading.get_ident(), Transaction()
         self._collecting.add(here)
         try:
@@ -120,7 +123,7 @@ class Threaded(Generic[N]):
             writes = transaction.end()
         transaction.wrote(self.run(lambda node: node.write_rows(writes)))
 
-    def _refuse_in_transaction(self) -> None:
+    def _check_no_transaction(self) -> None:
         if threading.get_ident() in self._collecting:
             raise UsageError("this is in the middle of a transaction: write by the object that `transaction()` gave")
 
@@ -173,7 +176,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
             self._pending = self._loop.begin(self._some)
             if self._ended:  # by another thread, just now
                 self._pending.cancel()
-            found = self._loop.waited(self._pending)
+            found = self._loop.wait_for_result(self._pending)
             self._ready.extend(found)
         except ClosedError:
             ends_with_the_node = self._at_once == 1 and self._loop.closed

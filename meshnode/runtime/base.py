@@ -10,11 +10,11 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from meshnode.engine.members.membership import load_membership
 from meshnode.errors import ClosedError, IdentityError, UsageError
 from meshnode.features.replication import sync_status
-from meshnode.features.replication.peer_status import Heard, Mesh, read_mesh
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, read_mesh
 from meshnode.home.directory import Home
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
-from meshnode.runtime.storage import LEFT, Storage, wall_ms
+from meshnode.runtime.storage import CLOSED_MESSAGE, Storage, wall_ms
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -26,7 +26,7 @@ T = TypeVar("T")
 POLL_S = 0.2  # between two looks at a database that another process writes
 
 
-class Stored:
+class NodeBase:
     """A home and the store in it. Operations over it are grouped by subject in classes of their own."""
 
     def __init__(self, home: Home, storage: Storage | None) -> None:
@@ -60,7 +60,7 @@ class Stored:
         """What `storage` raises, and ClosedError once the node was left."""
         _ = self.storage
         if self._ended():
-            raise ClosedError(LEFT)
+            raise ClosedError(CLOSED_MESSAGE)
 
     # --- for the running node to refine
 
@@ -70,7 +70,7 @@ class Stored:
     def _membership(self, tx: Tx) -> Membership:
         return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
 
-    def _heard(self) -> Mapping[bytes, Heard]:
+    def _heard(self) -> Mapping[bytes, PeerState]:
         return {}
 
     def _poll_s(self) -> float | None:
@@ -84,11 +84,11 @@ class Stored:
 
     # --- the rest
 
-    def _mesh(self, tx: Tx, heard: Mapping[bytes, Heard]) -> Mesh:
+    def _mesh(self, tx: Tx, heard: Mapping[bytes, PeerState]) -> MeshSnapshot:
         return read_mesh(tx, self._membership(tx), meta.read_bytes(tx, meta.SITE), heard, wall_ms())
 
     def _others(self, tx: Tx, named: str | None) -> list[Member]:
-        return sync_status.others_named(tx, self._membership(tx), meta.read_bytes(tx, meta.SITE), named)
+        return sync_status.select_peers(tx, self._membership(tx), meta.read_bytes(tx, meta.SITE), named)
 
     def _incarnation(self) -> bytes | None:
         try:
@@ -97,7 +97,7 @@ class Stored:
             return None  # `up` says what is wrong with the file
 
 
-def refuse_no_number(since: int | None) -> None:
+def check_sequence_number(since: int | None) -> None:
     """UsageError for what is no place in the change sequence."""
     if since is not None and not isinstance(since, int):
         raise UsageError(f"`since` is the number of a change, as `change.seq` has it, not {since!r}")

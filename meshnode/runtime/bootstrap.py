@@ -6,8 +6,8 @@ import secrets
 from collections.abc import Callable
 from dataclasses import dataclass, replace
 
-from meshnode.api.views.common import FoundView
-from meshnode.engine.members.authority import found_mesh
+from meshnode.api.views.common import MeshCreatedView
+from meshnode.engine.members.authority import issue_initial_records
 from meshnode.engine.members.membership import add_records
 from meshnode.errors import PairingError, UsageError
 from meshnode.home.config import Config
@@ -20,21 +20,21 @@ from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta, migrations
-from meshnode.util.tasks import to_the_end
+from meshnode.util.tasks import run_in_thread_shielded
 
 SEED_BYTES = 32
 MESH_ID_BYTES = 16  # profile §3
 
 
-async def found(home: Home, *, name: str) -> FoundView:
+async def create_mesh(home: Home, *, name: str) -> MeshCreatedView:
     """Found a mesh in a home that is locked and not founded: keys, database, records, settings, in that order."""
     check_name(name)
     if home.passphrase.may_ask:
         return _found(home, name)
-    return await to_the_end(lambda: _found(home, name))
+    return await run_in_thread_shielded(lambda: _found(home, name))
 
 
-def _found(home: Home, name: str) -> FoundView:
+def _found(home: Home, name: str) -> MeshCreatedView:
     home.begin()
     recovery = home.write_recovery_key(secrets.token_bytes(SEED_BYTES))
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
@@ -42,10 +42,10 @@ def _found(home: Home, name: str) -> FoundView:
 
     def first_records(engine: Engine) -> None:
         with engine.context.transaction() as tx:
-            found_mesh(engine.context, tx, recovery, name)
+            issue_initial_records(engine.context, tx, recovery, name)
 
     settled = settle(home, key, mesh_id, recovery.public_key, name, first_records)
-    return FoundView(
+    return MeshCreatedView(
         site=site_text(key.site),
         short=short_text(key.site),
         name=name,
@@ -57,7 +57,7 @@ def _found(home: Home, name: str) -> FoundView:
 
 
 @dataclass(frozen=True, slots=True)
-class Found:
+class JoinedMesh:
     """The mesh that lets this device in, as the ceremony ended."""
 
     mesh_id: bytes
@@ -67,7 +67,7 @@ class Found:
     address: str  # where the inviter answers (profile §11)
 
 
-def settle_joined(home: Home, key: SiteKey, mesh: Found, name: str) -> int:
+def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:
     """Settle in a mesh with the records that the inviter gave."""
 
     def brought(engine: Engine) -> None:
@@ -75,7 +75,7 @@ def settle_joined(home: Home, key: SiteKey, mesh: Found, name: str) -> int:
             add_records(engine.context, tx, mesh.records, peer=mesh.inviter)
             if not engine.context.membership.is_peer(key.site, key.public_key):
                 raise PairingError("the inviter's records do not make this device a member: ask for another invite")
-            peers.worked(tx, mesh.inviter, mesh.address, engine.context.env.wall_ms())
+            peers.save_address(tx, mesh.inviter, mesh.address, engine.context.env.wall_ms())
 
     return settle(home, key, mesh.mesh_id, mesh.founder, name, brought)
 

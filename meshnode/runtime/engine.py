@@ -9,10 +9,10 @@ from meshnode.engine.apply import withheld_retry
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context, LoadMembership
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.core.group_commit import commit_together
+from meshnode.engine.core.group_commit import commit_group
 from meshnode.engine.core.manifest_writer import ManifestKeeper
-from meshnode.engine.core.signature_verification import Checked, verify_untrusted
-from meshnode.engine.delivery.policy import NOBODY
+from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import registry, schema_changes
@@ -28,7 +28,7 @@ from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.sqlite.writer import Job
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 
 class Engine:
@@ -82,7 +82,7 @@ class Engine:
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
         context = Context(database, env, key, load)
-        context.settle = lambda tx, keys: capture.settle(context, tx, keys)
+        context.settle = lambda tx, keys: capture.sign_pending_rows(context, tx, keys)
         context.on_schema_change = lambda tx: _follow(context, tx)
         if key is not None and env.manifests is not None:
             context.after_commit = ManifestKeeper(context, key, env.manifests).committed
@@ -94,7 +94,7 @@ class Engine:
         """What was made with this database (profile §8)."""
         return self.context.incarnation
 
-    def verify(self, events: Sequence[bytes]) -> list[Checked]:
+    def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
         """The door's first step, over bytes from anywhere; any thread may run it."""
         snapshot = self.context.snapshot
         assert snapshot is not None
@@ -106,17 +106,17 @@ class Engine:
         """Author, apply and keep local changes; on disk when this returns."""
         return self.context.transact(lambda tx: write_changes(self.context, tx, changes))
 
-    def together(self, first: Job, waiting: Iterable[Job]) -> None:
+    def run_group(self, first: Job, waiting: Iterable[Job]) -> None:
         """Do jobs of the writer with one commit, as far as they allow it."""
-        commit_together(self.context, first, waiting)
+        commit_group(self.context, first, waiting)
 
-    def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NOBODY) -> Destination:
+    def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
         """Create or check a table, make it a destination, apply what was held for it, adopt the rows that it has."""
         destination = self.context.transact(lambda tx: registry.register(self.context, tx, spec, linked=linked))
         adopt_rows(self.context, spec.schema, spec.name)
         return destination
 
-    def adopt_tables(self, specs: Sequence[TableSpec], *, linked: Collection[bytes] = NOBODY) -> None:
+    def adopt_tables(self, specs: Sequence[TableSpec], *, linked: Collection[bytes] = NO_PEERS) -> None:
         """Make destinations of tables, and events of what anybody writes into them by SQL; all of them or none.
 
         What they hold now is signed by `sign_captured`, some rows at a time.
@@ -145,7 +145,7 @@ class Engine:
             return more
         return context.transact(lambda tx: withheld_retry.step(context, tx))
 
-    def tables(self) -> list[tuple[TableEntry, Destination | None]]:
+    def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
         """Every registered table, with the destination where it can be used."""
         context = self.context
         with context.transaction() as tx:
@@ -178,6 +178,6 @@ def _begin(context: Context, tx: Tx) -> None:
 def _follow(context: Context, tx: Tx) -> None:
     """The schema may be another: watch adopted tables again and sign what they say before their rows follow it."""
     if context.adopted:
-        capture.watch_again(context, tx)
+        capture.restore_triggers(context, tx)
         capture.step(context, tx)
     registry.refresh(context, tx)

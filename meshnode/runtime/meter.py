@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Final
 
 from meshnode.errors import TransportError
 from meshnode.model.counters import Counts, Histogram
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.net.quic.counters import EndpointCounts, outcome_of
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Timing
@@ -53,7 +53,7 @@ class Meter:
         self.transactions.observe(worked_s)
         self.commits.observe(synced_s)
 
-    def judged(self, judged: Counter[Judgement], seconds: float) -> None:
+    def judged(self, judged: Counter[ValidationResult], seconds: float) -> None:
         """One job that took in events, or wrote some."""
         if not judged:
             return

@@ -23,7 +23,7 @@ from meshnode.store.log import notices
 from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 NOTICES_SHOWN = 50  # of the latest, in a status
 
@@ -37,7 +37,7 @@ def table_views(tx: Tx) -> list[TableView]:
     left = queries.ROWS_COUNTED
     for entry, destination in queries.registered_tables(tx):
         horizon = (entry.horizon.physical, entry.horizon.logical) if any(entry.horizon) else None
-        if not isinstance(destination, Destination):
+        if not isinstance(destination, ReplicatedTable):
             views.append(
                 TableView(
                     table=entry.text,
@@ -116,7 +116,7 @@ def table_digest(tx: Tx, schema: str, name: str) -> TableDigest:
 
 def table_names(tx: Tx) -> list[tuple[str, str]]:
     """Every registered table that can be read, as (schema, name)."""
-    usable = [entry for entry, found in queries.registered_tables(tx) if isinstance(found, Destination)]
+    usable = [entry for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)]
     return sorted((entry.schema, entry.name) for entry in usable)
 
 

@@ -25,16 +25,16 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.migrations import check_readable
 from meshnode.store.sqlite.writer import OWN, Job, Writer, writer_executor
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 if TYPE_CHECKING:
-    from meshnode.engine.core.signature_verification import Checked
+    from meshnode.engine.core.signature_verification import VerificationResult
     from meshnode.runtime.engine import Engine
-    from meshnode.runtime.verifier_pool import Door, Verifiers
+    from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
 
 T = TypeVar("T")
 
-LEFT = "this node was left: open its home again to go on"
+CLOSED_MESSAGE = "this node was left: open its home again to go on"
 
 logger = logging.getLogger("meshnode.storage")
 
@@ -52,10 +52,10 @@ def environment(file: DatabaseFile) -> Environment:
     return Environment(wall_ms=wall_ms, random_bytes=secrets.token_bytes, sqlite=file.sqlite, manifests=manifests)
 
 
-def _verifiers() -> Verifiers:
-    from meshnode.runtime.verifier_pool import Verifiers  # of no use to who only reads
+def _verifiers() -> VerifierPool:
+    from meshnode.runtime.verifier_pool import VerifierPool  # of no use to who only reads
 
-    return Verifiers()
+    return VerifierPool()
 
 
 class Storage:
@@ -64,7 +64,7 @@ class Storage:
     def __init__(self, file: DatabaseFile, engine: Engine | None, meter: Meter | None = None) -> None:
         self.file = file
         self.meter = meter or Meter(time.monotonic)
-        self.changed = Bell()
+        self.changed = ChangeNotifier()
         self.ahead = ReadAhead()
         self._closing = False
         self._following = False  # rows are being brought up to a changed schema or membership
@@ -129,10 +129,10 @@ class Storage:
         """The end of the change sequence; None where another process writes it, so that only a look can tell."""
         return None if self._engine is None else self._engine.context.last_change
 
-    async def read_apart(self, query: Callable[[Tx], T]) -> T:
+    async def read_isolated(self, query: Callable[[Tx], T]) -> T:
         """Run one long query over one snapshot, on a thread and a connection of its own."""
         if self._closing:
-            raise ClosedError(LEFT)
+            raise ClosedError(CLOSED_MESSAGE)
 
         def run() -> T:
             with closing(self.file.reader()) as reader, reader.snapshot() as tx:
@@ -140,7 +140,7 @@ class Storage:
 
         return await asyncio.to_thread(run)
 
-    def verify(self, events: Sequence[bytes], door: Door) -> Future[Sequence[Checked]]:
+    def verify(self, events: Sequence[bytes], door: VerificationContext) -> Future[Sequence[VerificationResult]]:
         """The door's first step for one batch, which needs no database."""
         verifiers = self._verifiers
         assert verifiers is not None
@@ -174,7 +174,7 @@ class Storage:
                 lambda: self._run(engine, job, OWN if joinable else lane, asked), lane, joinable=joinable
             )
         except RuntimeError:
-            answer.set_exception(ClosedError(LEFT))
+            answer.set_exception(ClosedError(CLOSED_MESSAGE))
         else:
             queued.add_done_callback(hand_over)
         return answer
@@ -189,7 +189,7 @@ class Storage:
         result = job(engine)
         self._measure(engine, source, self.meter.now() - begun)
         self.ahead.serve(context.db, context.last_change - last_change)
-        surfaced = context.take_surfaced()
+        surfaced = context.drain_notices()
         self.meter.surfaced(surfaced)
         return result, surfaced
 
@@ -201,7 +201,7 @@ class Storage:
                 if self.meter.now() > end:
                     return
 
-        self.engine.together(first, in_time())
+        self.engine.run_group(first, in_time())
 
     def _written(self, done: Future[tuple[T, list[Notice]]], answer: asyncio.Future[T]) -> None:
         if (error := done.exception()) is not None:
@@ -217,7 +217,7 @@ class Storage:
         self.changed.ring()
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
-        judged = engine.context.take_judged()
+        judged = engine.context.drain_verdict_counts()
         self.meter.judged(judged, seconds)
         if judged:
             name = "own" if lane is OWN else short_text(lane)
@@ -287,4 +287,4 @@ def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
     try:
         return submit()
     except RuntimeError as error:  # what an executor says after its shutdown
-        raise ClosedError(LEFT) from error
+        raise ClosedError(CLOSED_MESSAGE) from error

@@ -18,7 +18,7 @@ import msgspec
 
 import meshnode
 from meshnode.model.event import Event
-from meshnode.runtime.verifier_worker import HEAD_BYTES, Asked, encode, events_of
+from meshnode.runtime.verifier_worker import HEAD_BYTES, VerifyRequest, decode_results, encode
 
 ANSWER_S: Final = 30.0  # for one batch, which takes a twentieth of a second: against a process that hangs
 IDLE_S: Final = 10.0  # without a batch, until the process ends
@@ -62,7 +62,7 @@ class VerifierProcess:
         """The number of the process."""
         return self._process.pid
 
-    def opened(self, asked: Asked) -> list[Event | None]:
+    def opened(self, asked: VerifyRequest) -> list[Event | None]:
         """The events that pass, None for each other one. OSError: it died, hangs or answers what is no answer."""
         question = encode(asked)
         self._turn(asked=True)
@@ -70,7 +70,7 @@ class VerifierProcess:
             self._requests.write(question)
             self._requests.flush()
             length = int.from_bytes(self._answers.read(HEAD_BYTES))
-            return events_of(asked, self._answers.read(min(length, _GROWTH * len(question))))
+            return decode_results(asked, self._answers.read(min(length, _GROWTH * len(question))))
         except (ValueError, msgspec.DecodeError):  # a pipe that is closed too
             raise OSError("it ended, or what it answers is no answer") from None
         finally:

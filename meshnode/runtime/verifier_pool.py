@@ -17,11 +17,11 @@ from queue import LifoQueue
 from typing import Final
 
 from meshnode.engine.core.keyring import Keyring
-from meshnode.engine.core.signature_verification import Checked, accept_opened, verify_untrusted
+from meshnode.engine.core.signature_verification import VerificationResult, accept_worker_results, verify_untrusted
 from meshnode.limits import BATCH_EVENTS
 from meshnode.model.event import signers_untrusted
 from meshnode.runtime.verifier_client import VerifierProcess, command
-from meshnode.runtime.verifier_worker import Asked
+from meshnode.runtime.verifier_worker import VerifyRequest
 from meshnode.util.log_events import LogEvent, log_event
 
 MOST_PROCESSES: Final = 2  # the one writer commits no more than two of them verify
@@ -36,7 +36,7 @@ logger = logging.getLogger("meshnode.storage")
 
 
 @dataclass(frozen=True, slots=True)
-class Door:
+class VerificationContext:
     """What events are verified against."""
 
     mesh_id: bytes
@@ -62,7 +62,7 @@ class _Seat:
         return None if process is None or process.ended else process
 
 
-class Verifiers:
+class VerifierPool:
     """A thread and, in a rush, a process for each core; `verify` is called from one thread."""
 
     def __init__(
@@ -87,7 +87,7 @@ class Verifiers:
         """The numbers of the processes that there are."""
         return [process.pid for seat in self._seats if (process := seat.running) is not None]
 
-    def verify(self, events: Sequence[bytes], door: Door) -> Future[Sequence[Checked]]:
+    def verify(self, events: Sequence[bytes], door: VerificationContext) -> Future[Sequence[VerificationResult]]:
         """Begin; RuntimeError after `close`."""
         if len(events) <= FEW_EVENTS and sum(map(len, events)) <= FEW_BYTES:
             return finished(_here(events, door))
@@ -103,7 +103,7 @@ class Verifiers:
             if seat.process is not None:
                 seat.process.close()
 
-    def _verify(self, events: Sequence[bytes], door: Door) -> Sequence[Checked]:
+    def _verify(self, events: Sequence[bytes], door: VerificationContext) -> Sequence[VerificationResult]:
         seat = self._free.get()
         try:
             process = seat.running
@@ -126,18 +126,20 @@ class Verifiers:
         log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
 
 
-def _there(process: VerifierProcess, events: Sequence[bytes], door: Door) -> Sequence[Checked]:
+def _there(
+    process: VerifierProcess, events: Sequence[bytes], door: VerificationContext
+) -> Sequence[VerificationResult]:
     keys = [(site, key) for site in signers_untrusted(events) if (key := door.keyring.key_of(site)) is not None]
-    opened = process.opened(Asked(door.mesh_id, keys, list(events)))
-    return accept_opened(events, opened, mesh_id=door.mesh_id, keyring=door.keyring, generation=door.generation)
+    opened = process.opened(VerifyRequest(door.mesh_id, keys, list(events)))
+    return accept_worker_results(events, opened, mesh_id=door.mesh_id, keyring=door.keyring, generation=door.generation)
 
 
-def _here(events: Sequence[bytes], door: Door) -> Sequence[Checked]:
+def _here(events: Sequence[bytes], door: VerificationContext) -> Sequence[VerificationResult]:
     return verify_untrusted(events, mesh_id=door.mesh_id, keyring=door.keyring, generation=door.generation)
 
 
-def finished(checked: Sequence[Checked]) -> Future[Sequence[Checked]]:
+def finished(checked: Sequence[VerificationResult]) -> Future[Sequence[VerificationResult]]:
     """What was found already."""
-    done: Future[Sequence[Checked]] = Future()
+    done: Future[Sequence[VerificationResult]] = Future()
     done.set_result(checked)
     return done

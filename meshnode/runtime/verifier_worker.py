@@ -15,7 +15,7 @@ import msgspec
 
 from meshnode.model.event import Event, open_events_untrusted
 from meshnode.model.hlc import Hlc
-from meshnode.util.gc_tuning import collect_rarely
+from meshnode.util.gc_tuning import tune_gc
 
 HEAD_BYTES: Final = 4  # the length of a question or an answer, in network order
 _NICENESS: Final = 5  # where cores are few, the program's event loop and the writer come first
@@ -27,7 +27,7 @@ _Opened: TypeAlias = tuple[bytes, bytes, _Said]
 _decode_answer = msgspec.msgpack.Decoder(list[_Opened | None]).decode
 
 
-class Asked(msgspec.Struct, frozen=True, array_like=True):
+class VerifyRequest(msgspec.Struct, frozen=True, array_like=True):
     """One batch."""
 
     mesh_id: bytes
@@ -35,13 +35,13 @@ class Asked(msgspec.Struct, frozen=True, array_like=True):
     events: list[bytes]
 
 
-def encode(message: Asked | list[_Opened | None]) -> bytes:
+def encode(message: VerifyRequest | list[_Opened | None]) -> bytes:
     """What goes through a pipe, either way."""
     body = msgspec.msgpack.encode(message)
     return len(body).to_bytes(HEAD_BYTES) + body
 
 
-def events_of(asked: Asked, answer: bytes) -> list[Event | None]:
+def decode_results(asked: VerifyRequest, answer: bytes) -> list[Event | None]:
     """The events that passed, None for each other one; ValueError or DecodeError where it is no answer to this."""
     return [
         None if opened is None else Event(opened[0], opened[1], data, *opened[2])
@@ -55,7 +55,7 @@ def _told(event: Event) -> _Opened:
 
 def serve(requests: BinaryIO, answers: BinaryIO) -> None:
     """Answer batch after batch until there are no more."""
-    decoder = msgspec.msgpack.Decoder(Asked)
+    decoder = msgspec.msgpack.Decoder(VerifyRequest)
     while len(head := requests.read(HEAD_BYTES)) == HEAD_BYTES:
         asked = decoder.decode(requests.read(int.from_bytes(head)))
         opened = open_events_untrusted(asked.events, mesh_id=asked.mesh_id, key_of=dict(asked.keys).get)
@@ -67,5 +67,5 @@ def main() -> None:
     """The process."""
     if hasattr(os, "nice"):
         os.nice(_NICENESS)
-    collect_rarely()
+    tune_gc()
     serve(sys.stdin.buffer, sys.stdout.buffer)

@@ -14,7 +14,7 @@ from meshnode.limits import BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
 from meshnode.wire.frames import CompareFrame, Hello, Progress, Request, WatermarkEntry
-from meshnode.wire.stream_state import Adopt, Received, Settlement
+from meshnode.wire.stream_state import AdoptEpoch, ReceivedFrame, Settlement
 
 RewindPoint: TypeAlias = Literal["genesis", "settled"]
 """Where a new epoch starts: from the beginning of the log, or at the last settled cursor."""
@@ -81,9 +81,9 @@ class Answer:
 class Commit:
     """Commit these frames in one transaction, then what the peer claims. Answer: `committed`, once it is on disk."""
 
-    adopt: Adopt | None  # first make this epoch the current one
+    adopt: AdoptEpoch | None  # first make this epoch the current one
     epoch: bytes
-    frames: tuple[Received, ...]
+    frames: tuple[ReceivedFrame, ...]
     claims: tuple[WatermarkEntry, ...] = ()  # watermarks whose frames are all committed with this
 
 

@@ -18,7 +18,7 @@ from meshnode.wire.stream_state import LinkState
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
-class Greeting:
+class HelloInfo:
     """What a node says of itself on every link."""
 
     site: bytes
@@ -30,22 +30,22 @@ class Greeting:
     introduce: tuple[bytes, ...] = ()  # records that make us a member, for a peer that may not have heard of us
 
 
-def label(text: str) -> str:
+def truncate_label(text: str) -> str:
     """As much of a text as a frame may carry of it (profile §8: 128 bytes)."""
     return text.encode("utf-8", "replace")[:LABEL_BYTES].decode("utf-8", "ignore")
 
 
-def said(message: Frame) -> SendControl:
+def control_message(message: Frame) -> SendControl:
     """A message as it goes out on the control stream."""
     return SendControl(frame(encode_frame(message)))
 
 
-def own_hello(greeting: Greeting, state: LinkState, inbound: Inbound | None, now_ms: int) -> Hello:
+def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, now_ms: int) -> Hello:
     """Our hello for one link."""
     return Hello(
         site=greeting.site,
-        name=label(greeting.name),
-        software=label(greeting.software),
+        name=truncate_label(greeting.name),
+        software=truncate_label(greeting.software),
         incarnation=state.incarnation,
         boot=greeting.boot,
         wall=now_ms,
@@ -57,7 +57,7 @@ def own_hello(greeting: Greeting, state: LinkState, inbound: Inbound | None, now
     )
 
 
-def plain(body: bytes) -> bytes:
+def without_features(body: bytes) -> bytes:
     """A stored request of ours without what takes a feature."""
     request = decode_control_untrusted(body, frozenset({FEATURE_COVERING}))
     assert isinstance(request, Request)
@@ -83,7 +83,7 @@ def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
     return (msgspec.structs.replace(hello, hlc=own, max_hlc=kept), skewed) if skewed else (hello, 0)
 
 
-def remarks(hello: Hello, skewed: int, known: Hlc, site: bytes, now_ms: int) -> list[Effect]:
+def hello_effects(hello: Hello, skewed: int, known: Hlc, site: bytes, now_ms: int) -> list[Effect]:
     """What a hello shows of the two clocks and of our own past; `known` is the newest event of ours that we know."""
     effects: list[Effect] = []
     offset = hello.wall - now_ms

@@ -8,7 +8,7 @@ from meshnode.limits import LINKED_SITES, LINKS_MS
 from meshnode.wire.frames import Links
 
 
-class ToldLinks:
+class LinkReporter:
     """What one peer was told on this link."""
 
     __slots__ = ("_again_at", "_peer", "_sites", "_told")
@@ -19,7 +19,7 @@ class ToldLinks:
         self._told: tuple[bytes, ...] | None = None
         self._again_at = 0
 
-    def are(self, sites: Iterable[bytes]) -> None:
+    def set_links(self, sites: Iterable[bytes]) -> None:
         """The links of this node, with or without the one to the peer itself."""
         self._sites = tuple(sorted(set(sites) - {self._peer})[:LINKED_SITES])
 

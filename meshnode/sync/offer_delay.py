@@ -10,7 +10,7 @@ EVERYTHING: Final = 2**63 - 1
 _SECOND: Final = 4  # of two neighbours one offers first; the other waits until that one's offer must have come
 
 
-class Waiting:
+class OfferDelay:
     """Gathers: what comes in the first half of the time is due when it ends, the rest with the next round.
 
     So each event waits for at least half of the time, in which it is to reach the peer from its author, and at most for

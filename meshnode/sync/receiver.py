@@ -12,9 +12,9 @@ from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import COMMIT_EVENTS, STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.sync.effects import Close, Commit, Effect, SendControl
-from meshnode.sync.watermarks import HeardWatermarks
+from meshnode.sync.watermarks import ReceivedWatermarks
 from meshnode.wire.frames import Inbound, Live, Nak, Open, encode_frame
-from meshnode.wire.stream_state import Adopt, Committed, Content, InboundStream, Received
+from meshnode.wire.stream_state import AdoptEpoch, CommitResult, Content, InboundStream, ReceivedFrame
 
 
 class Receiver:
@@ -28,8 +28,8 @@ class Receiver:
         self._acks = {ack.no: ack for ack in inbound.acks} if inbound else {}
         self._unanswered: dict[int, bytes] = {}  # accepted and not committed: number to digest
         self._sizes: dict[int, int] = {}  # of those, in bytes
-        self._adopt: Adopt | None = None
-        self._queue: deque[Received] = deque()
+        self._adopt: AdoptEpoch | None = None
+        self._queue: deque[ReceivedFrame] = deque()
         self._gap: tuple[bytes, int] | None = None  # what the last nak said; there is one per gap
         self._busy = False
 
@@ -51,11 +51,11 @@ class Receiver:
         return sum(self._sizes.values())
 
     @property
-    def queued(self) -> tuple[Received, ...]:
+    def queued(self) -> tuple[ReceivedFrame, ...]:
         """What is accepted and waits for its turn to be committed."""
         return tuple(self._queue)
 
-    def awaits_backlog(self, heard: HeardWatermarks) -> bool:
+    def awaits_backlog(self, heard: ReceivedWatermarks) -> bool:
         """Whether the peer has still to say that nothing is left to stage, or frames before that are not committed."""
         return not heard.is_reached(self._epoch, min(self._unanswered, default=self._next))
 
@@ -77,7 +77,7 @@ class Receiver:
         self._sizes.clear()
         self._acks.clear()
         self._epoch, self._next = opened.epoch, opened.next
-        self._adopt = Adopt(opened.epoch, opened.next, self._link)
+        self._adopt = AdoptEpoch(opened.epoch, opened.next, self._link)
 
     def frame_untrusted(self, content: Content, digest: bytes, size: int) -> list[Effect]:
         """Accept the next frame, answer a repeat with its stored ack, and anything else with one nak per gap."""
@@ -92,10 +92,10 @@ class Receiver:
         self._gap = None
         self._next += 1
         self._unanswered[content.no], self._sizes[content.no] = digest, size
-        self._queue.append(Received(content.no, digest, content))
+        self._queue.append(ReceivedFrame(content.no, digest, content))
         return []
 
-    def pump(self, heard: HeardWatermarks) -> list[Effect]:
+    def pump(self, heard: ReceivedWatermarks) -> list[Effect]:
         """As much of what is queued as one transaction takes, and the watermarks that count with it."""
         if self._busy or self._epoch is None:
             return []
@@ -108,7 +108,7 @@ class Receiver:
         self._adopt = None
         return [job]
 
-    def committed(self, result: Committed | None) -> list[Effect]:
+    def committed(self, result: CommitResult | None) -> list[Effect]:
         """Send the acks of what is on disk; None means that the stored stream is another link's."""
         self._busy = False
         if result is None:
@@ -121,9 +121,9 @@ class Receiver:
             self._forget_old_acks()
         return [SendControl(frame(ack.cbor)) for ack in result.acks]
 
-    def _take(self) -> tuple[Received, ...]:
+    def _take(self) -> tuple[ReceivedFrame, ...]:
         """The next frames: one at least, then no more than others can wait for; a live one waits for none after it."""
-        frames: list[Received] = []
+        frames: list[ReceivedFrame] = []
         load = 0
         while self._queue and (not frames or load + self._queue[0].load <= COMMIT_EVENTS):
             frames.append(self._queue.popleft())

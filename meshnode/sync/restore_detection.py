@@ -14,7 +14,7 @@ from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import FEATURE_COVERING, WHAT_SITE, Request
 
 
-class OwnPast:
+class RestoreDetector:
     """Of one link; `asked` are always the requests of this node that are known to go to the peer, as CBOR."""
 
     __slots__ = ("_asked", "_begun", "_later", "_site")

@@ -6,7 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 
 from meshnode.limits import GENESIS_REWIND_MS
 from meshnode.wire.frames import Inbound
-from meshnode.wire.stream_state import OutboundStream, Replaced, Staged
+from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged
 
 
 def same_stream(
@@ -15,7 +15,7 @@ def same_stream(
     settled_no: int,
     settled_digest: bytes,
     unsettled: Sequence[Staged],
-    replaces: Collection[Replaced] = (),
+    replaces: Collection[ReplacedEpoch] = (),
 ) -> bool:
     """True where the peer's last frame is our last settled or a staged one; every other state starts from genesis.
 
@@ -27,7 +27,7 @@ def same_stream(
         return False
     last = inbound.next - 1
     if inbound.epoch != epoch:
-        return settled_no == 0 and Replaced(inbound.epoch, last, inbound.digest) in replaces
+        return settled_no == 0 and ReplacedEpoch(inbound.epoch, last, inbound.digest) in replaces
     if last == 0:
         return settled_no == 0 and inbound.digest == b""
     if last == settled_no:

@@ -17,7 +17,7 @@ _GAIN = 0.5  # how far a sample moves the window to what it says
 _GROWTH = 1.25  # of a window that ran empty
 
 
-class Pace:
+class SendWindow:
     """Measures one link; loads are those of `load_of`. Time may step back, which only costs a sample."""
 
     __slots__ = ("_begun_at", "_fastest_ms", "_in_flight", "_ran_empty", "_sent", "_settled", "_window")

@@ -13,11 +13,11 @@ from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import CYCLE_MS, GENESIS_REWIND_MS, LIVE_FRAMES, REQUESTS_PER_PEER, WINDOW_FRAMES
 from meshnode.sync.effects import Advance, Answer, Close, Effect, NewEpoch, Resend, RewindPoint, SendEvents
-from meshnode.sync.offer_delay import Waiting
+from meshnode.sync.offer_delay import OfferDelay
 from meshnode.sync.resume import rewind_wait_ms, same_stream
-from meshnode.sync.send_window import Pace
+from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frames import Ack, Inbound, Nak, Open, Request, encode_frame
-from meshnode.wire.stream_state import Advanced, OutboundStream, Replaced, Settlement, Staged, StagedFrame
+from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, Staged, StagedFrame
 
 RETRY_MS = 1_000  # first pause before what was rejected twice is offered again; doubles up to a cycle
 REOPEN_MS = 1_000  # pause between new epochs that a peer's naks force, where nothing is settled meanwhile
@@ -51,7 +51,7 @@ class Sender:
         self._settled_digest = b""
         self._unsettled: deque[Staged] = deque()
         self._rewound_ms = 0
-        self._replaces: tuple[Replaced, ...] = ()
+        self._replaces: tuple[ReplacedEpoch, ...] = ()
         self._past = set(past_epochs)
         if outbound is not None:
             self._take(outbound)
@@ -72,7 +72,7 @@ class Sender:
         self._watermarks_refused = False  # something has to be acknowledged before they may be told
         self._watermarks_at = 0
         # Where events of others are offered first (feature `offer`).
-        self._waiting: Waiting | None = None
+        self._waiting: OfferDelay | None = None
         self.linked: frozenset[bytes] | None = None  # whom the peer says it is linked to
         # What the peer rejected, and when it is worth offering again.
         self._rejected = False
@@ -80,7 +80,7 @@ class Sender:
         self._retry_pause = 0
         self._cycle_at = 0
         # How much may be in flight, and what goes ahead of it.
-        self._pace = Pace()
+        self._pace = SendWindow()
         self._more = False  # there was more to stage than there was room
         self._live = False  # the feature is agreed
         self._live_after = 0
@@ -105,7 +105,7 @@ class Sender:
         return len(self._unsettled)
 
     @property
-    def stands_still(self) -> bool:
+    def is_stalled(self) -> bool:
         """Whether stored state cannot be read, as far as is known."""
         return self._stopped
 
@@ -147,7 +147,7 @@ class Sender:
 
     def offers(self, *, first: bool) -> None:
         """Events of others are offered on this link; of us and the peer we are the `first` to do so."""
-        self._waiting = Waiting(first=first)
+        self._waiting = OfferDelay(first=first)
 
     def linked_to(self, sites: frozenset[bytes]) -> None:
         """The peer said whom it is linked to: what waits for any other site is offered now."""
@@ -222,7 +222,7 @@ class Sender:
         if self._lazy_at is None:
             self._lazy_at = now_ms + LAZY_MS
 
-    def watermarks_rose(self, now_ms: int) -> None:
+    def watermarks_advanced(self, now_ms: int) -> None:
         """They rose by what the peer told, which it does rarely: no need to wait before they are told."""
         self._watermarks = True
         self._watermarks_at = now_ms
@@ -282,7 +282,7 @@ class Sender:
             self._reopen("settled", now_ms, forced=False)
         return not self._stopped or bool(self._acks)
 
-    def advanced(self, result: Advanced | None, now_ms: int) -> list[Effect]:
+    def advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         """Send what was staged; None means that the stored epoch is another link's."""
         self._busy = False
         if result is None:

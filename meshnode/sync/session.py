@@ -28,21 +28,21 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.frame_counts import FrameCounts
 from meshnode.sync.handshake import (
-    Greeting,
+    HelloInfo,
     check_hello_untrusted,
-    label,
+    control_message,
+    hello_effects,
     own_hello,
-    plain,
-    remarks,
-    said,
+    truncate_label,
+    without_features,
     without_skew,
 )
-from meshnode.sync.link_reports import ToldLinks
+from meshnode.sync.link_reports import LinkReporter
 from meshnode.sync.receiver import Receiver
-from meshnode.sync.restore_detection import OwnPast
+from meshnode.sync.restore_detection import RestoreDetector
 from meshnode.sync.resume import holds_more
 from meshnode.sync.sender import Sender
-from meshnode.sync.watermarks import HeardWatermarks, ToldWatermarks
+from meshnode.sync.watermarks import ReceivedWatermarks, SentWatermarks
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
     FEATURE_COVERING,
@@ -66,14 +66,14 @@ from meshnode.wire.frames import (
     digest,
 )
 from meshnode.wire.stream_state import (
-    Advanced,
-    Committed,
+    AdvanceResult,
+    CommitResult,
     GroupName,
     LinkState,
     OutboundStream,
-    Received,
+    PeerWatermark,
+    ReceivedFrame,
     StagedFrame,
-    Told,
 )
 
 _Work: TypeAlias = Callable[[], list[Effect]]
@@ -82,7 +82,7 @@ _Work: TypeAlias = Callable[[], list[Effect]]
 class Session:
     """Both halves of one link and what ties them: hello first, then everything else."""
 
-    def __init__(self, greeting: Greeting, peer: bytes, *, admitted: bool = True) -> None:
+    def __init__(self, greeting: HelloInfo, peer: bytes, *, admitted: bool = True) -> None:
         self.peer = peer
         self.hello: Hello | None = None
         self.counts = FrameCounts()  # or those of the node, which it shares with its other sessions
@@ -99,12 +99,12 @@ class Session:
         self._control = FrameReader(FRAME_BYTES if admitted else max(HELLO_BYTES, INTRODUCE_BYTES))
         self._events = FrameReader(FRAME_BYTES)
         self._early = EarlyFrames()  # came before `start`, or before the hello
-        self._own_past = OwnPast(greeting.site)
+        self._own_past = RestoreDetector(greeting.site)
         self._requested: dict[bytes, None] = {}
         self._features: frozenset[str] = frozenset()  # agreed: listed by both sides
-        self._links = ToldLinks(peer)
-        self._told = ToldWatermarks()
-        self._heard = HeardWatermarks()
+        self._links = LinkReporter(peer)
+        self._told = SentWatermarks()
+        self._heard = ReceivedWatermarks()
         self.stopped = ""
         """Why our stream stands still, empty while it does not (NEOTH commit contract)."""
 
@@ -131,21 +131,21 @@ class Session:
         return self._receiver.uncommitted_bytes + self._early.event_bytes
 
     @property
-    def queued(self) -> tuple[Received, ...]:
+    def queued(self) -> tuple[ReceivedFrame, ...]:
         """Frames of the peer that wait to be committed: the driver may verify what is in them meanwhile."""
         return self._receiver.queued
 
     @property
-    def peer_watermarks(self) -> dict[GroupName, Told]:
+    def peer_watermarks(self) -> dict[GroupName, PeerWatermark]:
         """What the peer told on this link: evidence for `status` and `wait`."""
         return self._heard.entries
 
-    def take_told(self) -> dict[GroupName, Told]:
+    def drain_peer_watermarks(self) -> dict[GroupName, PeerWatermark]:
         """A bounded part of what was told since the last call, for whoever keeps it over restarts."""
-        return self._heard.take_risen()
+        return self._heard.drain_advanced()
 
     @property
-    def peer_told(self) -> bool:
+    def peer_sent_watermarks(self) -> bool:
         """Whether it told watermarks on this link: it had nothing left to stage then."""
         return self._heard.told
 
@@ -189,8 +189,8 @@ class Session:
             effects.extend(self._stop_sending(state.outbound_fault))
         self._sender.hold(self._held, now_ms)
         if self._greeting.introduce:
-            effects.append(said(Introduce(records=self._greeting.introduce)))
-        effects.append(said(own_hello(self._greeting, state, self._receiver.holds, now_ms)))
+            effects.append(control_message(Introduce(records=self._greeting.introduce)))
+        effects.append(control_message(own_hello(self._greeting, state, self._receiver.holds, now_ms)))
         early = self._early.take_control()
         return effects + self._guarded(lambda: self._control_frames_untrusted(early, now_ms), now_ms)
 
@@ -206,12 +206,14 @@ class Session:
         """A moment named by `next_timer` has come; calling it at any other time does no harm."""
         return self._guarded(list, now_ms)
 
-    def goodbye(self, code: CloseCode, reason: str) -> list[Effect]:
+    def send_bye(self, code: CloseCode, reason: str) -> list[Effect]:
         """Say why we leave, and leave."""
         if self._dead:
             return []
         self._die()
-        farewell: list[Effect] = [said(Bye(code=int(code), reason=label(reason)))] if self.hello else []
+        farewell: list[Effect] = (
+            [control_message(Bye(code=int(code), reason=truncate_label(reason)))] if self.hello else []
+        )
         return [*farewell, Close(code, reason)]
 
     # --- Inputs: news of this node.
@@ -232,7 +234,7 @@ class Session:
 
     def linked(self, sites: Iterable[bytes], now_ms: int) -> list[Effect]:
         """Whom this node is linked to by now."""
-        self._links.are(sites)
+        self._links.set_links(sites)
         return self._guarded(list, now_ms)
 
     def hurry(self, now_ms: int) -> list[Effect]:
@@ -249,11 +251,11 @@ class Session:
 
     def compare(self, message: CompareFrame) -> list[Effect]:
         """Say this in a comparison."""
-        return [said(message)] if self.compares and not self._dead else []
+        return [control_message(message)] if self.compares and not self._dead else []
 
     def progress(self, message: Progress) -> list[Effect]:
         """Send progress reports, if the peer agreed to the feature."""
-        return [said(message)] if FEATURE_PROGRESS in self._features and not self._dead else []
+        return [control_message(message)] if FEATURE_PROGRESS in self._features and not self._dead else []
 
     def publish(self, allowed: bool, now_ms: int) -> list[Effect]:
         """Whether this node may offer anything (profile §8: not while it does not know which copy it is)."""
@@ -274,7 +276,7 @@ class Session:
 
     # --- Inputs: answers to jobs.
 
-    def advanced(self, result: Advanced | None, now_ms: int) -> list[Effect]:
+    def advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         """Answer to `Advance`."""
         return self._guarded(lambda: self._advanced(result, now_ms), now_ms)
 
@@ -284,7 +286,7 @@ class Session:
 
     def epoch_opened(self, stream: OutboundStream | None, now_ms: int) -> list[Effect]:
         """Answer to `NewEpoch`; None: the stored epoch is not the one that this session knew."""
-        self._told = ToldWatermarks()  # what was told after frames of the old one may never have counted
+        self._told = SentWatermarks()  # what was told after frames of the old one may never have counted
         return self._guarded(lambda: self._sending().epoch_opened(stream), now_ms)
 
     def answer_stored(self, stored: bool, now_ms: int) -> list[Effect]:
@@ -293,11 +295,11 @@ class Session:
         notice = Notice("request-limit", "it asks for more than one node answers at a time")
         return self._guarded(lambda: [] if stored else [notice], now_ms)
 
-    def committed(self, result: Committed | None, now_ms: int) -> list[Effect]:
+    def committed(self, result: CommitResult | None, now_ms: int) -> list[Effect]:
         """Answer to `Commit`, given once it is on disk: the acks leave now."""
         self._sending().want_watermarks()
         if result is not None and result.claimed:
-            self._sending().watermarks_rose(now_ms)
+            self._sending().watermarks_advanced(now_ms)
         if result is not None and result.added:
             self._told.written(now_ms)
         if result is not None and (result.added or result.offered):
@@ -378,7 +380,7 @@ class Session:
         asked = (*self._requested, *self._state.requests)
         self._own_past.greeted(claimed, skewed=self._greeting.site not in hello.max_hlc, known=known, asked=asked)
         effects: list[Effect] = [PeerHello(hello, scope, hello.wall - now_ms, self._features, claimed)]
-        effects.extend(remarks(hello, skewed, known, self._greeting.site, now_ms))
+        effects.extend(hello_effects(hello, skewed, known, self._greeting.site, now_ms))
         if holds_more(hello.inbound, self._state.outbound, self._state.past_epochs):
             effects.append(RolledBack(None, everything=True))  # the links that were lost may have had offers
         effects.extend(self._ask(self._requested))
@@ -430,33 +432,36 @@ class Session:
         """Whether events of others are offered on this link before they are sent."""
         return FEATURE_OFFER in self._features
 
-    def _committed(self, result: Committed | None) -> list[Effect]:
+    def _committed(self, result: CommitResult | None) -> list[Effect]:
         effects = self._receiver.committed(result)
         if result is not None:
             effects.extend(self._own_past.claimed(result.own_ahead, self._requested))
             effects.extend(self._own_past.answered(result.answered, result.own_newest))
         return effects
 
-    def _advanced(self, result: Advanced | None, now_ms: int) -> list[Effect]:
+    def _advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
         effects = self._sending().advanced(result, now_ms)
-        if not self._sending().stands_still:
+        if not self._sending().is_stalled:
             self.stopped = ""
         if result is not None and result.watermarks is not None:
             entries: Sequence[WatermarkEntry] = result.watermarks
             if self._offers:
                 heard = {self._greeting.site, self.peer, *(self.peer_links or ())}
-                entries = self._told.worth_telling(entries, heard, now_ms)
-            effects.extend(map(said, self._told.messages(entries, *self._sending().after)))
+                entries = self._told.should_report(entries, heard, now_ms)
+            effects.extend(map(control_message, self._told.messages(entries, *self._sending().after)))
         return effects
 
     def _links_changed(self, now_ms: int) -> list[Effect]:
         """The first telling follows our hello, whether or not there are any."""
         told = self._links.due(now_ms) if self._offers and self.hello is not None else None
-        return [] if told is None else [said(told)]
+        return [] if told is None else [control_message(told)]
 
     def _ask(self, bodies: Iterable[bytes]) -> list[Effect]:
         """Requests as they are stored, without what the peer did not agree to."""
-        return [SendControl(frame(body if FEATURE_COVERING in self._features else plain(body))) for body in bodies]
+        return [
+            SendControl(frame(body if FEATURE_COVERING in self._features else without_features(body)))
+            for body in bodies
+        ]
 
     def _stop_sending(self, reason: str) -> list[Effect]:
         self._sending().stop()
@@ -487,7 +492,7 @@ class Session:
     def _time_passed(self, now_ms: int) -> Iterator[Effect]:
         """What the peer told beyond the skew bound counts once it is within it: it tells nothing twice on one link."""
         if self._told.is_due(now_ms):
-            self._sending().watermarks_rose(now_ms)
+            self._sending().watermarks_advanced(now_ms)
         counting = self._heard.time_passed(now_ms)
         if counting:
             yield PeerWatermarks(counting)
@@ -495,7 +500,7 @@ class Session:
 
     def _end(self, error: ProtocolError) -> list[Effect]:
         self._die()
-        return [Close(error.code, label(str(error)))]
+        return [Close(error.code, truncate_label(str(error)))]
 
     def _die(self) -> None:
         """Jobs under way may keep a dead session for long: of what the peer sent it keeps nothing."""

@@ -5,15 +5,15 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from itertools import islice
 
-from meshnode.limits import IDLE_WATERMARKS_MS, QUIET_WATERMARKS_MS, TOLD_GROUPS_PER_PEER
+from meshnode.limits import IDLE_WATERMARKS_MS, QUIET_WATERMARKS_MS, REPORTED_GROUPS_PER_PEER
 from meshnode.model.hlc import Hlc, beyond_skew
 from meshnode.wire.frames import After, WatermarkEntry, Watermarks
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 ENTRIES_PER_MESSAGE = 4096  # the longest names fill about half a frame
 
 
-class ToldWatermarks:
+class SentWatermarks:
     """What a peer was told on this link; only what rose since is told again.
 
     The first message comes even without entries: that it came says that nothing was left to stage.
@@ -28,7 +28,7 @@ class ToldWatermarks:
         self._due_at: int | None = None  # when those that wait are told
         self._latest_at = 0  # until when that may be put off
 
-    def worth_telling(
+    def should_report(
         self, entries: Sequence[WatermarkEntry], heard: Collection[bytes], now_ms: int
     ) -> Sequence[WatermarkEntry]:
         """Those of sites that the peer `heard` of itself wait until nothing is written, but not the first (§14)."""
@@ -73,7 +73,7 @@ def _hlc(entry: WatermarkEntry) -> Hlc:
     return Hlc(entry.physical, entry.logical)
 
 
-class HeardWatermarks:
+class ReceivedWatermarks:
     """What a peer told on this link: evidence for people, and given to the store once it may count (profile §6).
 
     Within a link a group only rises, whatever is told later. A claim counts once every frame that the peer staged
@@ -85,12 +85,12 @@ class HeardWatermarks:
     __slots__ = ("_after", "_ahead", "_risen", "_waiting", "entries", "told")
 
     def __init__(self) -> None:
-        self.entries: dict[GroupName, Told] = {}
+        self.entries: dict[GroupName, PeerWatermark] = {}
         self.told = False  # whether any message came
         self._after: After | None = None
         self._ahead: dict[GroupName, Hlc] = {}  # beyond the skew bound when it was told
         self._waiting: dict[GroupName, Hlc] = {}
-        self._risen: dict[GroupName, None] = {}  # since the last `take_risen`
+        self._risen: dict[GroupName, None] = {}  # since the last `drain_advanced`
 
     def take_untrusted(self, message: Watermarks, now_ms: int) -> int:
         """Keep what rose; returns how many are beyond the skew bound, which count as absent (SSP/1 §5.1)."""
@@ -101,7 +101,7 @@ class HeardWatermarks:
             group, hlc = entry[:3], Hlc(entry.physical, entry.logical)
             if beyond_skew(hlc.physical, now_ms):
                 skewed += 1
-                if group in self._ahead or len(self._ahead) < TOLD_GROUPS_PER_PEER:
+                if group in self._ahead or len(self._ahead) < REPORTED_GROUPS_PER_PEER:
                     self._ahead[group] = hlc
             else:
                 self._take(group, hlc, now_ms)
@@ -114,7 +114,7 @@ class HeardWatermarks:
             self._take(group, self._ahead.pop(group), now_ms)
         return len(near)
 
-    def take_risen(self) -> dict[GroupName, Told]:
+    def drain_advanced(self) -> dict[GroupName, PeerWatermark]:
         """A bounded part of what was told since the last call, for whoever keeps it."""
         risen = list(islice(self._risen, ENTRIES_PER_MESSAGE))
         for group in risen:
@@ -138,7 +138,7 @@ class HeardWatermarks:
 
     def _take(self, group: GroupName, hlc: Hlc, now_ms: int) -> None:
         before = self.entries.get(group)
-        if len(self.entries) < TOLD_GROUPS_PER_PEER if before is None else before.hlc < hlc:
-            self.entries[group] = Told(hlc, now_ms)
+        if len(self.entries) < REPORTED_GROUPS_PER_PEER if before is None else before.hlc < hlc:
+            self.entries[group] = PeerWatermark(hlc, now_ms)
             self._risen[group] = None
             self._waiting[group] = hlc

@@ -10,7 +10,7 @@ from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from meshnode.limits import CAPTURE_LOOK_S
+from meshnode.limits import CAPTURE_POLL_S
 
 _MODIFY: Final = 0x2  # IN_MODIFY of <sys/inotify.h>
 _FLAGS: Final = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)  # IN_NONBLOCK, IN_CLOEXEC
@@ -64,7 +64,7 @@ class FileWatch:
                 self._stamp = stamp
                 self._written.set()
                 return
-            await asyncio.sleep(CAPTURE_LOOK_S)
+            await asyncio.sleep(CAPTURE_POLL_S)
 
 
 def _inotify(path: Path) -> int:

@@ -46,7 +46,7 @@ class LogEvent(StrEnum):
     LIBRARY = "library"  # what a library said: source, text
 
 
-class Line:
+class LogLine:
     """One event as a line of text, for any handler; another format takes `event` and `values`."""
 
     __slots__ = ("event", "values")
@@ -70,18 +70,18 @@ def log_event(
     """Say it; values that are None or empty are left out, `trace` adds an exception, or the one being handled."""
     if logger.isEnabledFor(level):
         said = {name: value for name, value in values.items() if value is not None and value != ""}
-        logger.log(level, "%s", Line(event, said), exc_info=trace)
+        logger.log(level, "%s", LogLine(event, said), exc_info=trace)
 
 
-def clean(text: str) -> str:
+def sanitize(text: str) -> str:
     """A peer's words: bounded, with no control or direction character in them, and no invite's secret."""
     if len(text) > VALUE_CHARACTERS:
         text = text[:VALUE_CHARACTERS] + "…"
-    text = without_invites(text)
+    text = redact_invites(text)
     return text if text.isprintable() else "".join(each if each.isprintable() else _escape(each) for each in text)
 
 
-def without_invites(text: str) -> str:
+def redact_invites(text: str) -> str:
     """The text with the content of every invite in it left out: it holds a secret."""
     return _INVITE.sub("meshnode-invite:… ", text).rstrip()
 
@@ -89,7 +89,7 @@ def without_invites(text: str) -> str:
 def _text(value: object) -> str:
     if isinstance(value, float):
         return f"{value:.6g}"
-    text = clean(str(value))
+    text = sanitize(str(value))
     return text if _BARE.fullmatch(text) else json.dumps(text, ensure_ascii=False)
 
 

@@ -47,11 +47,11 @@ class LoopThread:
         return self._closing
 
     @property
-    def is_here(self) -> bool:
+    def on_loop_thread(self) -> bool:
         """Whether the caller is on the loop's own thread."""
         return threading.get_ident() == self._thread.ident
 
-    def refuse_closed(self) -> None:
+    def check_open(self) -> None:
         """ClosedError where nothing runs there any more."""
         if self._process != os.getpid():
             raise ClosedError(
@@ -63,11 +63,11 @@ class LoopThread:
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run it there, and wait. UsageError on the loop's own thread, which would wait for itself."""
-        return self.waited(self.begin(work))
+        return self.wait_for_result(self.begin(work))
 
-    def waited(self, future: Future[T]) -> T:
+    def wait_for_result(self, future: Future[T]) -> T:
         """What was begun, once it has ended."""
-        if self.is_here:
+        if self.on_loop_thread:
             future.cancel()
             raise UsageError(
                 "this was called on the node's own thread, which would wait for itself: let callbacks run elsewhere "
@@ -84,7 +84,7 @@ class LoopThread:
 
     def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
         """Run it there; ClosedError where nothing runs there any more."""
-        self.refuse_closed()
+        self.check_open()
         with self._lock:  # what is begun in it is on the loop before the loop ends
             if self._closing:
                 raise ClosedError(CLOSED)
@@ -101,7 +101,7 @@ class LoopThread:
             first, self._closing = not self._closing, True
         if first:
             asyncio.run_coroutine_threadsafe(self._finish(), self._loop)
-        if self.is_here:
+        if self.on_loop_thread:
             return
         end = None if seconds is None else time.monotonic() + seconds
         while not self._ended.wait(LOOK_S) and (end is None or time.monotonic() < end):

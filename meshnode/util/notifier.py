@@ -6,7 +6,7 @@ import asyncio
 from contextlib import suppress
 
 
-class Bell:
+class ChangeNotifier:
     """Rings are not counted: whoever is awake looks at the state itself, so a ring between two looks is never lost."""
 
     def __init__(self) -> None:

@@ -39,7 +39,7 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
         raise
 
 
-def drafts_of(path: Path) -> list[Path]:
+def leftover_temp_files(path: Path) -> list[Path]:
     """What `write_private` left behind where its process was killed."""
     return list(path.parent.glob(f".{path.name}.[0-9]*"))
 
@@ -69,13 +69,13 @@ def read_private(path: Path, limit: int) -> bytes:
         raise IdentityError(f"cannot read the key file {path}: {reason_of(error)}") from error
 
 
-def refuse_open_file(path: Path) -> None:
+def require_private_file(path: Path) -> None:
     """IdentityError where others can read a file that is there."""
     if os.name == "posix" and path.exists() and path.stat().st_mode & _OTHERS:
         raise _readable(path)
 
 
-def refuse_open_folder(folder: Path) -> None:
+def require_private_folder(folder: Path) -> None:
     """IdentityError where others can get into the folder of a key: who can write there can put another in its place."""
     if os.name == "posix" and folder.exists() and folder.stat().st_mode & _OTHERS:
         raise IdentityError(

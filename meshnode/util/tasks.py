@@ -15,7 +15,7 @@ T = TypeVar("T")
 logger = logging.getLogger("meshnode.network")
 
 
-class Background:
+class BackgroundTasks:
     """Tasks under way; after `stop` there are none, and no new ones."""
 
     def __init__(self) -> None:
@@ -49,7 +49,7 @@ async def _logged(work: Coroutine[None, None, None]) -> None:
         log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="work of the network")
 
 
-async def to_the_end(work: Callable[[], T]) -> T:
+async def run_in_thread_shielded(work: Callable[[], T]) -> T:
     """Run it on a thread. Who is cancelled meanwhile waits for its end all the same, and holds what it needs."""
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:

@@ -17,7 +17,7 @@ _DRAFT: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
 _TRIES: Final = 8  # another one may take a draft for left behind between its making and its lock
 
 
-class Draft:
+class TempFile:
     """A new file in `folder` that nobody else reads; OSError where there can be none."""
 
     def __init__(self, folder: Path) -> None:

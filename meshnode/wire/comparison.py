@@ -12,7 +12,7 @@ from dataclasses import dataclass
 from typing import Final, NamedTuple, TypeAlias
 
 from meshnode.codec import cbor
-from meshnode.codec.digest import blake3_256, derive_key, keyed, keyed_numbers
+from meshnode.codec.digest import blake3_256, derive_key, keyed_hash, keyed_numbers
 from meshnode.model.hlc import Hlc
 
 EVENTS: Final = 0
@@ -37,14 +37,14 @@ WHY: Final = "why"
 AGAIN: Final = "again"
 
 
-class ColumnTold(NamedTuple):
+class ColumnDescriptor(NamedTuple):
     """A column, and a digest of what decides which values it holds."""
 
     name: str
     shape: bytes
 
 
-class TableTold(NamedTuple):
+class TableDescriptor(NamedTuple):
     """One table as a side tells it: its horizon, and its columns where it is a table there; `key` empty: it is none."""
 
     schema: str
@@ -52,7 +52,7 @@ class TableTold(NamedTuple):
     physical: int
     logical: int
     key: bytes = b""
-    columns: tuple[ColumnTold, ...] = ()
+    columns: tuple[ColumnDescriptor, ...] = ()
 
     @property
     def horizon(self) -> Hlc:
@@ -165,21 +165,27 @@ class Agreement:
 
 
 def agree(
-    nonces: tuple[bytes, bytes], hlcs: tuple[Hlc, Hlc], pairs: Iterable[tuple[TableTold, TableTold]], *, thinned: bool
+    nonces: tuple[bytes, bytes],
+    hlcs: tuple[Hlc, Hlc],
+    pairs: Iterable[tuple[TableDescriptor, TableDescriptor]],
+    *,
+    thinned: bool,
 ) -> Agreement:
     """Of what the two sides told, who opened first; the same on both."""
     key = derive_key(_CONTEXT, b"".join(nonces))
     return Agreement(key, min(hlcs), tuple(_agreed(*pair) for pair in pairs), thinned)
 
 
-def paired(own: Sequence[TableTold], theirs: Sequence[TableTold]) -> dict[tuple[str, str], tuple[TableTold, TableTold]]:
+def match_tables(
+    own: Sequence[TableDescriptor], theirs: Sequence[TableDescriptor]
+) -> dict[tuple[str, str], tuple[TableDescriptor, TableDescriptor]]:
     """The tables that the second side lists, each with what the first told of it."""
     told = {(each.schema, each.name): each for each in own}
-    blank = {(each.schema, each.name): TableTold(each.schema, each.name, 0, 0) for each in theirs}
+    blank = {(each.schema, each.name): TableDescriptor(each.schema, each.name, 0, 0) for each in theirs}
     return {name: (told.get(name, blank[name]), each) for each in theirs for name in [(each.schema, each.name)]}
 
 
-def _agreed(one: TableTold, other: TableTold) -> AgreedTable:
+def _agreed(one: TableDescriptor, other: TableDescriptor) -> AgreedTable:
     alike = set(one.columns) & set(other.columns)
     return AgreedTable(
         one.schema,
@@ -202,4 +208,4 @@ def items_of(key: bytes, pieces: Iterable[bytes]) -> list[int]:
 
 def item_of(key: bytes, data: bytes) -> bytes:
     """The item of an event, or of a row in its one encoding."""
-    return keyed(key, data)[:ITEM_BYTES]
+    return keyed_hash(key, data)[:ITEM_BYTES]

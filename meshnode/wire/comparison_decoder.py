@@ -24,7 +24,7 @@ from meshnode.limits import (
 from meshnode.model.site import SITE_BYTES
 from meshnode.wire import comparison, field_decoder, frames, range_tree
 from meshnode.wire.comparison import ITEM_BYTES, SHAPE_BYTES
-from meshnode.wire.field_decoder import Read
+from meshnode.wire.field_decoder import FieldReader
 
 _ID: Final = field_decoder.byte_string(comparison.ID_BYTES)
 _ITEM: Final = field_decoder.byte_string(ITEM_BYTES)
@@ -36,7 +36,7 @@ _TABLE_NO: Final = field_decoder.unsigned(0, COMPARED_TABLES - 1)
 _ROW_SET: Final = field_decoder.unsigned(comparison.ROWS, comparison.FROZEN)
 
 
-def _few(read_item: Read, most: int) -> Read:
+def _few(read_item: FieldReader, most: int) -> FieldReader:
     """An array of at most so many entries."""
     read_array = field_decoder.array(read_item)
 
@@ -49,7 +49,7 @@ def _few(read_item: Read, most: int) -> Read:
     return read
 
 
-def _entry(kind: Callable[..., Any], *reads: Read) -> Read:
+def _entry(kind: Callable[..., Any], *reads: FieldReader) -> FieldReader:
     """An array of exactly these fields, as a named tuple."""
 
     def read(value: Any) -> Any:
@@ -66,7 +66,7 @@ def _flag(value: Any) -> bool:
     return value
 
 
-def _bytes_up_to(most: int, unit: int = 1) -> Read:
+def _bytes_up_to(most: int, unit: int = 1) -> FieldReader:
     def read(value: Any) -> bytes:
         if type(value) is not bytes or len(value) > most or len(value) % unit:
             raise ProtocolError(f"not a byte string of at most {most} bytes, in {unit}s")
@@ -75,9 +75,9 @@ def _bytes_up_to(most: int, unit: int = 1) -> Read:
     return read
 
 
-_COLUMN: Final = _entry(comparison.ColumnTold, _NAME, _SHAPE)
+_COLUMN: Final = _entry(comparison.ColumnDescriptor, _NAME, _SHAPE)
 _TABLE: Final = _entry(
-    comparison.TableTold,
+    comparison.TableDescriptor,
     _NAME,
     _NAME,
     field_decoder.u64,
@@ -141,7 +141,7 @@ _TOTALS: Final = _entry(
     field_decoder.u64,
     field_decoder.u64,
 )
-_ASKED: Final[Mapping[str, Read]] = {
+_ASKED: Final[Mapping[str, FieldReader]] = {
     comparison.TABLES: _few(_TABLE_NO, COMPARED_TABLES),
     comparison.RANGES: _few(_inner_range, COMPARED_RANGES),
     comparison.ITEMS: _few(_range, COMPARED_RANGES),
@@ -149,7 +149,7 @@ _ASKED: Final[Mapping[str, Read]] = {
     comparison.WHY: _few(_name, COMPARED_RANGES),
     comparison.AGAIN: _few(_ITEM, COMPARED_RANGES),
 }
-_TOLD: Final[Mapping[str, Read]] = {
+_TOLD: Final[Mapping[str, FieldReader]] = {
     comparison.TABLES: _few(_TOTALS, COMPARED_TABLES),
     comparison.RANGES: _few(field_decoder.byte_string(range_tree.CHILDREN_BYTES), COMPARED_RANGES),
     comparison.ITEMS: _few(_bytes_up_to(COMPARED_ITEMS * ITEM_BYTES, ITEM_BYTES), COMPARED_RANGES),
@@ -167,7 +167,7 @@ def _compare(value: dict[str, Any]) -> frames.Compare:
     return compare
 
 
-def _exchange(kind: type[Any], of: Mapping[str, Read]) -> Read:
+def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     whole = {
         what: field_decoder.struct(kind, {"id": _ID, "no": field_decoder.u64, "what": _NAME, "of": read})
         for what, read in of.items()
@@ -193,9 +193,9 @@ _COMPARE: Final = field_decoder.struct(
     },
 )
 
-COMPARE_FRAMES: Final[Mapping[str, Read]] = {
+COMPARE_FRAMES: Final[Mapping[str, FieldReader]] = {
     "compare": _compare,
-    "compare-ask": _exchange(frames.CompareAsk, _ASKED),
-    "compare-tell": _exchange(frames.CompareTell, _TOLD),
+    "compare-ask": _exchange(frames.CompareRequest, _ASKED),
+    "compare-tell": _exchange(frames.CompareResponse, _TOLD),
     "compare-end": field_decoder.struct(frames.CompareEnd, {"id": _ID, "reason": field_decoder.text(LABEL_BYTES)}),
 }

@@ -11,10 +11,10 @@ from typing import Any, Final, TypeAlias
 from meshnode.errors import CloseCode, ProtocolError
 from meshnode.model.hlc import U64_MAX, Hlc
 
-Read: TypeAlias = Callable[[Any], Any]
+FieldReader: TypeAlias = Callable[[Any], Any]
 
 
-def byte_string(*lengths: int) -> Read:
+def byte_string(*lengths: int) -> FieldReader:
     """A byte string of one of these lengths."""
 
     def read(value: Any) -> bytes:
@@ -25,7 +25,7 @@ def byte_string(*lengths: int) -> Read:
     return read
 
 
-def unsigned(least: int = 0, most: int = U64_MAX) -> Read:
+def unsigned(least: int = 0, most: int = U64_MAX) -> FieldReader:
     """An unsigned integer in a range, both ends included."""
 
     def read(value: Any) -> int:
@@ -36,7 +36,7 @@ def unsigned(least: int = 0, most: int = U64_MAX) -> Read:
     return read
 
 
-def text(most: int, least: int = 0) -> Read:
+def text(most: int, least: int = 0) -> FieldReader:
     """Text whose UTF-8 has a number of bytes in a range; bytes count, not letters."""
 
     def read(value: Any) -> str:
@@ -47,7 +47,7 @@ def text(most: int, least: int = 0) -> Read:
     return read
 
 
-def array(read_item: Read) -> Read:
+def array(read_item: FieldReader) -> FieldReader:
     """An array of any length, as a tuple."""
 
     def read(value: Any) -> tuple[Any, ...]:
@@ -58,7 +58,7 @@ def array(read_item: Read) -> Read:
     return read
 
 
-def mapping(read_key: Read, read_value: Read, most: int = U64_MAX) -> Read:
+def mapping(read_key: FieldReader, read_value: FieldReader, most: int = U64_MAX) -> FieldReader:
     """A map with any keys of one shape; more than `most` entries are a limit, not nonsense."""
 
     def read(value: Any) -> dict[Any, Any]:
@@ -89,7 +89,7 @@ def byte_strings(value: Any) -> list[bytes]:
     return value
 
 
-def struct(kind: type[Any], reads: Mapping[str, Read], *, open_ended: bool = False) -> Read:
+def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: bool = False) -> FieldReader:
     """Read a map with exactly these keys into `kind`; an open-ended one may have more, which are ignored."""
 
     def read(value: Any) -> Any:
@@ -108,6 +108,6 @@ def struct(kind: type[Any], reads: Mapping[str, Read], *, open_ended: bool = Fal
     return read
 
 
-def optional(read_value: Read) -> Read:
+def optional(read_value: FieldReader) -> FieldReader:
     """Null, or a value."""
     return lambda value: None if value is None else read_value(value)

@@ -36,7 +36,7 @@ from meshnode.model.site import SITE_BYTES
 from meshnode.wire import field_decoder, frames, pairing_code
 from meshnode.wire.comparison_decoder import COMPARE_FRAMES
 from meshnode.wire.deflate import inflate_untrusted
-from meshnode.wire.field_decoder import Read
+from meshnode.wire.field_decoder import FieldReader
 from meshnode.wire.offer_encoding import offered_untrusted
 
 NO_FEATURES: Final[frozenset[str]] = frozenset()
@@ -125,7 +125,7 @@ def _covering_request(value: dict[str, Any]) -> frames.Request:
     return structs.replace(_request(value), covering=covering)
 
 
-def _ascending(read_item: Read, most: int) -> Read:
+def _ascending(read_item: FieldReader, most: int) -> FieldReader:
     """An array in strictly ascending order."""
     read_array = field_decoder.array(read_item)
 
@@ -140,8 +140,8 @@ def _ascending(read_item: Read, most: int) -> Read:
     return read
 
 
-_BATCH: Final[Mapping[str, Read]] = {"epoch": _EPOCH, "no": _NUMBER, "clock": _CLOCK, "events": _events}
-_ACK_FIELDS: Final[Mapping[str, Read]] = {
+_BATCH: Final[Mapping[str, FieldReader]] = {"epoch": _EPOCH, "no": _NUMBER, "clock": _CLOCK, "events": _events}
+_ACK_FIELDS: Final[Mapping[str, FieldReader]] = {
     "epoch": _EPOCH,
     "no": _NUMBER,
     "digest": _DIGEST,
@@ -176,7 +176,7 @@ def _reports(value: Any) -> tuple[bytes, ...]:
 _PROGRESS: Final = field_decoder.struct(
     frames.Progress, {"have": field_decoder.mapping(_SITE, _report_version, REPORT_SITES), "reports": _reports}
 )
-_CONTROL: Final[Mapping[str, Read]] = {
+_CONTROL: Final[Mapping[str, FieldReader]] = {
     "introduce": field_decoder.struct(
         frames.Introduce, {"records": lambda value: tuple(field_decoder.byte_strings(value))}
     ),
@@ -189,7 +189,7 @@ _CONTROL: Final[Mapping[str, Read]] = {
     "request": _request,
     "bye": field_decoder.struct(frames.Bye, {"code": field_decoder.u64, "reason": _LABEL}),
 }
-_CONTROL_OF: Final[Mapping[str, Mapping[str, Read]]] = {
+_CONTROL_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_COVERING: {"request": _covering_request},
     frames.FEATURE_OFFER: {
         "ack": _ack,
@@ -198,7 +198,7 @@ _CONTROL_OF: Final[Mapping[str, Mapping[str, Read]]] = {
     frames.FEATURE_VERIFY: COMPARE_FRAMES,
     frames.FEATURE_PROGRESS: {"progress": _PROGRESS},
 }
-_EVENTS: Final[Mapping[str, Read]] = {
+_EVENTS: Final[Mapping[str, FieldReader]] = {
     "open": field_decoder.struct(frames.Open, {"epoch": _EPOCH, "next": _NUMBER}),
     "batch": field_decoder.struct(frames.Batch, _BATCH),
     "records": field_decoder.struct(
@@ -206,13 +206,13 @@ _EVENTS: Final[Mapping[str, Read]] = {
     ),
     "answered": field_decoder.struct(frames.Answered, {"epoch": _EPOCH, "no": _NUMBER, "id": _REQUEST_ID}),
 }
-_EVENTS_OF: Final[Mapping[str, Mapping[str, Read]]] = {
+_EVENTS_OF: Final[Mapping[str, Mapping[str, FieldReader]]] = {
     frames.FEATURE_LIVE: {"live": field_decoder.struct(frames.Live, _BATCH)},
     frames.FEATURE_OFFER: {
         "offer": field_decoder.struct(frames.Offer, {"epoch": _EPOCH, "no": _NUMBER, "events": offered_untrusted})
     },
 }
-_PAIRING: Final[Mapping[str, Read]] = {
+_PAIRING: Final[Mapping[str, FieldReader]] = {
     "pair-hello": field_decoder.struct(
         frames.PairHello,
         {"invite": field_decoder.byte_string(frames.INVITE_ID_BYTES), "nonce": _NONCE},
@@ -236,8 +236,8 @@ _PAIRING: Final[Mapping[str, Read]] = {
         },
     ),
 }
-_COMMITTED: Final[Mapping[str, Read]] = {"commit": field_decoder.byte_string(DIGEST_BYTES), "name": _LABEL}
-_NEARBY: Final[Mapping[str, Read]] = {
+_COMMITTED: Final[Mapping[str, FieldReader]] = {"commit": field_decoder.byte_string(DIGEST_BYTES), "name": _LABEL}
+_NEARBY: Final[Mapping[str, FieldReader]] = {
     "near-hello": field_decoder.struct(frames.NearHello, _COMMITTED),
     "near-open": field_decoder.struct(frames.NearOpen, _COMMITTED),
     "near-reveal": field_decoder.struct(
@@ -258,8 +258,8 @@ _BYTES_OF: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INTROD
 
 
 def _with(
-    plain: Mapping[str, Read], more: Mapping[str, Mapping[str, Read]], features: frozenset[str]
-) -> Mapping[str, Read]:
+    plain: Mapping[str, FieldReader], more: Mapping[str, Mapping[str, FieldReader]], features: frozenset[str]
+) -> Mapping[str, FieldReader]:
     """The frames of a stream where these features were agreed."""
     reads = dict(plain)
     for feature in features:
@@ -267,7 +267,7 @@ def _with(
     return reads
 
 
-def _open(data: bytes, reads: Mapping[str, Read], items: int) -> tuple[str, dict[str, Any]]:
+def _open(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
     """The tag of one frame and the rest of its map."""
     try:
         cbor.check_items_untrusted(data, items)
@@ -284,7 +284,7 @@ def _open(data: bytes, reads: Mapping[str, Read], items: int) -> tuple[str, dict
     return tag, value
 
 
-def _read(tag: str, value: dict[str, Any], reads: Mapping[str, Read]) -> Any:
+def _read(tag: str, value: dict[str, Any], reads: Mapping[str, FieldReader]) -> Any:
     try:
         return reads[tag](value)
     except ProtocolError as error:

@@ -13,7 +13,7 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.model.hlc import Hlc
 from meshnode.model.progress_report import Version
-from meshnode.wire.comparison import TableTold
+from meshnode.wire.comparison import TableDescriptor
 
 VERSION: Final = 1
 EPOCH_BYTES: Final = 8
@@ -159,10 +159,10 @@ class Compare(Frame, frozen=True, tag="compare"):
     nonce: bytes
     hlc: Hlc
     thinned: bool
-    tables: tuple[TableTold, ...]
+    tables: tuple[TableDescriptor, ...]
 
 
-class CompareAsk(Frame, frozen=True, tag="compare-ask"):
+class CompareRequest(Frame, frozen=True, tag="compare-ask"):
     """Number `no` of what the side that opened asks; what `of` holds for each `what` is in `wire.comparison`."""
 
     id: bytes
@@ -171,7 +171,7 @@ class CompareAsk(Frame, frozen=True, tag="compare-ask"):
     of: tuple[Any, ...]
 
 
-class CompareTell(Frame, frozen=True, tag="compare-tell"):
+class CompareResponse(Frame, frozen=True, tag="compare-tell"):
     """The answer to it, entry by entry; of what does not fit the first entries alone, but for `tables` and `again`."""
 
     id: bytes
@@ -321,7 +321,7 @@ class NearWelcome(Frame, frozen=True, tag="near-welcome"):
     port: int
 
 
-CompareFrame: TypeAlias = Compare | CompareAsk | CompareTell | CompareEnd
+CompareFrame: TypeAlias = Compare | CompareRequest | CompareResponse | CompareEnd
 ControlFrame: TypeAlias = Introduce | Hello | Ack | Nak | Watermarks | Links | Progress | Request | CompareFrame | Bye
 EventFrame: TypeAlias = Open | Batch | Live | Offer | Records | Answered
 PairingFrame: TypeAlias = PairHello | PairOpen | Pair | Paired

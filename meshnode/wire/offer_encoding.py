@@ -23,7 +23,7 @@ _SITE: Final = field_decoder.byte_string(SITE_BYTES)
 _SHORT_ID: Final = field_decoder.byte_string(OFFERED_ID_BYTES)
 
 
-class Named(NamedTuple):
+class OfferedEvent(NamedTuple):
     """One event as an offer names it; in this order they are counted."""
 
     site: bytes
@@ -31,7 +31,7 @@ class Named(NamedTuple):
     short_id: bytes
 
 
-def pack(named: Iterable[Named]) -> dict[bytes, tuple[int | bytes, ...]]:
+def pack(named: Iterable[OfferedEvent]) -> dict[bytes, tuple[int | bytes, ...]]:
     """As the frame has it: per author, the physical time of an event after the first as what it is above the last."""
     packed: dict[bytes, list[int | bytes]] = {}
     before: dict[bytes, int] = {}
@@ -41,7 +41,7 @@ def pack(named: Iterable[Named]) -> dict[bytes, tuple[int | bytes, ...]]:
     return {site: tuple(entries) for site, entries in packed.items()}
 
 
-def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[Named]:
+def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[OfferedEvent]:
     """The events of a frame, in the order in which `wanted` counts them."""
     for site in sorted(events):
         physical = 0
@@ -49,7 +49,7 @@ def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[Named]:
         for start in range(0, len(entries), _STEP):
             above, logical, short_id = entries[start : start + _STEP]
             physical += above
-            yield Named(site, Hlc(physical, logical), short_id)
+            yield OfferedEvent(site, Hlc(physical, logical), short_id)
 
 
 def offered_untrusted(value: Any) -> dict[bytes, tuple[Any, ...]]:

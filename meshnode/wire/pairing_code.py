@@ -29,7 +29,7 @@ class Role(Enum):
 
 
 @dataclass(frozen=True, slots=True)
-class End:
+class Party:
     """One side as TLS proved it."""
 
     public_key: bytes
@@ -37,29 +37,29 @@ class End:
 
 
 @dataclass(frozen=True, slots=True)
-class NearbyEnds:
+class NearbyParties:
     """Both sides of one link, never from frames."""
 
-    host: End
-    guest: End
+    host: Party
+    guest: Party
 
-    def of(self, role: Role) -> End:
+    def of(self, role: Role) -> Party:
         """One of the two."""
         return self.host if role is Role.HOST else self.guest
 
 
-def commitment(ends: NearbyEnds, role: Role, nonce: bytes) -> bytes:
+def commitment(ends: NearbyParties, role: Role, nonce: bytes) -> bytes:
     """What a side says before it reveals `nonce`; of no use to another side, or on another link."""
     own = ends.of(role)
     return blake3_256(cbor.encode([_COMMITMENT, role.value, own.public_key, own.spki, nonce]))
 
 
-def reveals(ends: NearbyEnds, role: Role, committed: bytes, nonce: bytes) -> bool:
+def matches_commitment(ends: NearbyParties, role: Role, committed: bytes, nonce: bytes) -> bool:
     """Whether this nonce is the one that the side of that role committed to."""
     return hmac.compare_digest(committed, commitment(ends, role, nonce))
 
 
-def comparison_code(ends: NearbyEnds, nonce_host: bytes, nonce_guest: bytes) -> str:
+def comparison_code(ends: NearbyParties, nonce_host: bytes, nonce_guest: bytes) -> str:
     """Six digits that are equal on both screens iff both see the same two ends."""
     host, guest = ends.host, ends.guest
     t = cbor.encode([_CODE, host.public_key, host.spki, guest.public_key, guest.spki, nonce_host, nonce_guest])

@@ -63,7 +63,7 @@ class RangeTree:
 
     def children(self, wanted: Range) -> bytes:
         """Those of the ranges that it is divided into, packed."""
-        return b"".join(pack_total(self.total(each)) for each in divided(wanted))
+        return b"".join(pack_total(self.total(each)) for each in subranges(wanted))
 
 
 def leaf_of(item: bytes) -> int:
@@ -71,7 +71,7 @@ def leaf_of(item: bytes) -> int:
     return int.from_bytes(item[:2], "big")
 
 
-def divided(wanted: Range) -> list[Range]:
+def subranges(wanted: Range) -> list[Range]:
     """The ranges one level deeper."""
     first = wanted.prefix * FANOUT
     return [Range(wanted.set, wanted.depth + 1, first + each) for each in range(FANOUT)]

@@ -21,7 +21,7 @@ GroupName: TypeAlias = tuple[bytes, str, str]
 """Authoring site, schema and table: the unit of watermarks (profile §1)."""
 
 
-class Told(NamedTuple):
+class PeerWatermark(NamedTuple):
     """How far a peer said that it has applied a group, and when it said so."""
 
     hlc: Hlc
@@ -48,7 +48,7 @@ class Staged:
 
 
 @dataclass(frozen=True, slots=True)
-class Replaced:
+class ReplacedEpoch:
     """Where a peer may stand in an earlier epoch for the current one to go on: its last frame there, 0 none."""
 
     epoch: bytes
@@ -78,7 +78,9 @@ class OutboundStream:
     settled_digest: bytes  # of the last settled frame, empty while there is none
     staged: tuple[Staged, ...]  # unsettled, in order
     rewound_ms: int  # wall clock of the last rewind to genesis, 0 never
-    replaces: tuple[Replaced, ...] = ()  # earlier epochs that this one went on from, while nothing of it is settled
+    replaces: tuple[
+        ReplacedEpoch, ...
+    ] = ()  # earlier epochs that this one went on from, while nothing of it is settled
 
 
 @dataclass(frozen=True, slots=True)
@@ -94,7 +96,7 @@ class Settlement:
 
 
 @dataclass(frozen=True, slots=True)
-class Advanced:
+class AdvanceResult:
     """What settling and staging left behind."""
 
     settled_no: int
@@ -127,7 +129,7 @@ class InboundStream:
 
 
 @dataclass(frozen=True, slots=True)
-class Adopt:
+class AdoptEpoch:
     """The peer opened another epoch: it becomes the current one (profile §8)."""
 
     epoch: bytes
@@ -136,7 +138,7 @@ class Adopt:
 
 
 @dataclass(frozen=True, slots=True)
-class Received:
+class ReceivedFrame:
     """A numbered frame accepted in order, with the digest of its exact bytes."""
 
     no: int
@@ -153,7 +155,7 @@ class Received:
 
 
 @dataclass(frozen=True, slots=True)
-class Committed:
+class CommitResult:
     """What one receiving transaction left on disk; the acks may be sent now."""
 
     epoch: bytes

@@ -29,7 +29,7 @@ from meshnode.engine.schema.registry import TableSpec
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
 
@@ -49,7 +49,7 @@ VERBS: dict[str, tuple[str, ...]] = {
 
 
 async def _founded(home: Home) -> None:
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     async with open_local(home.reloaded(), writing=True) as node:
         for number, name in ((2, "lap"), (3, "pad")):
             await node.vouch(site_key(number).public_key.hex(), name=name)

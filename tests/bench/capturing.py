@@ -26,7 +26,7 @@ from support.nodes import free_port, linked, loopback
 
 from meshnode import Config, Home, Node, join
 from meshnode.cli.main import main as meshnode
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 
 ROWS = 100_000  # of a bulk write
 SINGLE = 2_000  # writes in a transaction each
@@ -100,7 +100,7 @@ async def founded(home: Path) -> None:
     """A home with a mesh of its own."""
     place = Home(home, Config())
     place.prepare()
-    await found(place, name="bench")
+    await create_mesh(place, name="bench")
 
 
 def one_round(folder: Path) -> dict[str, list[float]]:

@@ -17,8 +17,8 @@ from pathlib import Path
 
 import msgspec
 
-from meshnode.bench.homes import log_end, looking_at
-from meshnode.bench.nodes import PATIENCE_S
+from meshnode.bench.homes import log_end, open_read_only
+from meshnode.bench.nodes import TIMEOUT_S
 from meshnode.bench.process import cpu_s
 from meshnode.bench.two_nodes import Pair, catch_up, live, pair
 from meshnode.bench.workload import write_rows
@@ -28,9 +28,9 @@ async def _bulk(both: Pair, rows: int) -> dict[str, float]:
     """Both nodes run and are linked."""
     a, b = both.a, both.b
     await b.linked(1)
-    assert (await a.client.wait(timeout_s=PATIENCE_S)).complete
+    assert (await a.client.wait(timeout_s=TIMEOUT_S)).complete
     used = cpu_s(a.pid), cpu_s(b.pid)
-    with looking_at(b.home.database_path) as seen:
+    with open_read_only(b.home.database_path) as seen:
         before, begun = log_end(seen), time.perf_counter()
         await write_rows(a.client, both.written, rows)
         both.written += rows
@@ -50,7 +50,7 @@ async def measure(folder: Path, rows: int, writes: int) -> dict[str, dict[str, f
         caught, _ = await catch_up(both, rows, float("inf"))
         result["catch_up"] = msgspec.structs.asdict(caught)
         result["live"] = msgspec.structs.asdict(await live(both, writes))
-        assert (await both.a.client.wait(timeout_s=PATIENCE_S)).complete
+        assert (await both.a.client.wait(timeout_s=TIMEOUT_S)).complete
         assert await both.a.client.digest() == await both.b.client.digest()
     return result
 

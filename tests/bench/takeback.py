@@ -21,7 +21,7 @@ from support.engines import Bench, members
 from support.mesh_context import START_MS
 from support.records import site_key
 
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.store.sqlite.database import Tx
 
@@ -76,7 +76,7 @@ def main() -> None:
 
         def decide(tx: Tx) -> None:
             context.set_membership(after)
-            take_effect(context, tx, before, after)
+            apply_membership_change(context, tx, before, after)
 
         memory, started, taken = _memory_mib(), time.perf_counter(), []
         context.transact(decide)

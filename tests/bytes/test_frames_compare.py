@@ -15,33 +15,33 @@ from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import COMPARED_COLUMNS, COMPARED_ITEMS, COMPARED_RANGES, COMPARED_TABLES
 from meshnode.model.hlc import Hlc
 from meshnode.wire import comparison as words
-from meshnode.wire.comparison import ColumnTold, EventName, Range, RowName, TableTold, TableTotals, Total
+from meshnode.wire.comparison import ColumnDescriptor, EventName, Range, RowName, TableDescriptor, TableTotals, Total
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell, encode_frame
+from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse, encode_frame
 from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, LEAVES
 
 FEATURE = frozenset({"verify"})
 ID, ITEM, SHAPE = b"i" * 8, b"x" * 16, b"s" * 8
 EVENT = EventName(words.EVENTS, 3, b"s" * 16, 5, 6, b"e" * 32, b"\xa0", ("a", "b"), words.PENDING)
 ROW = RowName(words.FROZEN, 0, b"\xa0", Hlc(1, 2), Hlc(3, 4), ITEM, words.WITHHELD)
-TABLE = TableTold("main", "t", 1, 2, SHAPE, (ColumnTold("a", SHAPE),))
-COMPARE = Compare(ID, b"n" * 16, Hlc(1, 2), True, (TABLE, TableTold("main", "u", 0, 0)))
+TABLE = TableDescriptor("main", "t", 1, 2, SHAPE, (ColumnDescriptor("a", SHAPE),))
+COMPARE = Compare(ID, b"n" * 16, Hlc(1, 2), True, (TABLE, TableDescriptor("main", "u", 0, 0)))
 TOTALS = TableTotals((Total(1, ITEM), Total(0, bytes(16)), Total(2**40, ITEM)), 7, 8)
 
 FRAMES: dict[str, CompareFrame] = {
     "compare": COMPARE,
-    "ask tables": CompareAsk(ID, 1, words.TABLES, (0, 5)),
-    "ask ranges": CompareAsk(ID, 2, words.RANGES, (Range(0, 0, 0), Range(2, DEPTH - 1, 16**3 - 1))),
-    "ask items": CompareAsk(ID, 3, words.ITEMS, (Range(1, DEPTH, LEAVES - 1),)),
-    "ask names": CompareAsk(ID, 4, words.NAMES, (ITEM,)),
-    "ask why": CompareAsk(ID, 5, words.WHY, (EVENT, ROW, EVENT._replace(columns=None))),
-    "ask again": CompareAsk(ID, 6, words.AGAIN, (ITEM,)),
-    "tell tables": CompareTell(ID, 1, words.TABLES, (TOTALS,)),
-    "tell ranges": CompareTell(ID, 2, words.RANGES, (bytes(CHILDREN_BYTES),)),
-    "tell items": CompareTell(ID, 3, words.ITEMS, (b"", ITEM * 3)),
-    "tell names": CompareTell(ID, 4, words.NAMES, (None, EVENT, ROW)),
-    "tell why": CompareTell(ID, 5, words.WHY, (0, 4)),
-    "tell again": CompareTell(ID, 6, words.AGAIN, (1,)),
+    "ask tables": CompareRequest(ID, 1, words.TABLES, (0, 5)),
+    "ask ranges": CompareRequest(ID, 2, words.RANGES, (Range(0, 0, 0), Range(2, DEPTH - 1, 16**3 - 1))),
+    "ask items": CompareRequest(ID, 3, words.ITEMS, (Range(1, DEPTH, LEAVES - 1),)),
+    "ask names": CompareRequest(ID, 4, words.NAMES, (ITEM,)),
+    "ask why": CompareRequest(ID, 5, words.WHY, (EVENT, ROW, EVENT._replace(columns=None))),
+    "ask again": CompareRequest(ID, 6, words.AGAIN, (ITEM,)),
+    "tell tables": CompareResponse(ID, 1, words.TABLES, (TOTALS,)),
+    "tell ranges": CompareResponse(ID, 2, words.RANGES, (bytes(CHILDREN_BYTES),)),
+    "tell items": CompareResponse(ID, 3, words.ITEMS, (b"", ITEM * 3)),
+    "tell names": CompareResponse(ID, 4, words.NAMES, (None, EVENT, ROW)),
+    "tell why": CompareResponse(ID, 5, words.WHY, (0, 4)),
+    "tell again": CompareResponse(ID, 6, words.AGAIN, (1,)),
     "end": CompareEnd(ID, "done"),
 }
 
@@ -132,7 +132,9 @@ def test_no_value_raises_anything_but_a_protocol_error(name: str, field: str, va
 
 
 def test_a_list_of_items_is_bounded() -> None:
-    most = CompareTell(ID, 1, words.ITEMS, (ITEM * COMPARED_ITEMS,))
+    most = CompareResponse(ID, 1, words.ITEMS, (ITEM * COMPARED_ITEMS,))
     assert decode_control_untrusted(encode_frame(most), FEATURE) == most
     with pytest.raises(ProtocolError):
-        decode_control_untrusted(encode_frame(CompareTell(ID, 1, words.ITEMS, (ITEM * (COMPARED_ITEMS + 1),))), FEATURE)
+        decode_control_untrusted(
+            encode_frame(CompareResponse(ID, 1, words.ITEMS, (ITEM * (COMPARED_ITEMS + 1),))), FEATURE
+        )

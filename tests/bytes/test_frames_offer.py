@@ -15,7 +15,7 @@ from meshnode.limits import LINKED_SITES, OFFER_EVENTS
 from meshnode.model.hlc import U64_MAX, Hlc
 from meshnode.wire import frames
 from meshnode.wire.frame_decoder import NO_FEATURES, decode_control_untrusted, decode_events_untrusted
-from meshnode.wire.offer_encoding import Named, pack, unpack
+from meshnode.wire.offer_encoding import OfferedEvent, pack, unpack
 
 E8, D32 = b"e" * 8, b"d" * 32
 A, B = b"a" * 16, b"b" * 16
@@ -134,7 +134,7 @@ def test_any_value_in_place_of_events_is_an_offer_or_a_protocol_error(value: Any
 
 
 _names = st.builds(
-    Named,
+    OfferedEvent,
     st.sampled_from([A, B]),
     st.builds(Hlc, st.integers(0, U64_MAX), st.integers(0, U64_MAX)),
     st.binary(min_size=16, max_size=16),
@@ -143,6 +143,6 @@ _names = st.builds(
 
 @law
 @given(st.sets(_names, min_size=1, max_size=20))
-def test_names_are_read_back_in_the_order_in_which_they_are_counted(named: set[Named]) -> None:
+def test_names_are_read_back_in_the_order_in_which_they_are_counted(named: set[OfferedEvent]) -> None:
     read = decode(frames.encode_frame(frames.Offer(E8, 1, pack(named))))
     assert list(unpack(read.events)) == sorted(named)

@@ -7,7 +7,7 @@ import io
 import pytest
 
 from meshnode.codec import encrypted_stream
-from meshnode.codec.encrypted_stream import CHUNK_BYTES, Opening, seal
+from meshnode.codec.encrypted_stream import CHUNK_BYTES, StreamDecryptor, seal
 from meshnode.errors import CodecError
 
 MARK, SALT = b"test 1\n", b"s" * 16
@@ -26,7 +26,7 @@ def sealed_bytes(data: bytes, step: int = 50_000) -> bytes:
 
 
 def opened(data: bytes, passphrase: bytes = b"open") -> bytes | None:
-    opening = Opening(MARK, io.BytesIO(data).read)
+    opening = StreamDecryptor(MARK, io.BytesIO(data).read)
     first = opening.first(passphrase)
     return None if first is None else first + b"".join(opening.rest())
 
@@ -42,7 +42,7 @@ def test_what_goes_in_comes_out(length: int) -> None:
 
 
 def test_a_wrong_passphrase_can_be_followed_by_the_right_one() -> None:
-    opening = Opening(MARK, io.BytesIO(sealed_bytes(b"x" * 100_000)).read)
+    opening = StreamDecryptor(MARK, io.BytesIO(sealed_bytes(b"x" * 100_000)).read)
     assert opening.first(b"shut") is None
     first = opening.first(b"open")
     assert first is not None
@@ -73,7 +73,7 @@ def test_what_was_changed_does_not_open(change: str) -> None:
 @pytest.mark.parametrize("data", [b"", b"test", b"test 2\n" + bytes(100)])
 def test_something_else_is_known_at_once(data: bytes) -> None:
     with pytest.raises(CodecError, match="mark"):
-        Opening(MARK, io.BytesIO(data).read)
+        StreamDecryptor(MARK, io.BytesIO(data).read)
 
 
 def test_a_head_alone_opens_to_nothing() -> None:

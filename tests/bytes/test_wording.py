@@ -5,7 +5,7 @@ from __future__ import annotations
 from datetime import UTC, datetime
 from random import Random
 
-from meshnode.model.formatting import clock_text, counted_text, key_text, nearest, time_text
+from meshnode.model.formatting import clock_text, did_you_mean, key_text, pluralize, time_text
 
 
 def test_a_time_is_that_of_the_calendar() -> None:
@@ -20,5 +20,5 @@ def test_a_time_is_that_of_the_calendar() -> None:
 def test_keys_clocks_and_counts_have_one_form() -> None:
     assert key_text({"id": 'a"b', "n": 5, "b": b"\x0a"}) == 'id="a\\"b", n=5, b=x\'0a\''
     assert (clock_text((5, 0)), clock_text((5, 6))) == ("1970-01-01T00:00:00.005Z", "1970-01-01T00:00:00.005Z/6")
-    assert (counted_text(1, "event"), counted_text(1200, "event")) == ("1 event", "1,200 events")
-    assert (nearest("DESK", ["desk", "lap"]), nearest("zzz", ["desk"])) == (", did you mean 'desk'?", "")
+    assert (pluralize(1, "event"), pluralize(1200, "event")) == ("1 event", "1,200 events")
+    assert (did_you_mean("DESK", ["desk", "lap"]), did_you_mean("zzz", ["desk"])) == (", did you mean 'desk'?", "")

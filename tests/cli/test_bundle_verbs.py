@@ -151,7 +151,7 @@ async def test_through_nodes_that_run(
 async def test_who_hangs_up_leaves_no_half_of_a_bundle(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr("meshnode.features.bundles.service.TOLD_S", 0.0)
+    monkeypatch.setattr("meshnode.features.bundles.service.PROGRESS_INTERVAL_S", 0.0)
     async with Node(homes[0], config=loopback(name="a")) as node:
         await node.put("notes", {"id": "n1"}, {"title": "Milk"})
         writing = node.export_events(tmp_path / "stick.bundle")

@@ -23,8 +23,8 @@ from support.command import TIMEOUT_S, meshnode
 
 from meshnode.cli.completion.kinds import ASKED
 from meshnode.cli.completion.scripts import Entry, entries, script
-from meshnode.cli.completion.words import words_of
-from meshnode.cli.help.command_tree import program
+from meshnode.cli.completion.words import completion_words
+from meshnode.cli.help.command_tree import build_command_tree
 
 SHELLS = ("bash", "zsh", "fish")
 WAITING_S = 3.0  # what waits at all waits for longer, five seconds
@@ -54,7 +54,7 @@ PREPARE = {
 @cache
 def known() -> dict[str, Entry]:
     """What the parsers know, by the words of each command."""
-    return {entry.name: entry for entry in entries(program())}
+    return {entry.name: entry for entry in entries(build_command_tree())}
 
 
 @pytest.fixture
@@ -194,15 +194,15 @@ async def home(tmp_path: Path) -> Path:
 
 def test_words_come_from_the_database_without_a_trace(home: Path) -> None:
     before = sorted((path.name, path.stat().st_mtime_ns) for path in home.iterdir())
-    assert words_of("tables", str(home)) == [HOSTILE, "notes"]
-    assert words_of("members", str(home)) == ["desk"]
-    assert (words_of("conflicts", str(home)), words_of("notices", str(home))) == ([], [])
+    assert completion_words("tables", str(home)) == [HOSTILE, "notes"]
+    assert completion_words("members", str(home)) == ["desk"]
+    assert (completion_words("conflicts", str(home)), completion_words("notices", str(home))) == ([], [])
     assert sorted((path.name, path.stat().st_mtime_ns) for path in home.iterdir()) == before
     (home / "elsewhere").mkdir()
     for file in home.glob("meshnode.db*"):
         shutil.move(file, home / "elsewhere")
     (home / "config.toml").write_text('database = "elsewhere/meshnode.db"\n')
-    assert words_of("tables", str(home)) == [HOSTILE, "notes"]
+    assert completion_words("tables", str(home)) == [HOSTILE, "notes"]
 
 
 async def test_the_program_prints_them_for_the_scripts(home: Path) -> None:
@@ -216,7 +216,7 @@ def test_where_nothing_can_be_read_nothing_is_offered(tmp_path: Path, kind: str,
     if content is not None:
         (tmp_path / "meshnode.db").write_bytes(content)
     (tmp_path / "config.toml").write_text("database = [" if content == b"" else "")
-    assert words_of(kind, str(tmp_path)) == []
+    assert completion_words(kind, str(tmp_path)) == []
     assert not [path for path in tmp_path.iterdir() if path.name not in ("meshnode.db", "config.toml")]
 
 
@@ -226,7 +226,7 @@ def test_a_locked_database_is_not_waited_for(home: Path) -> None:
         other.execute("BEGIN EXCLUSIVE")
         other.execute("UPDATE meshnode_meta SET value = value")
         asked = time.monotonic()
-        assert words_of("tables", str(home)) == []
+        assert completion_words("tables", str(home)) == []
         assert time.monotonic() - asked < WAITING_S
 
 

@@ -10,16 +10,16 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from meshnode.errors import ConfigError, UsageError
-from meshnode.home.config import SETTINGS, Config, fault_of
+from meshnode.home.config import SETTINGS, Config, setting_error
 from meshnode.home.config_toml import (
-    about_text,
-    changed_text,
     config_text,
-    faults_in,
+    find_config_errors,
     parse_config,
+    parse_config_text,
     parsed_value,
     parsed_values,
-    said_in,
+    setting_description,
+    update_config_text,
     value_text,
 )
 
@@ -28,7 +28,7 @@ def test_every_setting_has_a_line_of_what_it_is_in_a_fresh_file() -> None:
     lines = config_text(Config(name="desk")).splitlines()
     for name, setting in SETTINGS.items():
         (at,) = (at for at, line in enumerate(lines) if line.lstrip("# ").startswith(f"{name} = "))
-        assert lines[at - 1] == f"# {about_text(name)}"
+        assert lines[at - 1] == f"# {setting_description(name)}"
         assert lines[at].startswith("#") == (name != "name")
         assert len(lines[at - 1]) <= 120
         assert ("next start" in lines[at - 1]) != setting.live
@@ -39,26 +39,26 @@ def test_all_faults_are_told_with_their_lines() -> None:
     text = (
         "prot = 1\nname = '''\nport = 2'''\npeers = [\n 'a:1', # port = 3\n 1,\n]\nport = 70000\n[tabel]\nlisten = 1\n"
     )
-    assert [(each.line, each.setting) for each in faults_in(text)] == [
+    assert [(each.line, each.setting) for each in find_config_errors(text)] == [
         (1, "prot"),
         (4, "peers"),
         (8, "port"),
         (9, "tabel"),
     ]
-    assert "did you mean 'port'?" in faults_in(text)[0].reason
-    assert 'a list of texts, such as ["a", "b"], not' in faults_in(text)[1].reason
+    assert "did you mean 'port'?" in find_config_errors(text)[0].reason
+    assert 'a list of texts, such as ["a", "b"], not' in find_config_errors(text)[1].reason
     with pytest.raises(ConfigError, match=r"^here: line 1: there is no setting 'prot'"):
-        said_in(text, "here")
+        parse_config_text(text, "here")
 
 
 @pytest.mark.parametrize(("text", "line"), [("\n\nport = ", 3), ("a = 1\nb = '''\n\n", 4)])
 def test_what_is_no_toml_is_one_fault_at_its_line(text: str, line: int) -> None:
-    (fault,) = faults_in(text)
+    (fault,) = find_config_errors(text)
     assert (fault.line, fault.reason.startswith("not TOML"), "line" in fault.reason) == (line, True, False)
 
 
 def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> None:
-    (fault,) = faults_in("port = 1\nport = 2")
+    (fault,) = find_config_errors("port = 1\nport = 2")
     assert (fault.line, fault.setting, fault.reason) == (
         2,
         "port",
@@ -70,12 +70,12 @@ def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> N
 
 @pytest.mark.parametrize("pattern", ["a..b", "a.b.c", "nix", ".a"])
 def test_a_scope_that_matches_no_table_is_refused_with_a_reason(pattern: str) -> None:
-    (fault,) = faults_in(f'scope = ["main.a", "{pattern}"]')
+    (fault,) = find_config_errors(f'scope = ["main.a", "{pattern}"]')
     assert f"scope: '{pattern}' matches no table: a scope pattern is schema.table" in fault.reason
 
 
 def test_a_value_that_is_refused_is_not_shown_at_length() -> None:
-    (fault,) = faults_in(f"port = '{'x' * 5000}'")
+    (fault,) = find_config_errors(f"port = '{'x' * 5000}'")
     assert len(fault.reason) < 150
 
 
@@ -96,14 +96,14 @@ def test_a_value_that_is_refused_is_not_shown_at_length() -> None:
 def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], after: str | None) -> None:
     if after is None:
         with pytest.raises(ConfigError, match="set port there"):
-            changed_text(before, values)
+            update_config_text(before, values)
         return
-    assert changed_text(before, values) == after
+    assert update_config_text(before, values) == after
 
 
 def test_a_text_that_cannot_be_used_is_not_changed() -> None:
     with pytest.raises(ConfigError, match="line 2: port is set a second time"):
-        changed_text("port = 1\nport = 2\n", {"port": 3})
+        update_config_text("port = 1\nport = 2\n", {"port": 3})
 
 
 @pytest.mark.parametrize(
@@ -157,11 +157,11 @@ def test_any_list_comes_back_from_a_file_and_from_a_command_line(texts: list[str
     ids=["nul", "surrogate", "scope", "none", "null"],
 )
 def test_what_no_file_could_say_is_refused(setting: str, value: object) -> None:
-    assert fault_of(setting, value) is not None
+    assert setting_error(setting, value) is not None
 
 
 def test_what_is_named_is_told_apart_from_defaults() -> None:
-    said = said_in("port = 0\n")
+    said = parse_config_text("port = 0\n")
     assert (said.config, said.named) == (Config(), {"port"})
     assert parse_config("") == Config()
 

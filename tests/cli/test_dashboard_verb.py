@@ -15,7 +15,7 @@ from support.command import meshnode
 from support.memory_node import MemoryNode
 
 from meshnode.control.dashboard_port import DashboardPort
-from meshnode.control.dashboard_view import way_in
+from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.server import ControlServer
 from meshnode.control.web import dashboard, sessions
 from meshnode.errors import ConfigError
@@ -48,7 +48,7 @@ async def test_the_way_in_is_printed_and_works_once(home: Home, node: MemoryNode
     assert again.out.partition("/enter")[0] == shown.json["url"].partition("/enter")[0]
     assert [await asyncio.to_thread(answers, shown.json["url"]) for _ in range(2)] == [200, 403]
     assert await asyncio.to_thread(answers, again.out.strip()) == 200
-    assert not way_in(home.path).exists()
+    assert not login_page_path(home.path).exists()
 
 
 async def test_the_browser_gets_it_in_a_file_that_is_its_owners_alone(
@@ -60,9 +60,9 @@ async def test_the_browser_gets_it_in_a_file_that_is_its_owners_alone(
     shown = await meshnode("dashboard", home=home.path, env={"BROWSER": str(browser)})
     assert (shown.code, shown.err) == (0, "")
     count, address, page = seen.read_text().split("\n", 2)
-    assert (count, address) == ("1", way_in(home.path).as_uri())
+    assert (count, address) == ("1", login_page_path(home.path).as_uri())
     assert f'content="0;url={shown.out.strip()}"' in page
-    assert stat.S_IMODE(way_in(home.path).stat().st_mode) == 0o600
+    assert stat.S_IMODE(login_page_path(home.path).stat().st_mode) == 0o600
 
 
 async def test_where_no_browser_can_be_opened_the_address_is_enough(home: Home, node: MemoryNode) -> None:
@@ -78,24 +78,24 @@ async def test_where_no_node_runs_it_says_what_to_do(home: Home) -> None:
 
 
 async def test_nothing_listens_before_it_was_asked_for_or_after_the_node_stopped(home: Home) -> None:
-    await DashboardPort(MemoryNode(), 0, way_in(home.path), home.dashboard_port_path).close()
-    port = DashboardPort(MemoryNode(), 0, way_in(home.path), home.dashboard_port_path)
+    await DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path).close()
+    port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
     view = await port.open()
     assert await asyncio.to_thread(answers, view.url) == 200
-    way_in(home.path).write_text("left by a verb")
+    login_page_path(home.path).write_text("left by a verb")
     await port.close()
-    assert not way_in(home.path).exists()
+    assert not login_page_path(home.path).exists()
     with pytest.raises(ConnectionRefusedError):
         await asyncio.to_thread(answers, view.url)
 
 
 async def test_the_file_goes_when_it_is_of_no_use_any_more(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dashboard, "TICKET_S", 0.05)
-    way_in(home.path).write_text("left by a verb")
-    port = DashboardPort(MemoryNode(), 0, way_in(home.path), home.dashboard_port_path)
+    login_page_path(home.path).write_text("left by a verb")
+    port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
     await port.open()
     async with asyncio.timeout(60):
-        while way_in(home.path).exists():  # noqa: ASYNC110 - a file rings no bell
+        while login_page_path(home.path).exists():  # noqa: ASYNC110 - a file rings no bell
             await asyncio.sleep(0.01)
     await port.close()
 
@@ -105,7 +105,7 @@ async def test_the_port_that_the_settings_name_is_used_or_said(home: Home) -> No
         taken.bind(("127.0.0.1", 0))
         taken.listen()
         number = taken.getsockname()[1]
-        port = DashboardPort(MemoryNode(), number, way_in(home.path), home.dashboard_port_path)
+        port = DashboardPort(MemoryNode(), number, login_page_path(home.path), home.dashboard_port_path)
         with pytest.raises(ConfigError, match=f"cannot listen on TCP port {number}"):
             await port.open()
     assert f":{number}/" in (await port.open()).url
@@ -116,7 +116,7 @@ async def test_the_next_node_takes_the_same_port_unless_another_program_has_it(h
     """A page left open finds the restarted node where it was; of what was kept nothing else comes."""
 
     async def opened() -> str:
-        port = DashboardPort(MemoryNode(), 0, way_in(home.path), home.dashboard_port_path)
+        port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
         url = (await port.open()).url
         assert await asyncio.to_thread(answers, url) == 200
         await port.close()
@@ -139,6 +139,6 @@ async def test_the_next_node_takes_the_same_port_unless_another_program_has_it(h
 async def test_a_way_in_that_a_killed_node_left_goes_as_the_next_one_starts(tmp_path: Path) -> None:
     home = Home(tmp_path / "n", Config())
     home.prepare()
-    way_in(home.path).write_text("left by a node that was killed")
+    login_page_path(home.path).write_text("left by a node that was killed")
     async with ControlServer(MemoryNode(), home):
-        assert not way_in(home.path).exists()
+        assert not login_page_path(home.path).exists()

@@ -12,23 +12,23 @@ import pytest
 from support.command import meshnode
 
 from meshnode.cli.commands.about.help import parser_of
-from meshnode.cli.help.command_tree import Command, all_commands, program
+from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 from meshnode.cli.help.examples import EXAMPLES, examples_of
-from meshnode.cli.help.formatter import filled, grouped
+from meshnode.cli.help.formatter import filled, group_commands
 from meshnode.cli.help.manpages import write_pages
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
-from meshnode.cli.main import main, parsed, verbs
+from meshnode.cli.main import list_commands, main, parsed
 
 LATER = {"dashboard"}  # in its group already, not yet a verb
 
 
 @cache
 def commands() -> dict[str, Command]:
-    return {each.name: each for each in all_commands(program())}
+    return {each.name: each for each in all_commands(build_command_tree())}
 
 
 NAMES = [
-    *[verb for verb, _, _ in verbs()],
+    *[verb for verb, _, _ in list_commands()],
     *[name for name in EXAMPLES if " " in name],
 ]
 
@@ -73,11 +73,13 @@ def test_what_is_said_is_said_of_commands_that_there_are() -> None:
 def test_every_verb_is_in_one_group() -> None:
     named = [verb for group in GROUPS.values() for verb in group]
     assert len(named) == len(set(named))
-    assert set(named) - LATER == {verb for verb, _, _ in verbs()} - LATER
-    assert "more" not in grouped(verbs())
-    assert [verb for _, members in grouped((*verbs(), ("new", "new", "do it"))).items() for verb, _ in members][
-        -1
-    ] == "new"
+    assert set(named) - LATER == {verb for verb, _, _ in list_commands()} - LATER
+    assert "more" not in group_commands(list_commands())
+    assert [
+        verb
+        for _, members in group_commands((*list_commands(), ("new", "new", "do it"))).items()
+        for verb, _ in members
+    ][-1] == "new"
 
 
 @pytest.mark.parametrize("name", ["", "up", "table add", "service install"], ids=lambda name: name.replace(" ", "-"))
@@ -120,7 +122,7 @@ def test_text_is_filled_by_its_form() -> None:
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("man") / "man1"
-    assert write_pages(folder) == len(verbs()) + 1
+    assert write_pages(folder) == len(list_commands()) + 1
     return folder
 
 
@@ -131,7 +133,7 @@ def test_the_pages_are_without_a_fault(pages: Path) -> None:
 
 
 def test_a_page_says_what_help_says(pages: Path) -> None:
-    for verb, _, does in verbs():
+    for verb, _, does in list_commands():
         file = str(pages / f"meshnode-{verb}.1")
         shown = subprocess.run(["mandoc", "-Tutf8", "-Owidth=1000", file], capture_output=True, text=True, check=True)
         text = re.sub(r".\x08", "", shown.stdout)

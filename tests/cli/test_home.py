@@ -18,7 +18,7 @@ from meshnode.home.config_file import load_config
 from meshnode.home.config_toml import config_text, parse_config
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.lock import holder_of, lock_or, try_lock
+from meshnode.home.lock import acquire_lock_or, holder_of, try_lock
 
 SEED = bytes(range(32))
 
@@ -241,7 +241,7 @@ async def test_the_lock_names_its_holder(home: Home) -> None:
     assert lock is not None
     assert try_lock(home.lock_path, "put") is None
     with pytest.raises(BusyError, match=rf"process {os.getpid()} \(`meshnode import`\) holds the node"):
-        await lock_or(home.lock_path, "put", nothing, wait_s=0)
+        await acquire_lock_or(home.lock_path, "put", nothing, wait_s=0)
     lock.release()
     assert holder_of(home.lock_path) is None
     with await taken(home):
@@ -249,7 +249,7 @@ async def test_the_lock_names_its_holder(home: Home) -> None:
 
 
 async def taken(home: Home):  # type: ignore[no-untyped-def]
-    return await lock_or(home.lock_path, "put", nothing, wait_s=0)
+    return await acquire_lock_or(home.lock_path, "put", nothing, wait_s=0)
 
 
 async def test_waiting_for_the_lock_finds_a_node_that_starts_meanwhile(home: Home) -> None:
@@ -259,7 +259,7 @@ async def test_waiting_for_the_lock_finds_a_node_that_starts_meanwhile(home: Hom
     async def look() -> str | None:
         return next(looks)
 
-    assert await lock_or(home.lock_path, "put", look) == "the control socket"
+    assert await acquire_lock_or(home.lock_path, "put", look) == "the control socket"
     assert lock is not None
     lock.release()
 

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from support.nodes import Process
 
 from meshnode.cli.logs import LINES, SUBJECTS, JsonLines, Limit, TextLines, log_to_stderr
-from meshnode.util.log_events import VALUE_CHARACTERS, Line, LogEvent, log_event
+from meshnode.util.log_events import VALUE_CHARACTERS, LogEvent, LogLine, log_event
 
 
 @pytest.fixture(autouse=True)
@@ -27,7 +27,7 @@ def quiet_afterwards() -> Iterator[None]:
 
 
 def record(event: LogEvent = LogEvent.LINK_DOWN, at: float = 0.0, **values: object) -> logging.LogRecord:
-    made = logging.LogRecord("meshnode.x", logging.INFO, "", 0, "%s", (Line(event, values),), None)
+    made = logging.LogRecord("meshnode.x", logging.INFO, "", 0, "%s", (LogLine(event, values),), None)
     made.created = at
     return made
 

@@ -21,7 +21,7 @@ QUIET = Config(listen="127.0.0.1", mdns_enabled=False)
 async def surface(node: Node, kind: str, text: str) -> None:
     def job(engine: object) -> None:
         with node.storage.engine.context.transaction() as tx:
-            node.storage.engine.context.surface(tx, kind, None, text)
+            node.storage.engine.context.record_notice(tx, kind, None, text)
 
     await node.storage.write(job)
 

@@ -19,8 +19,8 @@ from meshnode.errors import ConfigError, IdentityError, UsageError
 from meshnode.features.identity.key_encryption import protect
 from meshnode.home import key_file
 from meshnode.home.directory import Home as NodeHome
-from meshnode.home.key_file import is_protected, kept_as
-from meshnode.home.mnemonic import words_of
+from meshnode.home.key_file import is_protected, keyring_entry_name
+from meshnode.home.mnemonic import encode_mnemonic
 from meshnode.util.private_files import write_private
 
 SAID, OTHER = "correct horse battery", "\N{LATIN SMALL LETTER U WITH DIAERESIS}ber alles"
@@ -107,7 +107,7 @@ async def test_the_recovery_key_signs_from_a_file_under_a_passphrase(tmp_path: P
 async def test_the_recovery_key_signs_from_its_words_as_well(tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "words"
     assert (await meshnode("init", "--name", "desk", home=home)).code == 0
-    words = words_of(NodeHome(home).recovery_key().seed)
+    words = encode_mnemonic(NodeHome(home).recovery_key().seed)
     NodeHome(home).recovery_key_path.unlink()
     role = ("role", "desk", "reader", "--recovery", str(file))
     for text, says in (
@@ -181,7 +181,7 @@ async def test_the_keyring_keeps_it_and_nobody_is_asked(tmp_path: Path) -> None:
     assert (await meshnode("init", home=home)).code == 0
     done = await said("identity", "protect", "--keyring", home=home, env=env)
     assert (done.code, "keeps for you" in done.out) == (0, True), done
-    site = kept_as(NodeHome(home).site_key_path)
+    site = keyring_entry_name(NodeHome(home).site_key_path)
     assert json.loads(file.read_text()) == {f"meshnode/{site}": SAID}
     assert (await meshnode("invite", home=home, env=env)).code == 0
     assert (await said("invite", home=home)).code == 0  # the passphrase does it too

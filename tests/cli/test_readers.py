@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meshnode.api.views.common import ColumnView, TableView
 from meshnode.cli import row_readers
-from meshnode.cli.row_readers import Read, UnreadableError, check_mark, format_of, read_rows
+from meshnode.cli.row_readers import ParsedRow, UnreadableError, check_bom, detect_format, read_rows
 from meshnode.errors import UsageError
 
 TABLE = TableView(
@@ -25,7 +25,7 @@ TABLE = TableView(
 )
 
 
-def read(data: bytes, kind: str = "csv", encoding: str = "utf-8") -> list[Read]:
+def read(data: bytes, kind: str = "csv", encoding: str = "utf-8") -> list[ParsedRow]:
     return list(read_rows(io.BytesIO(data), kind, encoding, TABLE))
 
 
@@ -110,8 +110,8 @@ def test_a_file_without_a_usable_header_is_one_error(data: bytes, line: int, say
 def test_utf16_is_named_and_read_when_told() -> None:
     data = "\ufeffid,title\na,ü\n".encode("utf-16-le")
     with pytest.raises(UsageError, match="UTF-16"):
-        check_mark(data, "utf-8")
-    check_mark(data, "utf-16")
+        check_bom(data, "utf-8")
+    check_bom(data, "utf-16")
     assert values("id,title\na,ü\n".encode("utf-16"), encoding="utf-16") == [{"id": "a", "title": "ü"}]
 
 
@@ -179,7 +179,7 @@ def test_a_bad_object_is_named_with_its_line_and_the_next_is_read(line: bytes, s
     ],
 )
 def test_the_format_is_told_by_name_or_by_the_first_character(name: str, first: bytes, kind: str) -> None:
-    assert format_of(name, first) == kind
+    assert detect_format(name, first) == kind
 
 
 @given(st.binary(max_size=300), st.sampled_from(["csv", "tsv", "jsonl"]))

@@ -17,7 +17,7 @@ from meshnode.cli.logs import log_to_stderr
 from meshnode.cli.main import main
 from meshnode.cli.output import printable
 from meshnode.errors import IdentityError
-from meshnode.home.mnemonic import seed_of_words, words_of
+from meshnode.home.mnemonic import decode_mnemonic, encode_mnemonic
 
 INVITE = "meshnode-invite:u5qxmalenvsxg2cqi5vzihe2vylcw3jedmkf2kefazshg2lumviigvq23m4y7wd7rz7nqmy374x4"
 
@@ -64,9 +64,9 @@ def test_a_view_of_an_invite_does_not_show_it() -> None:
 
 @given(st.binary(min_size=32, max_size=32))
 def test_words_give_back_the_key(seed: bytes) -> None:
-    words = words_of(seed)
+    words = encode_mnemonic(seed)
     assert len(words) == 17
-    assert seed_of_words(" ".join(words).upper().replace(" ", "-", 3)) == seed
+    assert decode_mnemonic(" ".join(words).upper().replace(" ", "-", 3)) == seed
 
 
 @pytest.mark.parametrize(
@@ -81,4 +81,4 @@ def test_words_give_back_the_key(seed: bytes) -> None:
 )
 def test_wrong_words_are_named(change, says: str) -> None:  # type: ignore[no-untyped-def]
     with pytest.raises(IdentityError, match=says):
-        seed_of_words(" ".join(change(words_of(bytes(range(32))))))
+        decode_mnemonic(" ".join(change(encode_mnemonic(bytes(range(32))))))

@@ -19,7 +19,7 @@ from meshnode import Node
 from meshnode.api.views.metrics import exposition
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.directory import Home
-from meshnode.home.mnemonic import words_of
+from meshnode.home.mnemonic import encode_mnemonic
 from meshnode.home.passphrase import Passphrase
 
 SAID = "correct horse battery staple"
@@ -148,7 +148,7 @@ async def test_no_secret_is_told_in_a_full_run(tmp_path: Path) -> None:
         "invite": invite.removeprefix("meshnode-invite:").encode(),
         "passphrase": SAID.encode(),
         "control token": token.encode(),
-        "words of the recovery key": " ".join(words_of(recovery.seed)[:4]).encode(),
+        "words of the recovery key": " ".join(encode_mnemonic(recovery.seed)[:4]).encode(),
     }
     assert told(secrets, run.places) == []
     assert told({"name": b"desk"}, run.places), "what is no secret is found"

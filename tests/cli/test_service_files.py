@@ -14,10 +14,10 @@ from xml.etree import ElementTree
 import pytest
 from support.service_words import line_of, systemd_words, windows_words
 
-from meshnode.cli.service.description import Service, described, program_of
+from meshnode.cli.service.description import Service, parse_service, program_command
 from meshnode.cli.service.installer import inspect
 from meshnode.cli.service.launchd import Launchd
-from meshnode.cli.service.manager import Ran
+from meshnode.cli.service.manager import ToolResult
 from meshnode.cli.service.systemd import Systemd
 from meshnode.cli.service.windows import Windows
 from meshnode.errors import ConfigError, UsageError
@@ -238,18 +238,20 @@ def test_a_file_of_another_hand_is_of_no_service(manager: Systemd | Launchd | Wi
 
 def test_a_command_is_ours_or_none() -> None:
     command = [*USUAL.command, "--port", "1"]
-    assert described(USUAL.command, usual=True, passphrase_file=None, environment=()) == USUAL
-    assert described(command, usual=True, passphrase_file=None, environment=()) is None
-    assert described(["x", "--home"], usual=True, passphrase_file=None, environment=()) is None
+    assert parse_service(USUAL.command, usual=True, passphrase_file=None, environment=()) == USUAL
+    assert parse_service(command, usual=True, passphrase_file=None, environment=()) is None
+    assert parse_service(["x", "--home"], usual=True, passphrase_file=None, environment=()) is None
 
 
 def test_the_program_is_the_interpreter_and_searches_no_folder_that_it_starts_in(tmp_path: Path) -> None:
     (tmp_path / "meshnode").mkdir()
     (tmp_path / "meshnode" / "__main__.py").write_text("print('another one')")
-    shown = subprocess.run([*program_of(sys.executable), "--version"], cwd=tmp_path, capture_output=True, text=True)
+    shown = subprocess.run(
+        [*program_command(sys.executable), "--version"], cwd=tmp_path, capture_output=True, text=True
+    )
     assert shown.stdout.startswith("meshnode ")
     with pytest.raises(UsageError, match="interpreter"):
-        program_of("")
+        program_command("")
 
 
 @pytest.mark.parametrize("words", [["--home", "/h\n", "up"], ["--home", "/h", "up", "--passphrase-fd", "0"]], ids=len)
@@ -258,7 +260,7 @@ def test_an_agent_that_another_hand_changed_is_only_compared(tmp_path: Path, wor
     manager.path(USUAL).parent.mkdir(parents=True)
     text = plistlib.dumps({"ProgramArguments": [*USUAL.program, *words], "StandardInPath": 0})
     manager.path(USUAL).write_bytes(text)
-    found = inspect(USUAL, manager, lambda _command: Ran(1))
+    found = inspect(USUAL, manager, lambda _command: ToolResult(1))
     assert (found.installed, found.as_this_version) == (True, False)
 
 
@@ -267,4 +269,4 @@ def test_a_pipe_in_the_place_of_a_unit_keeps_nobody_waiting(tmp_path: Path) -> N
     manager.path(USUAL).parent.mkdir(parents=True)
     os.mkfifo(manager.path(USUAL))
     with pytest.raises(ConfigError, match="it is a pipe"):
-        inspect(USUAL, manager, lambda _command: Ran(1))
+        inspect(USUAL, manager, lambda _command: ToolResult(1))

@@ -7,7 +7,7 @@ from pathlib import Path
 from support.terminal import at_terminal
 
 from meshnode.home.directory import Home as NodeHome
-from meshnode.home.mnemonic import seed_of_words
+from meshnode.home.mnemonic import decode_mnemonic
 
 SAID = "correct horse battery"
 
@@ -18,7 +18,7 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
     code, shown = at_terminal("init", "--passphrase", home=home, typed=twice)
     assert (code, SAID in shown) == (0, False), shown
     words = shown.split("with them as well.")[1].split("Next:")[0]
-    assert seed_of_words(words) == NodeHome(home, passphrase=SAID).recovery_key().seed
+    assert decode_mnemonic(words) == NodeHome(home, passphrase=SAID).recovery_key().seed
     question = f"Passphrase of {home}/site.key:"
     code, shown = at_terminal("invite", "--no-qr", home=home, typed=[(question, word)])
     assert (code, SAID in shown, "meshnode-invite:" in shown) == (0, False, True), shown

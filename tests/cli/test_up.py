@@ -65,7 +65,7 @@ async def test_a_hangup_while_it_starts_ends_nothing(tmp_path: Path, monkeypatch
         heeded.append(signal.getsignal(signal.SIGHUP) is not signal.SIG_DFL)
         raise BusyError("somebody has it")
 
-    monkeypatch.setattr("meshnode.cli.commands.start.up.lock_or", busy)
+    monkeypatch.setattr("meshnode.cli.commands.start.up.acquire_lock_or", busy)
     with pytest.raises(BusyError):
         await _up(parsed(["--home", str(tmp_path / "n"), "up"])[1])
     asyncio.get_running_loop().remove_signal_handler(signal.SIGHUP)

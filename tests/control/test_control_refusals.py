@@ -20,7 +20,7 @@ from meshnode.control.connection import Connection
 from meshnode.control.error_mapping import RefusedError
 from meshnode.control.operations import OPERATIONS
 from meshnode.control.requests import BODY_BYTES
-from meshnode.control.responses import error_answer
+from meshnode.control.responses import error_response
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -142,7 +142,7 @@ async def test_a_body_that_grows_too_large_is_read_no_further(api: Api, monkeypa
 
 
 async def test_many_large_requests_at_once_share_one_budget() -> None:
-    bodies = request_parser.Bodies()
+    bodies = request_parser.BodyBudget()
     with bodies.share() as first:
         bodies.take(request_parser.BODIES_BYTES)
         first.taken = request_parser.BODIES_BYTES
@@ -153,7 +153,7 @@ async def test_many_large_requests_at_once_share_one_budget() -> None:
 
 
 def _answered(error: Exception) -> Answer:
-    answer = error_answer(error)
+    answer = error_response(error)
     return Answer(answer.status_code, dict(answer.headers), bytes(answer.body))
 
 

@@ -8,8 +8,8 @@ from support.memory_node import SITE
 from meshnode.api.views.common import Status
 from meshnode.api.views.conflicts import SideView
 from meshnode.control.web.display.conflict_values import COLUMNS, key_of, values_of, written
-from meshnode.control.web.display.notice_help import KINDS, kind_of
-from meshnode.control.web.display.pagination import part_of
+from meshnode.control.web.display.notice_help import KINDS, help_for_notice
+from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.pages.conflicts import card_of, distinct_names, reason_of
 from meshnode.control.web.pages.notices import line_of
 from meshnode.model.notice_kinds import NOTICE_KINDS
@@ -50,12 +50,12 @@ def test_two_devices_of_one_name_are_told_apart_by_their_ids() -> None:
 
 
 def test_pages_follow_each_other_and_a_number_that_is_none_is_the_first() -> None:
-    part = part_of(range(25), 10, "/x", {"show": "all", "page": "2"})
+    part = paginate(range(25), 10, "/x", {"show": "all", "page": "2"})
     assert (list(part.items), part.text) == (list(range(10, 20)), "11 to 20 of 25")
     assert (part.previous, part.next) == ("/x?show=all&page=1", "/x?show=all&page=3")
     for page, first in (("99", 20), ("0", 0), ("-1", 0), ("é", 0), ("9" * 400, 0), ("³", 0)):
-        assert part_of(range(25), 10, "/x", {"page": page}).items[0] == first
-    assert part_of([], 10, "/x", {}).text == ""
+        assert paginate(range(25), 10, "/x", {"page": page}).items[0] == first
+    assert paginate([], 10, "/x", {}).text == ""
 
 
 def test_why_a_conflict_is_over_is_a_sentence_with_names() -> None:
@@ -86,5 +86,5 @@ def test_every_kind_of_notice_has_words() -> None:
 
 
 def test_a_kind_that_has_no_words_is_called_what_it_is() -> None:
-    assert kind_of("schema-drift").todo
-    assert (kind_of("new-kind").title, kind_of("new-kind").todo) == ("New kind", "")
+    assert help_for_notice("schema-drift").todo
+    assert (help_for_notice("new-kind").title, help_for_notice("new-kind").todo) == ("New kind", "")

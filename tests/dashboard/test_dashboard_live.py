@@ -14,10 +14,10 @@ from support.dashboard import MeshInMemory, Served, large_mesh, peer
 
 from meshnode.api.views.metrics import GAUGE, labelled
 from meshnode.control.web import live
-from meshnode.control.web.live import APART_S, Due, Hub, LiveResponse, Pace, Wake, event_text
+from meshnode.control.web.live import APART_S, Hub, LiveFragment, LiveResponse, Pace, RefreshTrigger, event_text
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 
 @contextmanager
@@ -103,12 +103,12 @@ async def test_a_page_that_sleeps_is_told_the_latest_and_makes_nothing_wait() ->
         await asyncio.Event().wait()
         raise AssertionError
 
-    response = LiveResponse(hub, [Due("count", frozenset({Wake.CHANGES}), html)])
+    response = LiveResponse(hub, [LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html)])
     stream = asyncio.create_task(response({}, receive, send))  # type: ignore[arg-type]
     await stalled.wait()
     for number in range(1, 1001):
         state[0] = number
-        hub.wake(Wake.CHANGES)
+        hub.wake(RefreshTrigger.CHANGES)
         await asyncio.sleep(0)
     awake.set()
     async with asyncio.timeout(60):
@@ -145,9 +145,9 @@ async def test_a_flood_of_changes_is_taken_to_its_end_and_rung_for_twice() -> No
         async with asyncio.timeout(60):
             await ended.wait()
         assert taken == [10_000]
-        assert hub.seen[Wake.CHANGES] == 1
+        assert hub.seen[RefreshTrigger.CHANGES] == 1
         async with asyncio.timeout(60):
-            while hub.seen[Wake.CHANGES] < 2:
+            while hub.seen[RefreshTrigger.CHANGES] < 2:
                 await hub.bell.wait(hub.bell.listen(), 1.0)
 
 
@@ -155,14 +155,14 @@ def test_a_fragment_is_looked_at_twice_a_second_at_most_and_sent_when_it_differs
     async def html() -> str:
         return ""
 
-    fragment = Due("rows", frozenset({Wake.CHANGES}), html)
-    pace, seen = Pace([fragment]), dict.fromkeys(Wake, 0)
+    fragment = LiveFragment("rows", frozenset({RefreshTrigger.CHANGES}), html)
+    pace, seen = Pace([fragment]), dict.fromkeys(RefreshTrigger, 0)
     assert pace.due(seen, 0.0) == [fragment]
     assert pace.news(fragment, "a", 0.0)
     assert pace.due(seen, 10.0) == []
-    seen[Wake.TICK] += 1
+    seen[RefreshTrigger.TICK] += 1
     assert pace.due(seen, 10.0) == []
-    seen[Wake.CHANGES] += 1
+    seen[RefreshTrigger.CHANGES] += 1
     assert pace.due(seen, APART_S / 2) == []
     assert pace.wait_s(seen, APART_S / 2) == APART_S / 2
     assert pace.due(seen, APART_S) == [fragment]
@@ -228,8 +228,8 @@ def test_a_source_that_failed_once_is_followed_again(monkeypatch: pytest.MonkeyP
     async def scenario() -> None:
         hub = Hub(node := Busy(), asyncio.Event())
         async with hub.watching(), asyncio.timeout(60):
-            while node.failures or hub.seen[Wake.CHANGES] < 3:  # two failures, then one change
-                await Bell.wait(hub.bell.listen(), 0.05)
+            while node.failures or hub.seen[RefreshTrigger.CHANGES] < 3:  # two failures, then one change
+                await ChangeNotifier.wait(hub.bell.listen(), 0.05)
 
     asyncio.run(scenario())
 
@@ -240,17 +240,17 @@ async def test_streams_that_show_the_same_are_drawn_once_for_all() -> None:
 
     async def html() -> str:
         drawn[0] += 1
-        return str(hub.seen[Wake.CHANGES])
+        return str(hub.seen[RefreshTrigger.CHANGES])
 
-    async def looks(fragment: Due, *, first: bool = False) -> set[str | None]:
+    async def looks(fragment: LiveFragment, *, first: bool = False) -> set[str | None]:
         return set(await asyncio.gather(*(hub.html(fragment, first=first) for _ in range(16))))
 
-    shared = Due("count", frozenset({Wake.CHANGES}), html, ("count", "page"))
+    shared = LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html, ("count", "page"))
     assert (await looks(shared, first=True), drawn) == ({"0"}, [16])  # each page may be of another moment
-    hub.wake(Wake.CHANGES)
+    hub.wake(RefreshTrigger.CHANGES)
     assert (await looks(shared), drawn) == ({"1"}, [17])
-    hub.wake(Wake.TICK)  # nothing that it shows
+    hub.wake(RefreshTrigger.TICK)  # nothing that it shows
     assert (await looks(shared), drawn) == ({"1"}, [17])
-    other = Due("count", frozenset({Wake.CHANGES}), html, ("count", "page", ("table", "notes")))
+    other = LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html, ("count", "page", ("table", "notes")))
     assert (await looks(other), drawn) == ({"1"}, [18])
-    assert (await looks(Due("count", frozenset({Wake.CHANGES}), html)), drawn) == ({"1"}, [34])
+    assert (await looks(LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html)), drawn) == ({"1"}, [34])

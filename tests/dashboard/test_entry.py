@@ -18,7 +18,7 @@ from meshnode.control.connection import Connection
 from meshnode.control.web import page_context
 from meshnode.control.web.guard import CSP, HEADERS, Asked, refusal_of
 from meshnode.control.web.pages import mesh
-from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, Doors
+from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, SessionStore
 
 PORT = 4711
 ACTION = "/mesh/request-sync"
@@ -217,7 +217,7 @@ def test_without_scripts_an_action_leads_to_a_page_that_says_what_came_of_it(des
 
 def test_only_so_many_are_open_at_once() -> None:
     names = iter(range(10_000))
-    doors = Doors(lambda: 0.0, lambda: f"secret {next(names)}")
+    doors = SessionStore(lambda: 0.0, lambda: f"secret {next(names)}")
     tickets = [doors.ticket() for _ in range(TICKETS + 1)]
     assert doors.redeem(tickets[0]) is None
     sessions = [doors.redeem(ticket) for ticket in tickets[1:]]
@@ -255,11 +255,11 @@ def test_a_browser_that_goes_away_in_the_middle_of_a_form_is_no_fault(
     async def form_of(request: Request) -> dict[str, str]:
         asked.set()
         try:
-            return await page_context.form_of(request)
+            return await page_context.read_form(request)
         finally:
             left.set()
 
-    monkeypatch.setattr(mesh, "form_of", form_of)
+    monkeypatch.setattr(mesh, "read_form", form_of)
     with Served(node := MeshInMemory([peer(0)])) as served:
         with half_a_form(Desk(served, node)):
             assert asked.wait(10)

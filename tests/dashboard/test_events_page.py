@@ -15,7 +15,7 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.event_counter import Arrivals
+from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.pages.events import EVENTS
 
 FLOOD, BATCH = 3000, 250  # changes, and how many of them at once
@@ -151,7 +151,7 @@ def test_a_page_that_stays_open_while_thousands_are_written_does_not_grow(browse
 
 
 def test_arrivals_between_two_looks() -> None:
-    arrivals = Arrivals()
+    arrivals = EventCounter()
     assert arrivals.look(500, 10.0) == 0  # whoever looks for the first time has seen nothing come
     assert arrivals.look(900, 10.1) == 0
     assert arrivals.look(1500, 10.5) == 1000

@@ -18,7 +18,7 @@ from meshnode import Node, join
 from meshnode.api.views.pairing import InvitedView, NearbyView, OpenInviteView
 from meshnode.control.web import live
 from meshnode.features.pairing.nearby_guest import pair_nearby
-from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.runtime.storage import wall_ms
 
 HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img src=x onerror=alert(1)>" + "x" * 9000
@@ -109,7 +109,7 @@ def test_a_device_joins_by_the_invite_of_the_page_which_nothing_else_has(
 def test_a_nearby_device_pairs_by_six_digits(browser: Browser, tmp_path: Path) -> None:
     desk, seen = Node(tmp_path / "desk", config=loopback(name="desk")), []
 
-    async def look(comparison: Comparison) -> bool:
+    async def look(comparison: CodeComparison) -> bool:
         seen.append(comparison.code)
         return True
 

@@ -27,7 +27,7 @@ def test_a_path_draws_the_very_code() -> None:
 
 
 def test_every_device_stands_somehow() -> None:
-    said = [roster.standing_of(each).text for each in crowd(5).members_now]
+    said = [roster.member_state(each).text for each in crowd(5).members_now]
     assert said == ["this device", "linked", "linked", "let in, not seen yet", "not linked", "retired"]
     assert [roster.rank_of(each) for each in crowd(1).members_now] == ["most senior", "senior no. 2"]
 
@@ -36,11 +36,11 @@ def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
     desk, lap, nas = Crowd([peer(0), peer(1)]).members_now
     senior = msgspec.structs.replace(lap, role="authority", seniority=1)
     junior = msgspec.structs.replace(desk, seniority=2)
-    assert roster.untouchable(nas, [desk, lap, nas]) == ""
-    assert "it leaves the mesh by `meshnode leave`" in roster.untouchable(desk, [desk, lap, nas])
-    assert "senior to this device" in roster.untouchable(senior, [senior, junior, nas])
-    assert roster.untouchable(junior, [msgspec.structs.replace(desk, site="x", own=True), junior])
-    assert "stays retired" in roster.untouchable(msgspec.structs.replace(nas, retired=True), [desk])
+    assert roster.cannot_edit_reason(nas, [desk, lap, nas]) == ""
+    assert "it leaves the mesh by `meshnode leave`" in roster.cannot_edit_reason(desk, [desk, lap, nas])
+    assert "senior to this device" in roster.cannot_edit_reason(senior, [senior, junior, nas])
+    assert roster.cannot_edit_reason(junior, [msgspec.structs.replace(desk, site="x", own=True), junior])
+    assert "stays retired" in roster.cannot_edit_reason(msgspec.structs.replace(nas, retired=True), [desk])
 
 
 @pytest.mark.parametrize(
@@ -55,17 +55,17 @@ def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
 def test_who_can_do_nothing_is_told_who_can(own: dict[str, object], why: str) -> None:
     desk, *others = Crowd([peer(number) for number in range(5)]).members_now
     desk = msgspec.structs.replace(desk, seniority=None, **own)
-    assert roster.hindrance([desk, *others]).startswith(why)
-    assert "`meshnode role SITE authority --recovery FILE`" in roster.hindrance([desk, *others])
+    assert roster.cannot_manage_reason([desk, *others]).startswith(why)
+    assert "`meshnode role SITE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
     able = [msgspec.structs.replace(each, seniority=at) for at, each in enumerate(others, 1)]
-    assert roster.hindrance([desk, *able]).endswith("Do it on lap, nas, phone and 2 more.")
+    assert roster.cannot_manage_reason([desk, *able]).endswith("Do it on lap, nas, phone and 2 more.")
 
 
 def test_one_device_alone_with_the_say_is_lonely_where_it_is_this_one() -> None:
     desk, lap = Crowd([peer(0)]).members_now
-    assert roster.lonely([desk, lap])
-    assert not roster.lonely([desk])
-    assert not roster.lonely([desk, msgspec.structs.replace(member(peer(0)), seniority=2)])
+    assert roster.is_only_authority([desk, lap])
+    assert not roster.is_only_authority([desk])
+    assert not roster.is_only_authority([desk, msgspec.structs.replace(member(peer(0)), seniority=2)])
 
 
 async def test_what_became_of_invites_is_kept_and_bounded() -> None:

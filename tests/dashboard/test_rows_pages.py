@@ -16,7 +16,7 @@ from support.nodes import loopback
 from meshnode import Node
 from meshnode.api.views.common import RowChange
 from meshnode.control.web import live
-from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, key_of, key_token, value_shown
+from meshnode.control.web.display.values import CLEARED, UNMATERIALIZED, cells_of, display_value, key_of, key_token
 from meshnode.control.web.pages.rows import ROWS
 from meshnode.errors import UsageError
 
@@ -177,11 +177,11 @@ def test_ten_megabytes_are_a_line_their_beginning_and_a_file(browser: Browser) -
 
 def test_values_as_they_are_shown() -> None:
     assert cells_of(["a", "b", "c", "d"], {"a": 1, "b": None, "c": None}, ["c"]) == [
-        value_shown(1), value_shown(None), CLEARED, UNMATERIALIZED,
+        display_value(1), display_value(None), CLEARED, UNMATERIALIZED,
     ]  # fmt: skip
-    assert (value_shown(b"\x00\xff").text, value_shown(b"\x00\xff").large) == ("00ff", "2 bytes")
-    assert value_shown("").kind == "empty"
-    assert (value_shown(True).text, value_shown(-0.0).text) == ("true", "-0.0")
+    assert (display_value(b"\x00\xff").text, display_value(b"\x00\xff").large) == ("00ff", "2 bytes")
+    assert display_value("").kind == "empty"
+    assert (display_value(True).text, display_value(-0.0).text) == ("true", "-0.0")
     assert key_of(key_token({"a": 1, "b": b"\xff"})) == {"a": 1, "b": b"\xff"}
     with pytest.raises(UsageError, match="lacks its `key`"):
         key_of("")

@@ -10,7 +10,7 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Stopped, Wire, mesh
 from support.records import founding, retirement, role, site_key, vouch
 
-from meshnode.engine.core.backfill_requests import ask_everything
+from meshnode.engine.core.backfill_requests import request_everything
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.bundles.peer_cursors import start_for
 from meshnode.features.retention import eviction
@@ -160,7 +160,7 @@ def test_a_gap_is_doubted_though_the_receiver_asked_for_everything_as_a_restored
     assert export(left, right, file).events == 1  # it goes on from what the link brought
     right.lose(empty)
     with right.context.transaction() as tx:
-        ask_everything(right.context, tx, right.context.sites.number(tx, left.site))
+        request_everything(right.context, tx, right.context.sites.number(tx, left.site))
     assert take(right, file).gap
     assert watermarks(right) == {}
     carry(right, left, tmp_path / "asks")

@@ -17,7 +17,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.codec.framing import frame
 from meshnode.errors import BundleError, MembershipError, MeshError, NotFoundError, UsageError
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.bundle_format import MAGIC, Asks, Bundle, framed, seal
+from meshnode.features.bundles.bundle_format import MAGIC, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.limits import FRAME_BYTES, REQUESTS_PER_PEER
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
@@ -36,7 +36,7 @@ def head(key: SiteKey, *, to: bytes | None = None, mesh_id: bytes = MESH_ID, **f
 
 def written(path: Path, key: SiteKey, parts: Sequence[Frame | bytes], *, mesh_id: bytes = MESH_ID) -> Path:
     """A bundle with these frames, sealed by this key."""
-    data = MAGIC + b"".join(frame(part) if isinstance(part, bytes) else framed(part) for part in parts)
+    data = MAGIC + b"".join(frame(part) if isinstance(part, bytes) else encode_bundle_frame(part) for part in parts)
     path.write_bytes(data + seal(key, mesh_id, blake3_256(data)))
     return path
 
@@ -115,7 +115,7 @@ DEEP = b"\xa1at" + b"\x81" * 20 + b"\x00"
         [Open(EPOCH, 1), Watermarks(After(EPOCH, 0), ()), Records(EPOCH, 1, [])],
         [Open(EPOCH, 1), Watermarks(After(EPOCH, 9), ())],
         [Open(EPOCH, 1), DEEP],
-        [Asks(bytes(16), (b"x",) * (REQUESTS_PER_PEER + 1)), Open(EPOCH, 1)],
+        [BundleRequests(bytes(16), (b"x",) * (REQUESTS_PER_PEER + 1)), Open(EPOCH, 1)],
     ],
     ids=[
         "no stream",

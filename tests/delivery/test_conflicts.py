@@ -22,7 +22,7 @@ from meshnode.model.conflict import Status
 
 def ledger(node: Node) -> list[Conflict]:
     with node.context.transaction() as tx:
-        return [each for each in conflict_store.all_of(tx) if each.status is not Status.AGREED]
+        return [each for each in conflict_store.read_all(tx) if each.status is not Status.AGREED]
 
 
 def unresolved(node: Node) -> list[tuple[str | None, object, object, bool]]:
@@ -64,7 +64,7 @@ def renew(node: Node, voucher: Node, number: int) -> bytes:
     """`identity renew`; the site that the device was before."""
     before, key = node.key, site_key(number)
     record = vouch(voucher.key, key, 1000 + node.time.now_ms)
-    incarnation.become(node.context, key, voucher.site, [record], bytes([number]) * 16)
+    incarnation.switch_site(node.context, key, voucher.site, [record], bytes([number]) * 16)
     node.context.db.close()
     node.key = key
     node.open()

@@ -105,7 +105,7 @@ class Run:
 
     def ledger(self, node: Node) -> list[Conflict]:
         with node.context.transaction() as tx:
-            return list(conflict_store.all_of(tx))
+            return list(conflict_store.read_all(tx))
 
     def undecided(self) -> set[bytes]:
         """Rows of which the last words of two authors differ, and neither had heard the other's."""

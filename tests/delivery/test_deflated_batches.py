@@ -9,7 +9,7 @@ from support.pair import Node, Wire, mesh
 from support.records import site_key
 
 from meshnode.engine.delivery import outbox
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.features.retention.erasure import forget
 from meshnode.sync.effects import SendEvents
 from meshnode.wire.frame_decoder import decode_events_untrusted
@@ -18,7 +18,7 @@ from meshnode.wire.stream_state import PATH, OutboundStream, Settlement, StagedF
 
 PEER = site_key(2).site
 AGREED = frozenset({FEATURE_DEFLATE})
-DEFLATES = Filter(features=AGREED)
+DEFLATES = PeerFilter(features=AGREED)
 
 
 @pytest.fixture
@@ -38,7 +38,7 @@ def stream(node: Node) -> OutboundStream:
 
 
 def staged(
-    node: Node, stream: OutboundStream, offered: Filter, known_no: int, *settled: Settlement
+    node: Node, stream: OutboundStream, offered: PeerFilter, known_no: int, *settled: Settlement
 ) -> tuple[StagedFrame, ...]:
     result = outbox.advance(
         node.context,
@@ -74,15 +74,15 @@ def test_a_peer_that_came_back_without_the_feature_is_not_sent_what_was_deflated
 ) -> None:
     event = node.write("n", "the same text " * 200)
     staged(node, stream, DEFLATES, 1)
-    assert outbox.resend(node.context, PEER, PATH, epoch=stream.epoch, from_no=1, offered=Filter()) is None
+    assert outbox.resend(node.context, PEER, PATH, epoch=stream.epoch, from_no=1, offered=PeerFilter()) is None
     anew = outbox.open_epoch(node.context, PEER, PATH, expected=stream.epoch, at=outbox.SETTLED)
     assert anew is not None
-    (frame,) = staged(node, anew, Filter(), 0)
+    (frame,) = staged(node, anew, PeerFilter(), 0)
     assert event.data in frame.cbor
 
 
-@pytest.mark.parametrize(("offered", "title"), [(Filter(), "the same text " * 200), (DEFLATES, "short")])
-def test_elsewhere_they_are_not(node: Node, stream: OutboundStream, offered: Filter, title: str) -> None:
+@pytest.mark.parametrize(("offered", "title"), [(PeerFilter(), "the same text " * 200), (DEFLATES, "short")])
+def test_elsewhere_they_are_not(node: Node, stream: OutboundStream, offered: PeerFilter, title: str) -> None:
     event = node.write("n", title)
     (frame,) = staged(node, stream, offered, 1)
     assert event.data in frame.cbor

@@ -31,8 +31,8 @@ from meshnode.store.delivery.backlog import Backlog, backlog, groups_ahead, site
 from meshnode.store.log import removed_ranges
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.sync.effects import Advance, NewEpoch, RolledBack
-from meshnode.sync.send_window import Pace
-from meshnode.wire.stream_state import PATH, Told
+from meshnode.sync.send_window import SendWindow
+from meshnode.wire.stream_state import PATH, PeerWatermark
 
 
 def anything(_schema: str, _table: str) -> bool:
@@ -363,7 +363,7 @@ def remove(node: Node, *positions: int) -> None:
     """Take events out of the log on purpose."""
     with node.context.transaction() as tx:
         tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
-        removed_ranges.record(tx, positions, removed_ranges.TAKEN_BACK)
+        removed_ranges.record(tx, positions, removed_ranges.PURGED)
 
 
 def test_positions_recorded_as_removed_are_passed_over(tmp_path: Path) -> None:
@@ -454,7 +454,7 @@ def test_many_events_go_in_bounded_batches(tmp_path: Path) -> None:
     while behind(left, right).staged < 3:
         wire.left.steps()[0]() if wire.left.steps() else wire.right.steps()[0]()
     sizes = [len(bytes(items)) // 8 for (items,) in left.query("SELECT items FROM meshnode_staged ORDER BY no")]  # type: ignore[call-overload]
-    first = Pace().events
+    first = SendWindow().events
     assert sizes[1:] == [first] * (BATCH_EVENTS // first) + [1]
     wire.settle()
     assert right.rows() == {"n": "x"}
@@ -546,7 +546,7 @@ def test_watermarks_tell_what_was_applied(tmp_path: Path) -> None:
     wire.settle()
     later(right, 1_000)
     wire.settle()
-    assert wire.left.session.peer_watermarks == {(left.site, *NOTES): Told(event.hlc, left.time.now_ms)}
+    assert wire.left.session.peer_watermarks == {(left.site, *NOTES): PeerWatermark(event.hlc, left.time.now_ms)}
 
 
 def test_what_a_peer_told_and_is_not_here_counts_as_ahead(tmp_path: Path) -> None:

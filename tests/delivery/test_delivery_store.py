@@ -11,8 +11,8 @@ from support.records import site_key
 
 from meshnode.codec.cbor import decode_untrusted
 from meshnode.engine.delivery import inbox, outbox
-from meshnode.engine.delivery.peer_filter import Filter
-from meshnode.engine.delivery.session_setup import ask_own_history, open_link
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.delivery.session_setup import open_link, request_own_history
 from meshnode.limits import BATCH_BYTES, COUNTER_MAX, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import offers, outbound_stream
@@ -21,11 +21,11 @@ from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import Answered, Batch, Records, Request, digest, encode_frame
 from meshnode.wire.stream_state import (
     PATH,
-    Adopt,
-    Advanced,
-    Committed,
+    AdoptEpoch,
+    AdvanceResult,
+    CommitResult,
     OutboundStream,
-    Received,
+    ReceivedFrame,
     Settlement,
     StagedFrame,
 )
@@ -53,8 +53,8 @@ def advance(
     known_no: int = 0,
     room: int = WINDOW_FRAMES,
     retry: bool = False,
-    offered: Filter | None = None,
-) -> Advanced | None:
+    offered: PeerFilter | None = None,
+) -> AdvanceResult | None:
     return outbox.advance(
         node.context,
         PEER,
@@ -65,11 +65,11 @@ def advance(
         room=room,
         retry=retry,
         watermarks=False,
-        offered=offered or Filter(),
+        offered=offered or PeerFilter(),
     )
 
 
-def frames_of(result: Advanced | None) -> tuple[StagedFrame, ...]:
+def frames_of(result: AdvanceResult | None) -> tuple[StagedFrame, ...]:
     assert result is not None
     return result.frames
 
@@ -92,7 +92,7 @@ def test_jobs_of_another_epoch_change_nothing(node: Node) -> None:
     advance(node, stream.epoch)
     before = durable(node)
     assert advance(node, b"anotherr") is None
-    assert outbox.resend(node.context, PEER, PATH, epoch=b"anotherr", from_no=1, offered=Filter()) is None
+    assert outbox.resend(node.context, PEER, PATH, epoch=b"anotherr", from_no=1, offered=PeerFilter()) is None
     assert outbox.open_epoch(node.context, PEER, PATH, expected=None, at="genesis") is None
     assert outbox.open_epoch(node.context, PEER, PATH, expected=b"anotherr", at="genesis") is None
     assert durable(node) == before
@@ -108,7 +108,7 @@ def test_a_settlement_that_is_not_of_the_oldest_frames_in_order_changes_nothing(
     assert advance(node, stream.epoch, settles(first), replace(settles(second), no=3)) is None
     assert durable(node) == before
     result = advance(node, stream.epoch, settles(first), settles(second), known_no=2)
-    assert result == Advanced(2, (), False)
+    assert result == AdvanceResult(2, (), False)
     assert advance(node, stream.epoch, settles(first), settles(second), known_no=2) == result
 
 
@@ -116,11 +116,11 @@ def test_staging_is_durable_exact_and_ticks_once(node: Node) -> None:
     node.write("n1", "x")
     stream = opened(node)
     frames = frames_of(advance(node, stream.epoch))
-    assert advance(node, stream.epoch, known_no=2) == Advanced(0, (), False)
+    assert advance(node, stream.epoch, known_no=2) == AdvanceResult(0, (), False)
     assert frames_of(advance(node, stream.epoch, known_no=0)) == frames
     node.crash()
     assert open_link(node.context, PEER, PATH).outbound == replace(stream, staged=tuple(each.staged for each in frames))
-    again = outbox.resend(node.context, PEER, PATH, epoch=stream.epoch, from_no=1, offered=Filter())
+    again = outbox.resend(node.context, PEER, PATH, epoch=stream.epoch, from_no=1, offered=PeerFilter())
     assert again == frames
     assert node.query("SELECT attempts FROM meshnode_staged") == [(1,), (1,)]
     assert node.query("SELECT counter FROM meshnode_frontier WHERE site = ?", node.site) == [(1,)]
@@ -131,7 +131,7 @@ def test_the_window_bounds_what_is_staged(node: Node) -> None:
     assert [each.staged.no for each in frames_of(advance(node, stream.epoch, room=1))] == [1]
     node.write("n1", "x")
     result = advance(node, stream.epoch, known_no=1, room=0)
-    assert result == Advanced(0, (), True)
+    assert result == AdvanceResult(0, (), True)
 
 
 def test_a_job_that_dies_in_its_transaction_left_nothing(node: Node) -> None:
@@ -159,8 +159,8 @@ def test_the_peers_own_events_are_passed_and_long_filtered_stretches_take_many_t
         node.write(f"n{number}", "x", table=("main", "hidden"))
     node.write("n9", "x")
     stream = opened(node)
-    (records,) = frames_of(advance(node, stream.epoch, offered=Filter(Scope(("*.*", "!main.hidden")))))
-    offered = Filter(Scope(("*.*", "!main.hidden")))
+    (records,) = frames_of(advance(node, stream.epoch, offered=PeerFilter(Scope(("*.*", "!main.hidden")))))
+    offered = PeerFilter(Scope(("*.*", "!main.hidden")))
     cursors = []
     result = advance(node, stream.epoch, settles(records), known_no=1, offered=offered)
     while not frames_of(result):
@@ -202,7 +202,7 @@ def test_a_reoffer_that_the_peer_may_not_get_any_more_is_dropped(node: Node) -> 
     stream = opened(node)
     records, batch = frames_of(advance(node, stream.epoch))
     advance(node, stream.epoch, settles(records), settles(batch, 0), known_no=2)
-    result = advance(node, stream.epoch, known_no=2, retry=True, offered=Filter(Scope(("!*.*",))))
+    result = advance(node, stream.epoch, known_no=2, retry=True, offered=PeerFilter(Scope(("!*.*",))))
     assert frames_of(result) == ()
     assert node.query("SELECT * FROM meshnode_reoffers") == []
 
@@ -253,7 +253,7 @@ def test_acks_of_earlier_epochs_are_known_after_a_restart_and_bounded(node: Node
     assert first not in open_link(node.context, PEER, PATH).past_epochs
 
 
-def sizes_of(result: Advanced | None) -> list[int]:
+def sizes_of(result: AdvanceResult | None) -> list[int]:
     return [each.staged.items for each in frames_of(result)][1:]  # after the records
 
 
@@ -275,7 +275,7 @@ def test_the_frontier_saturates_and_the_local_slot_is_never_merged(node: Node) -
     node.query("INSERT INTO meshnode_frontier VALUES (?, ?)", node.site, COUNTER_MAX - 1)
     clock = {PEER: COUNTER_MAX, node.site: COUNTER_MAX, b"never met by us!": 5}
     batch = Batch(epoch=EPOCH, no=1, clock=clock, events=[])
-    receive(node, Received(1, digest(encode_frame(batch)), batch), adopt=Adopt(EPOCH, 1))
+    receive(node, ReceivedFrame(1, digest(encode_frame(batch)), batch), adopt=AdoptEpoch(EPOCH, 1))
     slots = "SELECT counter FROM meshnode_frontier WHERE site = ?"
     assert node.query(slots, PEER) == [(COUNTER_MAX,)]
     assert node.query(slots, node.site) == [(COUNTER_MAX - 1,)]
@@ -359,20 +359,22 @@ def test_an_answer_in_flight_counts_among_them(node: Node) -> None:
 
 
 def test_our_own_history_is_asked_for_once(node: Node) -> None:
-    (asked,) = ask_own_history(node.context, PEER, PATH)
+    (asked,) = request_own_history(node.context, PEER, PATH)
     assert decode_untrusted(asked)["site"] == node.site  # type: ignore[index, call-overload]
-    assert ask_own_history(node.context, PEER, PATH) == (asked,)
+    assert request_own_history(node.context, PEER, PATH) == (asked,)
 
 
 # --- Receiving.
 
 
-def received(no: int, epoch: bytes = EPOCH, *events: bytes) -> Received:
+def received(no: int, epoch: bytes = EPOCH, *events: bytes) -> ReceivedFrame:
     batch = Batch(epoch=epoch, no=no, clock={}, events=list(events))
-    return Received(no, digest(encode_frame(batch)), batch)
+    return ReceivedFrame(no, digest(encode_frame(batch)), batch)
 
 
-def receive(node: Node, *frames: Received, adopt: Adopt | None = None, epoch: bytes = EPOCH) -> Committed | None:
+def receive(
+    node: Node, *frames: ReceivedFrame, adopt: AdoptEpoch | None = None, epoch: bytes = EPOCH
+) -> CommitResult | None:
     return inbox.receive(node.context, PEER, PATH, adopt=adopt, epoch=epoch, frames=frames, scope=Scope())
 
 
@@ -380,7 +382,7 @@ def test_a_commit_that_does_not_continue_the_stored_stream_changes_nothing(node:
     before = durable(node)
     assert receive(node, received(1)) is None
     assert durable(node) == before
-    assert receive(node, received(1), adopt=Adopt(EPOCH, 1)) is not None
+    assert receive(node, received(1), adopt=AdoptEpoch(EPOCH, 1)) is not None
     before = durable(node)
     assert receive(node, received(3)) is None
     assert receive(node, received(2), received(4)) is None
@@ -390,20 +392,20 @@ def test_a_commit_that_does_not_continue_the_stored_stream_changes_nothing(node:
 
 
 def test_a_repeat_gets_the_stored_ack_and_counts_nothing_twice(node: Node) -> None:
-    first = receive(node, received(1, EPOCH, b"junk"), adopt=Adopt(EPOCH, 1))
+    first = receive(node, received(1, EPOCH, b"junk"), adopt=AdoptEpoch(EPOCH, 1))
     assert first is not None
     node.crash()
     both = receive(node, received(1, EPOCH, b"junk"), received(2))
     assert both is not None
     assert both.acks[0] == first.acks[0]
     assert both.next == 3
-    assert receive(node, received(2), adopt=Adopt(EPOCH, 1)) is not None  # adopted before: nothing starts over
+    assert receive(node, received(2), adopt=AdoptEpoch(EPOCH, 1)) is not None  # adopted before: nothing starts over
     assert node.query("SELECT kind, count FROM meshnode_notices") == [("malformed", 1)]
 
 
 def test_the_last_two_windows_of_acks_are_kept(node: Node) -> None:
     kept = STORED_ACK_WINDOWS * WINDOW_FRAMES
-    receive(node, *(received(no) for no in range(1, kept + 1)), adopt=Adopt(EPOCH, 1))
+    receive(node, *(received(no) for no in range(1, kept + 1)), adopt=AdoptEpoch(EPOCH, 1))
     stored = open_link(node.context, PEER, PATH).inbound
     assert stored is not None
     assert [each.no for each in stored.acks] == list(range(1, kept + 1))
@@ -415,7 +417,7 @@ def test_the_last_two_windows_of_acks_are_kept(node: Node) -> None:
 
 
 def test_an_epoch_opened_in_the_middle_names_no_digest(node: Node) -> None:
-    receive(node, adopt=Adopt(EPOCH, 5))
+    receive(node, adopt=AdoptEpoch(EPOCH, 5))
     stored = open_link(node.context, PEER, PATH).inbound
     assert stored is not None
     assert (stored.next, stored.digest, stored.acks) == (5, None, ())
@@ -427,7 +429,7 @@ def test_a_commit_that_dies_in_its_transaction_left_nothing(node: Node) -> None:
     for statements in range(200):
         node.fuse = statements
         try:
-            receive(node, received(1, EPOCH, event), adopt=Adopt(EPOCH, 1))
+            receive(node, received(1, EPOCH, event), adopt=AdoptEpoch(EPOCH, 1))
         except Exception:
             node.crash()
             assert durable(node) == before
@@ -446,9 +448,9 @@ def test_late_work_of_an_older_link_does_not_undo_what_a_newer_one_adopted(node:
     older, newer = (open_link(node.context, PEER, PATH).link for _ in range(2))
     assert older < newer
     other = b"newer-ep"
-    assert receive(node, received(1), adopt=Adopt(EPOCH, 1, older)) is not None
-    assert receive(node, received(1, other), adopt=Adopt(other, 1, newer), epoch=other) is not None
+    assert receive(node, received(1), adopt=AdoptEpoch(EPOCH, 1, older)) is not None
+    assert receive(node, received(1, other), adopt=AdoptEpoch(other, 1, newer), epoch=other) is not None
     before = durable(node)
-    assert receive(node, received(1), adopt=Adopt(EPOCH, 1, older)) is None
+    assert receive(node, received(1), adopt=AdoptEpoch(EPOCH, 1, older)) is None
     assert durable(node) == before
     assert receive(node, received(2, other), epoch=other) is not None

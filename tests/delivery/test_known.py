@@ -6,7 +6,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from support.laws import law
 
-from meshnode.engine.delivery.peer_cache import Known, Positions
+from meshnode.engine.delivery.peer_cache import PeerCache, Positions
 from meshnode.limits import KNOWN_IDS, KNOWN_RANGES
 
 OWN, PEER, THIRD = b"o" * 16, b"p" * 16, b"t" * 16
@@ -36,7 +36,7 @@ def test_past_the_bound_the_lowest_ranges_are_forgotten() -> None:
 
 
 def test_past_the_bound_the_oldest_ids_are_forgotten() -> None:
-    known = Known()
+    known = PeerCache()
     ids = [number.to_bytes(16, "big") for number in range(KNOWN_IDS + 1)]
     for each in ids:
         known.offered(each)
@@ -45,7 +45,7 @@ def test_past_the_bound_the_oldest_ids_are_forgotten() -> None:
 
 
 def test_slots_are_news_once_and_only_if_the_peer_does_not_hear_of_them() -> None:
-    known = Known()
+    known = PeerCache()
     assert known.news({OWN: 1, PEER: 5, THIRD: 7}, OWN, {PEER}) == {OWN: 1, THIRD: 7}
     assert known.news({OWN: 2, PEER: 6, THIRD: 7}, OWN, {PEER}) == {OWN: 2}
     assert known.news({OWN: 3, PEER: 6, THIRD: 8}, OWN, {PEER, THIRD}) == {OWN: 3}

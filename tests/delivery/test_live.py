@@ -18,9 +18,9 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import inbox, outbox, staging
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.features.replication.peer_status import Heard, peer_views, read_mesh
+from meshnode.features.replication.peer_status import PeerState, peer_views, read_mesh
 from meshnode.features.replication.sync_status import sync_states
 from meshnode.features.retention.erasure_store import streams_in_flight
 from meshnode.limits import (
@@ -43,7 +43,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import Advance, NewEpoch
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURES, Batch, Live, Records, digest, encode_frame
-from meshnode.wire.stream_state import PATH, Adopt, Advanced, Received, Settlement, StagedFrame
+from meshnode.wire.stream_state import PATH, AdoptEpoch, AdvanceResult, ReceivedFrame, Settlement, StagedFrame
 
 PEER = site_key(2).site
 AGREED = frozenset(FEATURES)
@@ -77,8 +77,8 @@ def write_many(node: Node, count: int) -> list[bytes]:
 class Stream:
     """Drives the sending jobs of one stream as a session does."""
 
-    def __init__(self, node: Node, offered: Filter | None = None) -> None:
-        self.node, self.offered = node, offered or Filter()
+    def __init__(self, node: Node, offered: PeerFilter | None = None) -> None:
+        self.node, self.offered = node, offered or PeerFilter()
         opened = outbox.open_epoch(node.context, PEER, PATH, expected=None, at="genesis")
         assert opened is not None
         self.epoch, self.known_no, self.live_after = opened.epoch, 0, 0
@@ -110,7 +110,7 @@ class Stream:
             live_after=self.live_after,
             live_room=live_room,
         )
-        assert isinstance(result, Advanced)
+        assert isinstance(result, AdvanceResult)
         self.live_after = result.live_after
         self.in_flight.extend(result.frames)
         self.known_no = self.in_flight[-1].staged.no if self.in_flight else self.known_no
@@ -128,7 +128,7 @@ class Stream:
         raise AssertionError("the stream does not come to rest")
 
 
-def past_records(node: Node, offered: Filter | None = None) -> Stream:
+def past_records(node: Node, offered: PeerFilter | None = None) -> Stream:
     """A stream whose records are settled and whose first look at the log is done."""
     stream = Stream(node, offered)
     assert isinstance(stream.advance()[0], Records)
@@ -230,7 +230,7 @@ def test_a_live_frame_takes_the_cursor_along_past_what_is_filtered_out(node: Nod
     for number in range(LIVE_BACKLOG + 1):
         node.write(f"row {number}", "hidden", table=("main", "other"))
     shown = write_many(node, BEHIND)
-    stream = past_records(node, Filter(Scope(("main.notes",))))
+    stream = past_records(node, PeerFilter(Scope(("main.notes",))))
     stream.in_flight.clear()
     with node.context.transaction() as tx:
         tx.execute("DELETE FROM meshnode_staged")
@@ -259,10 +259,10 @@ def test_what_was_rejected_of_a_live_frame_comes_with_the_backlog_and_not_before
 # --- The receiver.
 
 
-def received(no: int, *events: Event, live: bool = False) -> Received:
+def received(no: int, *events: Event, live: bool = False) -> ReceivedFrame:
     shape = Live if live else Batch
     content = shape(epoch=b"peer-epo", no=no, clock={}, events=[event.data for event in events])
-    return Received(no, digest(encode_frame(content)), content)
+    return ReceivedFrame(no, digest(encode_frame(content)), content)
 
 
 def peer_event(node: Node, ms: int, row: str = "r") -> Event:
@@ -284,12 +284,12 @@ def applied(node: Node) -> Hlc | None:
     return found[0] if found else None
 
 
-def receive(node: Node, *frames: Received, adopt: bool = False) -> None:
+def receive(node: Node, *frames: ReceivedFrame, adopt: bool = False) -> None:
     result = inbox.receive(
         node.context,
         PEER,
         PATH,
-        adopt=Adopt(b"peer-epo", 1) if adopt else None,
+        adopt=AdoptEpoch(b"peer-epo", 1) if adopt else None,
         epoch=b"peer-epo",
         frames=frames,
         scope=Scope(),
@@ -499,7 +499,9 @@ def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tm
     wire = Wire(author, node)
     while newest not in node.events():
         wire.steps()[0]()
-    heard = {author.site: Heard(newest=event_log.parse(newest).hlc, awaits_backlog=wire.right.session.awaits_backlog)}
+    heard = {
+        author.site: PeerState(newest=event_log.parse(newest).hlc, awaits_backlog=wire.right.session.awaits_backlog)
+    }
     wire.cut()
     if relayed:
         wire = Wire(relay, node)

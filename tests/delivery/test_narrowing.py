@@ -12,11 +12,11 @@ from hypothesis import strategies as st
 from support.compared import SetSide, narrowed
 
 from meshnode.errors import ProtocolError
-from meshnode.features.reconcile.range_search import Narrowing
+from meshnode.features.reconcile.range_search import RangeSearch
 from meshnode.limits import COMPARE_NAMED, COMPARE_NAMES_BYTES, MIB
 from meshnode.wire import comparison as words
 from meshnode.wire.comparison import ITEM_BYTES, EventName, Range, TableTotals, Total
-from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, FANOUT, RangeTree, divided, pack_total, unpack_totals
+from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, FANOUT, RangeTree, pack_total, subranges, unpack_totals
 
 BYTES_EACH = 900  # bytes of one difference, for each halving of the set: what a level of the tree and a list take
 BYTES_FIRST = 4_000  # bytes that are exchanged in any case
@@ -65,14 +65,14 @@ def test_of_too_many_differences_some_are_named_and_the_rest_is_counted() -> Non
 
 def test_a_tree_of_nothing_is_the_tree_of_nothing() -> None:
     one, other = RangeTree.empty(), RangeTree.of([])
-    ranges = [Range(0, 0, 0), *divided(Range(0, 0, 0)), Range(0, DEPTH, FANOUT**DEPTH - 1)]
+    ranges = [Range(0, 0, 0), *subranges(Range(0, 0, 0)), Range(0, DEPTH, FANOUT**DEPTH - 1)]
     assert [one.total(each) for each in ranges] == [other.total(each) for each in ranges]
     assert unpack_totals(one.children(Range(0, 0, 0))) == [Total(0, bytes(ITEM_BYTES))] * FANOUT
 
 
-def at_ranges() -> Narrowing:
+def at_ranges() -> RangeSearch:
     """A narrowing that asks for the first ranges."""
-    narrowing = Narrowing([0])
+    narrowing = RangeSearch([0])
     narrowing.step()
     empty = Total(0, bytes(ITEM_BYTES))
     some = Total(1, b"x" * ITEM_BYTES)
@@ -105,7 +105,7 @@ def test_a_peer_whose_every_range_differs_ends_the_narrowing_all_the_same() -> N
                 return tuple(None for _ in of)
         return tuple(0 for _ in of)
 
-    narrowing, own = Narrowing([0]), SetSide([])
+    narrowing, own = RangeSearch([0]), SetSide([])
     while (step := narrowing.step()) is not None:
         narrowing.take(own.answer(step.own) if step.own.of else (), lie(*step.theirs))
         assert narrowing.steps < 2_000
@@ -129,7 +129,7 @@ def test_a_peer_that_names_the_same_item_in_every_range_or_gives_it_a_name_of_a_
                 return (EventName(words.EVENTS, 0, bytes(16), 1, 0, bytes(32), key, (), words.DELIVERED),)
         return tuple(words.UNEXPLAINED for _ in of)
 
-    narrowing, own = Narrowing([0]), SetSide([])
+    narrowing, own = RangeSearch([0]), SetSide([])
     while (step := narrowing.step()) is not None:
         narrowing.take(own.answer(step.own) if step.own.of else (), lie(*step.theirs))
     assert 0 < len(narrowing.theirs.items) < COMPARE_NAMES_BYTES // MIB

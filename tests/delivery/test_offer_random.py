@@ -165,7 +165,7 @@ def passed(sender: Node, receiver: Node) -> set[bytes]:
         again = {
             position
             for row in outbound_stream.read_staged(tx, stream, outbound)
-            if row.items.kind == outbound_stream.EVENTS_AGAIN
+            if row.items.kind == outbound_stream.EVENTS_RESENT
             for position in row.items.positions
         }
         again.update(

@@ -12,7 +12,7 @@ from support.pair import Node, Stopped, mesh
 from support.records import FOUNDER, retirement, site_key
 
 from meshnode.engine.delivery import inbox, outbox, session_setup
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import CorruptStateError
 from meshnode.features.retention.erasure import forget, unforget
@@ -27,12 +27,20 @@ from meshnode.store.delivery.backlog import backlog
 from meshnode.store.sqlite.formats import MIGRATIONS
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import FEATURE_OFFER, Ack, Batch, Frame, Offer, Records, Request, digest, encode_frame
-from meshnode.wire.offer_encoding import Named, pack, unpack
-from meshnode.wire.stream_state import PATH, Adopt, Advanced, OutboundStream, Received, Settlement, StagedFrame
+from meshnode.wire.offer_encoding import OfferedEvent, pack, unpack
+from meshnode.wire.stream_state import (
+    PATH,
+    AdoptEpoch,
+    AdvanceResult,
+    OutboundStream,
+    ReceivedFrame,
+    Settlement,
+    StagedFrame,
+)
 
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
 AGREED = frozenset({FEATURE_OFFER})
-OFFERS = Filter(features=AGREED)
+OFFERS = PeerFilter(features=AGREED)
 NOW = 2**62  # a position behind every log: everything is due
 
 
@@ -50,7 +58,7 @@ def node(nodes: list[Node]) -> Node:
 class Stream:
     """What the node sends to the peer, driven by hand: acks as the test chooses."""
 
-    def __init__(self, node: Node, filtered: Filter = OFFERS) -> None:
+    def __init__(self, node: Node, filtered: PeerFilter = OFFERS) -> None:
         self.node, self.filtered = node, filtered
         opened = outbox.open_epoch(node.context, PEER, PATH, expected=None, at=outbox.GENESIS)
         assert opened is not None
@@ -67,7 +75,7 @@ class Stream:
         offer_to: int = 0,
         watermarks: bool = False,
         room: int = 8,
-    ) -> Advanced:
+    ) -> AdvanceResult:
         result = outbox.advance(
             self.node.context,
             PEER,
@@ -86,7 +94,7 @@ class Stream:
         self.last = max([self.last, *(each.staged.no for each in result.frames)])
         return result
 
-    def settle(self, result: Advanced, *wanted: int, **options: object) -> Advanced:
+    def settle(self, result: AdvanceResult, *wanted: int, **options: object) -> AdvanceResult:
         """Acknowledge every frame of a result; of the offers these are wanted."""
         acks = [
             Settlement(each.staged.no, each.staged.digest, (), wanted if each.staged.offers else ())
@@ -99,17 +107,17 @@ def read(each: StagedFrame) -> Frame:
     return decode_events_untrusted(each.cbor, AGREED)
 
 
-def sent(result: Advanced) -> list[Sequence[bytes]]:
+def sent(result: AdvanceResult) -> list[Sequence[bytes]]:
     """The events of every batch."""
     return [frame.events for each in result.frames if isinstance(frame := read(each), Batch)]
 
 
-def offered(result: Advanced) -> list[list[Named]]:
+def offered(result: AdvanceResult) -> list[list[OfferedEvent]]:
     return [list(unpack(frame.events)) for each in result.frames if isinstance(frame := read(each), Offer)]
 
 
-def named(*events: Event) -> list[Named]:
-    return sorted(Named(event.site, event.hlc, event.event_id[:16]) for event in events)
+def named(*events: Event) -> list[OfferedEvent]:
+    return sorted(OfferedEvent(event.site, event.hlc, event.event_id[:16]) for event in events)
 
 
 def receive(node: Node, peer: bytes, *contents: Frame) -> list[Ack]:
@@ -122,12 +130,12 @@ def receive(node: Node, peer: bytes, *contents: Frame) -> list[Ack]:
         numbered = type(content)(
             **{name: getattr(content, name) for name in content.__struct_fields__} | {"no": number}
         )
-        frames.append(Received(number, digest(encode_frame(numbered)), numbered))  # type: ignore[arg-type]
+        frames.append(ReceivedFrame(number, digest(encode_frame(numbered)), numbered))  # type: ignore[arg-type]
     result = inbox.receive(
         node.context,
         peer,
         PATH,
-        adopt=None if held else Adopt(epoch, 1),
+        adopt=None if held else AdoptEpoch(epoch, 1),
         epoch=epoch,
         frames=frames,
         scope=Scope(),
@@ -142,11 +150,11 @@ def batch(peer: bytes, *events: Event) -> Batch:
     return Batch(epoch=peer[:8], no=0, clock={}, events=[event.data for event in events])
 
 
-def offer(peer: bytes, *events: Named) -> Offer:
+def offer(peer: bytes, *events: OfferedEvent) -> Offer:
     return Offer(epoch=peer[:8], no=0, events=pack(events))
 
 
-def wanted(node: Node, *events: Named, peer: bytes = PEER) -> list[Named]:
+def wanted(node: Node, *events: OfferedEvent, peer: bytes = PEER) -> list[OfferedEvent]:
     """Those of an offer that the node wants."""
     (ack,) = receive(node, peer, offer(peer, *events))
     assert ack.wanted is not None
@@ -459,7 +467,7 @@ def test_the_stored_ack_repeats_what_was_wanted_byte_for_byte(nodes: list[Node])
         PATH,
         adopt=None,
         epoch=PEER[:8],
-        frames=[Received(1, digest(encode_frame(numbered)), numbered)],
+        frames=[ReceivedFrame(1, digest(encode_frame(numbered)), numbered)],
         scope=Scope(),
     )
     assert again is not None
@@ -633,7 +641,7 @@ def test_what_the_peer_rejects_of_its_answer_is_sent_again_in_the_next_cycle(nod
 # --- Watermarks.
 
 
-def marks(result: Advanced) -> set[bytes] | None:
+def marks(result: AdvanceResult) -> set[bytes] | None:
     return None if result.watermarks is None else {entry.site for entry in result.watermarks}
 
 
@@ -668,7 +676,7 @@ def test_watermarks_of_authors_whose_events_wait_are_not_told(nodes: list[Node])
 
 def test_a_stream_goes_over_to_offers_where_it_stands_and_back_to_what_was_not_offered(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
-    stream = Stream(node, Filter())
+    stream = Stream(node, PeerFilter())
     first, second, third = (author.write(row, "x") for row in "abc")
     receive(node, AUTHOR, batch(AUTHOR, first))
     plain = stream.advance()
@@ -680,7 +688,7 @@ def test_a_stream_goes_over_to_offers_where_it_stands_and_back_to_what_was_not_o
     result = stream.advance(linked=[AUTHOR])
     assert (sent(result), offered(result)) == ([[own.data]], [])
     stream.settle(result, linked=[AUTHOR])
-    stream.filtered = Filter()
+    stream.filtered = PeerFilter()
     receive(node, AUTHOR, batch(AUTHOR, third))
     assert sent(stream.advance()) == [[second.data, third.data]]
     assert node.query("SELECT offer_cursor FROM meshnode_outbound") == [(None,)]
@@ -692,7 +700,7 @@ def test_frames_in_flight_of_the_other_kind_settle_before_anything_is_staged(nod
     event = author.write("a", "x")
     receive(node, AUTHOR, batch(AUTHOR, event))
     result = stream.advance()
-    stream.filtered = Filter()
+    stream.filtered = PeerFilter()
     node.write("own", "x")
     assert stream.advance().frames == ()
     assert sent(stream.settle(result, 0)) != []

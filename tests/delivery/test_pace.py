@@ -7,7 +7,7 @@ from collections import deque
 import pytest
 
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
-from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, Pace
+from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, SendWindow
 
 JOB_MS = 2  # milliseconds that a transaction takes besides its events
 
@@ -16,7 +16,7 @@ class Peer:
     """A sender with an endless backlog and a receiver that takes so many events in a millisecond, in virtual time."""
 
     def __init__(self, rate: float, way_ms: int) -> None:
-        self.pace, self.rate, self.way_ms = Pace(), rate, way_ms
+        self.pace, self.rate, self.way_ms = SendWindow(), rate, way_ms
         self.now_ms = 0
         self.settled = self.no = self.in_flight = 0
         self.worked_ms = 0.0
@@ -104,12 +104,12 @@ def test_a_peer_that_stood_still_is_soon_as_fast_as_before() -> None:
 
 
 def test_before_anything_is_known_the_window_is_one_of_frames() -> None:
-    pace = Pace()
+    pace = SendWindow()
     assert (pace.events, pace.room) == (FIRST_EVENTS, WINDOW_FRAMES)
 
 
 def test_single_events_say_nothing_of_how_many_a_peer_could_take() -> None:
-    pace = Pace()
+    pace = SendWindow()
     for no in range(1, 100):
         pace.sent(no, 1, 10 * SAMPLE_MS * no)
         pace.settled(no, 10 * SAMPLE_MS * no + 2 * SAMPLE_MS, more=False)
@@ -117,7 +117,7 @@ def test_single_events_say_nothing_of_how_many_a_peer_could_take() -> None:
 
 
 def test_a_clock_that_steps_back_costs_a_sample_and_no_more() -> None:
-    pace = Pace()
+    pace = SendWindow()
     for no, now_ms in enumerate((5_000, 100, 300, 200), 1):
         pace.sent(no, FIRST_EVENTS, now_ms)
     for no, now_ms in enumerate((90, 4_000, 3_000, 50), 1):
@@ -127,7 +127,7 @@ def test_a_clock_that_steps_back_costs_a_sample_and_no_more() -> None:
 
 
 def test_frames_that_are_sent_again_or_discarded_are_counted_once() -> None:
-    pace = Pace()
+    pace = SendWindow()
     for no in (1, 2, 2, 1):
         pace.sent(no, 512, 0)
     pace.settled(1, 200, more=True)

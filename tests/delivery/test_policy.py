@@ -12,7 +12,7 @@ from support.pair import MESH_ID, NOTES, Node, Stopped, Wire, mesh, settle
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import backfill, outbox
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import NotFoundError
 from meshnode.features.retention.erasure import forget
@@ -32,7 +32,7 @@ from meshnode.wire.stream_state import PATH
 OTHER = ("main", "other")
 
 
-SENT = Filter(features=frozenset(FEATURES))  # as every job of these links has it
+SENT = PeerFilter(features=frozenset(FEATURES))  # as every job of these links has it
 
 
 @pytest.fixture

@@ -17,7 +17,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.record import Retirement
 from meshnode.model.scope import Scope
 from meshnode.store.log import history_requests, watermarks
-from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, HeardWatermarks
+from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, ReceivedWatermarks
 from meshnode.wire.frames import (
     FEATURES,
     WHAT_SITE,
@@ -31,7 +31,7 @@ from meshnode.wire.frames import (
     digest,
     encode_frame,
 )
-from meshnode.wire.stream_state import PATH, Adopt, Committed, Received, Told
+from meshnode.wire.stream_state import PATH, AdoptEpoch, CommitResult, PeerWatermark, ReceivedFrame
 
 RELAY, AUTHOR = site_key(2), site_key(3)
 EPOCH = b"relay-ep"
@@ -56,18 +56,18 @@ def hlc(node: Node, ms: int) -> Hlc:
     return Hlc(node.time.now_ms + ms, 0)
 
 
-def frame(no: int, *events: Event) -> Received:
+def frame(no: int, *events: Event) -> ReceivedFrame:
     content = Batch(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
-    return Received(no, digest(encode_frame(content)), content)
+    return ReceivedFrame(no, digest(encode_frame(content)), content)
 
 
 def receive(
     node: Node,
     *claims: WatermarkEntry,
-    frames: Iterable[Received] = (),
-    adopt: Adopt | None = None,
+    frames: Iterable[ReceivedFrame] = (),
+    adopt: AdoptEpoch | None = None,
     scope: Scope | None = None,
-) -> Committed:
+) -> CommitResult:
     committed = inbox.receive(
         node.context,
         RELAY.site,
@@ -164,7 +164,7 @@ def test_what_a_peer_gets_of_a_lost_history_while_it_answers_comes_back_too(tmp_
 def test_who_asks_for_its_own_history_claims_none_of_it_until_the_answer_or_the_retirement(tmp_path: Path) -> None:
     node, peer, liar = mesh(tmp_path, 3)
     written = node.write("a", "x")
-    session_setup.ask_own_history(node.context, liar.site, PATH)
+    session_setup.request_own_history(node.context, liar.site, PATH)
     wire = Wire(node, peer)
     wire.settle()
     assert node.rows() == peer.rows()
@@ -176,7 +176,7 @@ def test_who_asks_for_its_own_history_claims_none_of_it_until_the_answer_or_the_
 
 
 def test_it_is_durable_and_never_falls(node: Node) -> None:
-    assert receive(node, claim(node, 5), adopt=Adopt(EPOCH, 1)).claimed
+    assert receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
     node.crash()
     assert mark(node) == hlc(node, 5)
     assert not receive(node, claim(node, 4)).claimed
@@ -185,14 +185,14 @@ def test_it_is_durable_and_never_falls(node: Node) -> None:
 
 def test_events_of_the_relay_count_in_the_same_commit(node: Node, author: Node) -> None:
     events = [author.event("n", "x", hlc=hlc(node, ms)) for ms in (1, 2)]
-    receive(node, frames=[frame(1, events[0])], adopt=Adopt(EPOCH, 1))
+    receive(node, frames=[frame(1, events[0])], adopt=AdoptEpoch(EPOCH, 1))
     assert mark(node) is None  # a relay's events alone claim nothing
     receive(node, claim(node, 2), frames=[frame(2, events[1])])
     assert mark(node) == hlc(node, 2)
 
 
 def test_an_epoch_that_was_opened_in_the_middle_claims_nothing(node: Node) -> None:
-    assert not receive(node, claim(node, 5), adopt=Adopt(EPOCH, 7)).claimed
+    assert not receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 7)).claimed
     assert mark(node) is None
 
 
@@ -207,22 +207,22 @@ def test_an_epoch_that_was_opened_in_the_middle_claims_nothing(node: Node) -> No
 )
 def test_what_the_relay_was_asked_to_send_again_waits_for_the_answer(node: Node, request_: Request) -> None:
     ask(node, request_)
-    assert not receive(node, claim(node, 5), adopt=Adopt(EPOCH, 1)).claimed
+    assert not receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
     assert mark(node) is None
     answered = Answered(epoch=EPOCH, no=1, id=request_.id)
-    receive(node, claim(node, 5), frames=[Received(1, digest(encode_frame(answered)), answered)])
+    receive(node, claim(node, 5), frames=[ReceivedFrame(1, digest(encode_frame(answered)), answered)])
     assert mark(node) == hlc(node, 5)
 
 
 def test_a_request_for_something_else_stands_against_nothing(node: Node) -> None:
     ask(node, Request(id=b"r" * 8, what=WHAT_TABLE, schema="main", table="other"))
     ask(node, Request(id=b"s" * 8, what=WHAT_SITE, site=RELAY.site))
-    assert receive(node, claim(node, 5), adopt=Adopt(EPOCH, 1)).claimed
+    assert receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
 
 
 def test_it_stays_below_what_was_rejected_until_that_settled(node: Node, author: Node) -> None:
     far = author.event("n", "x", hlc=hlc(node, SKEW_MS + 1))
-    receive(node, claim(node, 5), frames=[frame(1, far)], adopt=Adopt(EPOCH, 1))
+    receive(node, claim(node, 5), frames=[frame(1, far)], adopt=AdoptEpoch(EPOCH, 1))
     assert mark(node) is None
     node.time.now_ms += 1
     receive(node, frames=[frame(2, far)])
@@ -231,7 +231,7 @@ def test_it_stays_below_what_was_rejected_until_that_settled(node: Node, author:
 
 def test_it_stops_for_what_is_held_and_goes_on_with_the_table(node: Node, author: Node) -> None:
     later = author.event("n", "x", table=("main", "later"), hlc=hlc(node, 1))
-    receive(node, claim(node, 5, table="later"), frames=[frame(1, later)], adopt=Adopt(EPOCH, 1))
+    receive(node, claim(node, 5, table="later"), frames=[frame(1, later)], adopt=AdoptEpoch(EPOCH, 1))
     assert mark(node, table="later") is None
     spec = TableSpec("main", "later", {"id": "TEXT"}, {"title": "TEXT"})
     node.context.transact(lambda tx: register(node.context, tx, spec))
@@ -240,14 +240,14 @@ def test_it_stops_for_what_is_held_and_goes_on_with_the_table(node: Node, author
 
 @pytest.mark.parametrize("table", ["nowhere", "meshnode_log"])
 def test_a_claim_opens_no_group_of_an_unknown_table(node: Node, table: str) -> None:
-    receive(node, claim(node, 5, table=table), adopt=Adopt(EPOCH, 1))
+    receive(node, claim(node, 5, table=table), adopt=AdoptEpoch(EPOCH, 1))
     assert node.query("SELECT count(*) FROM meshnode_watermarks") == [(0,)]
     assert node.query("SELECT count(*) FROM meshnode_tables WHERE name = ?", table) == [(0,)]
 
 
 def test_neither_strangers_nor_this_node_nor_what_is_out_of_scope(node: Node) -> None:
     stranger = claim(node, 5, site=site_key(9).site)
-    receive(node, stranger, claim(node, 5, site=node.site), adopt=Adopt(EPOCH, 1))
+    receive(node, stranger, claim(node, 5, site=node.site), adopt=AdoptEpoch(EPOCH, 1))
     receive(node, claim(node, 5), scope=Scope(("!main.notes",)))
     assert node.query("SELECT count(*) FROM meshnode_watermarks") == [(0,)]
 
@@ -257,7 +257,7 @@ def message(node: Node, no: int, *entries: WatermarkEntry, epoch: bytes = EPOCH)
 
 
 def test_a_claim_waits_for_the_frames_before_it(node: Node) -> None:
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     heard.take_untrusted(message(node, 3, claim(node, 5)), node.time.now_ms)
     assert heard.due(EPOCH, 3) == ()
     assert heard.due(b"another!", 9) == ()
@@ -268,7 +268,7 @@ def test_a_claim_waits_for_the_frames_before_it(node: Node) -> None:
 
 
 def test_claims_that_wait_are_merged_under_the_latest_frame(node: Node) -> None:
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     now_ms = node.time.now_ms
     heard.take_untrusted(message(node, 3, claim(node, 5), claim(node, 9, site=RELAY.site)), now_ms)
     heard.take_untrusted(message(node, 6, claim(node, 7)), now_ms)
@@ -278,20 +278,20 @@ def test_claims_that_wait_are_merged_under_the_latest_frame(node: Node) -> None:
 
 
 def test_what_is_beyond_the_skew_bound_never_counts(node: Node) -> None:
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     far, near = claim(node, SKEW_MS + 1), claim(node, 5)
     assert heard.take_untrusted(message(node, 0, far, near), node.time.now_ms) == 1
     assert heard.due(EPOCH, 1) == (near,)
     heard.again()
     assert heard.due(EPOCH, 1) == (near,)
-    assert heard.entries == {near[:3]: Told(hlc(node, 5), node.time.now_ms)}
+    assert heard.entries == {near[:3]: PeerWatermark(hlc(node, 5), node.time.now_ms)}
 
 
 def test_a_claim_to_hold_later_events_of_ours_is_a_hint_that_they_were_lost_here(node: Node) -> None:
     """It comes with no hello where the peer got them while it was linked; what is known here it only repeats."""
     written = node.write("n", "x")
     known = WatermarkEntry(node.site, "main", "notes", *written.hlc)
-    assert receive(node, known, adopt=Adopt(EPOCH, 1)).own_ahead is None
+    assert receive(node, known, adopt=AdoptEpoch(EPOCH, 1)).own_ahead is None
     later = receive(node, known, claim(node, 5, site=node.site))
     assert (later.own_ahead, later.claimed) == (hlc(node, 5), False)
     assert mark(node, node.site) == written.hlc
@@ -299,7 +299,7 @@ def test_a_claim_to_hold_later_events_of_ours_is_a_hint_that_they_were_lost_here
 
 def test_what_was_beyond_the_skew_bound_counts_once_time_has_come_near(node: Node) -> None:
     """Its peer does not tell it again: a clock set wrong for a while would stall the group while the link lasts."""
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     now_ms = node.time.now_ms
     heard.take_untrusted(message(node, 0, claim(node, SKEW_MS + 5)), now_ms)
     heard.time_passed(now_ms + 4)
@@ -311,7 +311,7 @@ def test_what_was_beyond_the_skew_bound_counts_once_time_has_come_near(node: Nod
 
 
 def test_many_claims_are_taken_in_parts(node: Node) -> None:
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     claims = [claim(node, 1, table=f"t{number}") for number in range(ENTRIES_PER_MESSAGE + 1)]
     heard.take_untrusted(message(node, 0, *claims), node.time.now_ms)
     parts = [heard.due(EPOCH, 1) for _ in range(3)]

@@ -12,13 +12,13 @@ from support.pair import Node, mesh
 from support.records import site_key
 
 from meshnode.engine.delivery import outbox
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.features.retention.erasure import forget
 from meshnode.store.delivery import offers
 from meshnode.wire.frame_decoder import decode_events_untrusted
 from meshnode.wire.frames import FEATURE_DEFLATE, FEATURE_OFFER, Batch
-from meshnode.wire.stream_state import PATH, Advanced
+from meshnode.wire.stream_state import PATH, AdvanceResult
 
 FEATURES = frozenset({FEATURE_DEFLATE, FEATURE_OFFER})
 ONE, OTHER = site_key(2).site, site_key(3).site
@@ -29,7 +29,7 @@ def node(tmp_path: Path) -> Node:
     return mesh(tmp_path, 3)[0]
 
 
-def staged(node: Node, peer: bytes) -> Advanced:
+def staged(node: Node, peer: bytes) -> AdvanceResult:
     """All that a new stream to a peer begins with."""
     opened = outbox.open_epoch(node.context, peer, PATH, expected=None, at=outbox.GENESIS)
     assert opened is not None
@@ -43,14 +43,14 @@ def staged(node: Node, peer: bytes) -> Advanced:
         room=8,
         retry=False,
         watermarks=False,
-        offered=Filter(features=FEATURES),
+        offered=PeerFilter(features=FEATURES),
         linked=frozenset(),
     )
     assert result is not None
     return result
 
 
-def events(result: Advanced) -> list[Sequence[bytes]]:
+def events(result: AdvanceResult) -> list[Sequence[bytes]]:
     frames = [decode_events_untrusted(each.cbor, FEATURES) for each in result.frames]
     return [frame.events for frame in frames if isinstance(frame, Batch)]
 

@@ -13,7 +13,7 @@ from meshnode.errors import CloseCode
 from meshnode.limits import IDLE_WATERMARKS_MS, LINKED_SITES, LINKS_MS, OFFER_WAIT_MS, QUIET_WATERMARKS_MS
 from meshnode.model.hlc import Hlc
 from meshnode.sync.effects import Advance, Close, Effect, PeerHello, RolledBack, SendControl
-from meshnode.sync.handshake import Greeting
+from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.offer_delay import EVERYTHING
 from meshnode.sync.session import Session
 from meshnode.wire.frame_decoder import decode_control_untrusted
@@ -31,12 +31,12 @@ from meshnode.wire.frames import (
     digest,
     encode_frame,
 )
-from meshnode.wire.stream_state import Advanced, LinkState, OutboundStream, Settlement, Staged, StagedFrame
+from meshnode.wire.stream_state import AdvanceResult, LinkState, OutboundStream, Settlement, Staged, StagedFrame
 
 NOW = 1_800_000_000_000
 OWN, PEER, THIRD, FOURTH = b"o" * 16, b"p" * 16, b"t" * 16, b"u" * 16
 EPOCH = b"epoch--1"
-GREETING = Greeting(site=OWN, name="own", software="test", boot=bytes(8), features=FEATURES)
+GREETING = HelloInfo(site=OWN, name="own", software="test", boot=bytes(8), features=FEATURES)
 AGREED = frozenset(FEATURES)
 HELLO = Hello(
     site=PEER,
@@ -84,17 +84,17 @@ def advances(effects: list[Effect]) -> bool:
     return any(isinstance(each, Advance) for each in effects)
 
 
-def rested(result: Advanced | None = None, **changes: Any) -> Session:
+def rested(result: AdvanceResult | None = None, **changes: Any) -> Session:
     """A session whose peer said hello; its stream goes on in the same epoch, and the first look is done."""
     session = Session(replace(GREETING, **changes), PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     session.control_untrusted(wire(HELLO), NOW)
-    session.advanced(result or Advanced(0, (), False, (), seen_to=5), NOW)
+    session.advanced(result or AdvanceResult(0, (), False, (), seen_to=5), NOW)
     return session
 
 
 def in_flight(each: Staged, data: bytes) -> Session:
-    return rested(Advanced(0, (StagedFrame(each, data),), False, (), seen_to=5))
+    return rested(AdvanceResult(0, (StagedFrame(each, data),), False, (), seen_to=5))
 
 
 # --- Links.
@@ -146,35 +146,35 @@ def test_where_the_feature_is_not_agreed_nothing_of_it_is_said_or_understood() -
 
 
 def test_what_waits_is_due_when_its_time_is_over_and_what_came_late_in_it_waits_on() -> None:
-    session = rested(Advanced(0, (), False, (), seen_to=5, waiting=True))
+    session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     half, due = NOW + OFFER_WAIT_MS // 2, NOW + OFFER_WAIT_MS
     for at, seen_to in ((half, 7), (half + 1, 9)):
         assert advance(session.log_grew(at)).offer_to == 0
-        session.advanced(Advanced(0, (), False, (), seen_to=seen_to, waiting=True), at)
+        session.advanced(AdvanceResult(0, (), False, (), seen_to=seen_to, waiting=True), at)
     assert advance(session.timer(due)).offer_to == 7
-    session.advanced(Advanced(0, (), False, (), seen_to=9, waiting=True), due)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=9, waiting=True), due)
     assert advance(session.timer(due + OFFER_WAIT_MS)).offer_to == 9
 
 
 def test_of_two_neighbours_one_offers_first_and_the_other_waits_until_it_must_have_done_so() -> None:
-    second = rested(Advanced(0, (), False, (), seen_to=5, waiting=True), site=b"z" * 16)
+    second = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), site=b"z" * 16)
     for times in (1, 2, 3):  # cycles
         assert advance(second.timer(NOW + times * OFFER_WAIT_MS)).offer_to == 0
-        second.advanced(Advanced(0, (), False, (), seen_to=5, waiting=True), NOW + times * OFFER_WAIT_MS)
+        second.advanced(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), NOW + times * OFFER_WAIT_MS)
     assert advance(second.timer(NOW + 4 * OFFER_WAIT_MS)).offer_to == 5
 
 
 def test_nothing_is_due_any_more_once_nothing_waits() -> None:
-    session = rested(Advanced(0, (), False, (), seen_to=5, waiting=True))
+    session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     session.log_grew(NOW)
-    session.advanced(Advanced(0, (), False, (), seen_to=9), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=9), NOW)
     assert advance(session.timer(NOW + OFFER_WAIT_MS)).offer_to == 0  # a cycle
 
 
 def test_a_job_that_did_not_look_changes_nothing_about_what_waits() -> None:
-    session = rested(Advanced(0, (), False, (), seen_to=5, waiting=True))
+    session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     session.log_grew(NOW)
-    session.advanced(Advanced(0, (), False, ()), NOW)
+    session.advanced(AdvanceResult(0, (), False, ()), NOW)
     assert advance(session.timer(NOW + OFFER_WAIT_MS)).offer_to == 5
 
 
@@ -183,18 +183,18 @@ def test_whom_the_peer_is_linked_to_goes_into_every_job_and_a_lost_link_starts_o
     assert session.peer_links is None
     job = advance(session.control_untrusted(wire(Links((THIRD, FOURTH))), NOW))
     assert job.linked == {THIRD, FOURTH}
-    session.advanced(Advanced(0, (), False, (), seen_to=5), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
     assert advance(session.control_untrusted(wire(Links((FOURTH,))), NOW)).linked == {FOURTH}
-    session.advanced(Advanced(0, (), False, (), seen_to=5), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
     assert not advances(session.control_untrusted(wire(Links((THIRD, FOURTH))), NOW))
     assert session.peer_links == {THIRD, FOURTH}
 
 
 def test_somebody_who_waits_makes_everything_due_at_once() -> None:
-    session = rested(Advanced(0, (), False, (), seen_to=5, waiting=True))
+    session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     assert advance(session.hurry(NOW)).offer_to == EVERYTHING
-    assert advance(session.advanced(Advanced(0, (), True, (), seen_to=7), NOW)).offer_to == EVERYTHING
-    session.advanced(Advanced(0, (), False, (), seen_to=7), NOW)
+    assert advance(session.advanced(AdvanceResult(0, (), True, (), seen_to=7), NOW)).offer_to == EVERYTHING
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=7), NOW)
     assert advance(session.log_grew(NOW)).offer_to == 7, "what comes later is gathered again"
 
 
@@ -232,7 +232,7 @@ def test_watermarks_that_wait_for_an_ack_are_asked_for_again_with_it() -> None:
     session = in_flight(AN_OFFER, OFFERED)
     at = NOW + 1_000
     assert advance(session.log_grew(at)).watermarks
-    session.advanced(Advanced(0, (), False, None, seen_to=5), at)
+    session.advanced(AdvanceResult(0, (), False, None, seen_to=5), at)
     assert session.next_timer() is not None
     assert not advances(session.timer(at + 1))
     assert advance(session.control_untrusted(ack(AN_OFFER), at + 1)).watermarks
@@ -248,19 +248,19 @@ def told_of(effects: list[Effect]) -> set[bytes]:
 
 def told_when_it_grew(session: Session, at: int) -> set[bytes]:
     assert advance(session.log_grew(at)).watermarks
-    return told_of(session.advanced(Advanced(0, (), False, entries(at), seen_to=5), at))
+    return told_of(session.advanced(AdvanceResult(0, (), False, entries(at), seen_to=5), at))
 
 
 def told_by_timer(session: Session, at: int, marks: int) -> set[bytes]:
     assert session.next_timer() == at
     assert advance(session.timer(at)).watermarks
-    return told_of(session.advanced(Advanced(0, (), False, entries(marks), seen_to=5), at))
+    return told_of(session.advanced(AdvanceResult(0, (), False, entries(marks), seen_to=5), at))
 
 
 def test_watermarks_of_sites_that_the_peer_hears_itself_are_told_when_nothing_is_written_any_more() -> None:
     session = rested()
     session.control_untrusted(wire(Links((THIRD,))), NOW)
-    session.advanced(Advanced(0, (), False, (), seen_to=5), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
     assert told_when_it_grew(session, NOW + 1_000) == {FOURTH}
     assert told_when_it_grew(session, NOW + 2_000) == {FOURTH}
     assert told_by_timer(session, NOW + 2_000 + IDLE_WATERMARKS_MS, NOW + 2_000) == {OWN, PEER, THIRD}
@@ -269,13 +269,13 @@ def test_watermarks_of_sites_that_the_peer_hears_itself_are_told_when_nothing_is
 def test_they_are_told_in_the_end_however_much_is_written() -> None:
     session = rested()
     session.control_untrusted(wire(Links((THIRD,))), NOW)
-    session.advanced(Advanced(0, (), False, (), seen_to=5), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
     for at in range(NOW + 1_000, NOW + 1_000 + QUIET_WATERMARKS_MS, 1_000):
         assert told_when_it_grew(session, at) == {FOURTH}
     last = NOW + 1_000 + QUIET_WATERMARKS_MS
     assert told_when_it_grew(session, last) == {OWN, PEER, THIRD, FOURTH}
     session.control_untrusted(wire(Links(())), last)
-    session.advanced(Advanced(0, (), False, (), seen_to=5), last)
+    session.advanced(AdvanceResult(0, (), False, (), seen_to=5), last)
     assert told_when_it_grew(session, last + 1_000) == {THIRD, FOURTH}, "the peer lost its link to the third"
 
 
@@ -286,7 +286,7 @@ def test_what_is_told_rarely_is_told_without_further_news() -> None:
     for _ in range(20):
         at += 30_000
         job = advance(session.timer(at))
-        if Watermarks in map(type, controls(session.advanced(Advanced(0, (), False, (entry,), seen_to=5), at))):
+        if Watermarks in map(type, controls(session.advanced(AdvanceResult(0, (), False, (entry,), seen_to=5), at))):
             assert job.watermarks
             return
     raise AssertionError("it is never told")

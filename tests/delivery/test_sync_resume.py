@@ -7,7 +7,7 @@ import pytest
 from meshnode.limits import GENESIS_REWIND_MS
 from meshnode.sync.resume import rewind_wait_ms, same_stream
 from meshnode.wire.frames import Inbound
-from meshnode.wire.stream_state import Replaced, Staged
+from meshnode.wire.stream_state import ReplacedEpoch, Staged
 
 EPOCH, OTHER = b"e" * 8, b"o" * 8
 SETTLED, ONE, TWO = b"s" * 32, b"1" * 32, b"2" * 32
@@ -42,7 +42,7 @@ def test_an_epoch_of_which_nothing_is_settled_goes_on_with_nothing_received() ->
 
 
 def test_an_epoch_begun_at_the_settled_cursor_goes_on_wherever_the_one_before_stood() -> None:
-    replaces = (Replaced(OTHER, 4, SETTLED), Replaced(OTHER, 5, ONE))
+    replaces = (ReplacedEpoch(OTHER, 4, SETTLED), ReplacedEpoch(OTHER, 5, ONE))
     for inbound, resumes in (
         (Inbound(OTHER, 5, SETTLED), True),  # what was settled
         (Inbound(OTHER, 6, ONE), True),  # a frame that was discarded meanwhile, whose ack was lost

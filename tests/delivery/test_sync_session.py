@@ -41,7 +41,7 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.handshake import Greeting
+from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import (
@@ -63,23 +63,23 @@ from meshnode.wire.frames import (
     encode_frame,
 )
 from meshnode.wire.stream_state import (
-    Adopt,
-    Advanced,
-    Committed,
+    AdoptEpoch,
+    AdvanceResult,
+    CommitResult,
     InboundStream,
     LinkState,
     OutboundStream,
+    PeerWatermark,
     Settlement,
     Staged,
     StagedFrame,
     StoredAck,
-    Told,
 )
 
 NOW = 1_800_000_000_000
 OWN, PEER, THIRD = b"o" * 16, b"p" * 16, b"t" * 16
 EPOCH, NEXT_EPOCH, PEER_EPOCH = b"epoch--1", b"epoch--2", b"peer-epo"
-GREETING = Greeting(site=OWN, name="own", software="test", boot=bytes(8))
+GREETING = HelloInfo(site=OWN, name="own", software="test", boot=bytes(8))
 
 HELLO = Hello(
     site=PEER,
@@ -162,7 +162,7 @@ def resumed(*frames: StagedFrame) -> Session:
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
     if frames:
         session.resent(frames, NOW)
-    session.advanced(Advanced(0, (), False, ()), NOW)
+    session.advanced(AdvanceResult(0, (), False, ()), NOW)
     return session
 
 
@@ -296,7 +296,7 @@ def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
     effects = session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
     assert sent_events(effects) == [Open(epoch=EPOCH, next=1)]
     assert only(Advance, effects).room == WINDOW_FRAMES
-    effects = session.advanced(Advanced(0, (staged(1), staged(2)), True), NOW)
+    effects = session.advanced(AdvanceResult(0, (staged(1), staged(2)), True), NOW)
     assert [each.no for each in sent_events(effects)] == [1, 2]  # type: ignore[union-attr]
     assert only(Advance, effects).room == WINDOW_FRAMES - 2
 
@@ -366,7 +366,7 @@ def test_a_nak_for_what_was_settled_goes_back_to_genesis_and_for_what_is_unknown
     for expected, at in ((1, "genesis"), (0, "genesis"), (3, "settled"), (2, None)):
         session = resumed(first, second)
         session.control_untrusted(ack(first), NOW)
-        session.advanced(Advanced(1, (), False), NOW)
+        session.advanced(AdvanceResult(1, (), False), NOW)
         found = jobs(session.control_untrusted(wire(Nak(epoch=EPOCH, expected=expected, reason="gap")), NOW))
         assert found == ([Resend(EPOCH, 2)] if at is None else [NewEpoch(EPOCH, at)])  # type: ignore[arg-type]
 
@@ -378,7 +378,7 @@ def test_naks_force_one_epoch_a_second_while_nothing_settles(expected: int) -> N
     nak = wire(Nak(epoch=EPOCH, expected=expected, reason="never"))
     assert isinstance(jobs(session.control_untrusted(nak, NOW))[0], NewEpoch)
     session.epoch_opened(OutboundStream(NEXT_EPOCH, 0, b"", (), 0), NOW)
-    session.advanced(Advanced(0, (staged(1, NEXT_EPOCH),), False), NOW)
+    session.advanced(AdvanceResult(0, (staged(1, NEXT_EPOCH),), False), NOW)
     nak = wire(Nak(epoch=NEXT_EPOCH, expected=expected, reason="never"))
     assert jobs(session.control_untrusted(nak, NOW + 1)) == []
     assert jobs(session.timer(NOW + 999)) == []
@@ -416,7 +416,7 @@ def test_acks_that_come_while_a_job_runs_are_settled_together() -> None:
     session = resumed(*frames)
     assert len(jobs(session.control_untrusted(ack(frames[0]), NOW))) == 1
     assert jobs(session.control_untrusted(ack(frames[1]) + ack(frames[2]), NOW)) == []
-    assert [each.no for each in only(Advance, session.advanced(Advanced(1, (), False), NOW)).settled] == [2, 3]
+    assert [each.no for each in only(Advance, session.advanced(AdvanceResult(1, (), False), NOW)).settled] == [2, 3]
 
 
 def test_a_new_filter_discards_what_is_staged() -> None:
@@ -425,7 +425,7 @@ def test_a_new_filter_discards_what_is_staged() -> None:
     assert only(NewEpoch, session.resent(None, NOW)) == NewEpoch(EPOCH, "settled")
     effects = session.epoch_opened(OutboundStream(NEXT_EPOCH, 0, b"", (), 0), NOW)
     assert sent_events(effects) == [Open(epoch=NEXT_EPOCH, next=1)]
-    session.advanced(Advanced(0, (), False), NOW)
+    session.advanced(AdvanceResult(0, (), False), NOW)
     assert session.control_untrusted(ack(staged(1)), NOW) == []  # a late ack of the epoch before
 
 
@@ -461,7 +461,7 @@ def test_publishing_that_stops_in_mid_stream_goes_on_in_the_same_epoch() -> None
     session.publish(False, NOW)
     job = only(Advance, session.control_untrusted(ack(first), NOW))
     assert job.room == 0
-    session.advanced(Advanced(1, (), True), NOW)
+    session.advanced(AdvanceResult(1, (), True), NOW)
     assert jobs(session.log_grew(NOW)) == []
     assert only(Resend, session.publish(True, NOW)) == Resend(EPOCH, 2)
 
@@ -472,7 +472,7 @@ def test_a_stream_of_ours_that_cannot_be_read_stops_and_the_peers_goes_on() -> N
     assert only(Notice, effects) == Notice("unreadable-state", "cursor unreadable")
     assert jobs(session.control_untrusted(hello(), NOW)) == []
     effects = session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
-    assert only(Commit, effects).adopt == Adopt(PEER_EPOCH, 1)
+    assert only(Commit, effects).adopt == AdoptEpoch(PEER_EPOCH, 1)
 
 
 def test_a_cycle_comes_every_thirty_seconds_and_offers_again_what_was_rejected() -> None:
@@ -487,12 +487,12 @@ def test_something_new_starts_a_cycle_that_begins_with_what_was_rejected() -> No
     frames = [staged(1)]
     session = resumed(*frames)
     session.control_untrusted(ack(frames[0], rejected=(0,)), NOW)
-    session.advanced(Advanced(1, (), False), NOW)
+    session.advanced(AdvanceResult(1, (), False), NOW)
     assert only(Advance, session.log_grew(NOW)).retry
     # Rejected again: the next time it waits.
-    session.advanced(Advanced(1, (staged(2),), False), NOW)
+    session.advanced(AdvanceResult(1, (staged(2),), False), NOW)
     session.control_untrusted(ack(staged(2), rejected=(0,)), NOW)
-    session.advanced(Advanced(2, (), False), NOW)
+    session.advanced(AdvanceResult(2, (), False), NOW)
     assert not only(Advance, session.log_grew(NOW + 1)).retry
 
 
@@ -519,7 +519,7 @@ def test_requests_go_out_once_a_link_and_the_peers_are_answered_one_after_the_ot
     session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
     theirs = [Request(id=bytes([no]) * 8, what="table", schema="*", table="*") for no in range(2)]
     session.control_untrusted(b"".join(map(wire, theirs)), NOW)
-    assert only(Answer, session.advanced(Advanced(0, (), False), NOW)).request == theirs[0]
+    assert only(Answer, session.advanced(AdvanceResult(0, (), False), NOW)).request == theirs[0]
     assert only(Answer, session.answer_stored(True, NOW)).request == theirs[1]
     effects = session.answer_stored(False, NOW)
     assert only(Notice, effects).kind == "request-limit"
@@ -537,10 +537,10 @@ def test_watermarks_are_told_once_they_changed_and_everything_is_staged() -> Non
     entry = WatermarkEntry(OWN, "main", "notes", NOW, 1)
     job = only(Advance, session.log_grew(NOW + 1_000))
     assert job.watermarks
-    told = controls(session.advanced(Advanced(4, (), False, (entry,)), NOW + 1_000))
+    told = controls(session.advanced(AdvanceResult(4, (), False, (entry,)), NOW + 1_000))
     assert told == [Watermarks(after=After(EPOCH, 0), entries=(entry,))]
     session.log_grew(NOW + 2_000)
-    assert controls(session.advanced(Advanced(4, (), False, (entry,)), NOW + 2_000)) == []
+    assert controls(session.advanced(AdvanceResult(4, (), False, (entry,)), NOW + 2_000)) == []
 
 
 def test_watermarks_of_the_peer_are_kept_as_evidence() -> None:
@@ -548,24 +548,24 @@ def test_watermarks_of_the_peer_are_kept_as_evidence() -> None:
     good = WatermarkEntry(PEER, "main", "notes", NOW, 1)
     bad = WatermarkEntry(PEER, "main", "other", NOW + SKEW_MS + 2, 1)
     effects = session.control_untrusted(wire(Watermarks(after=After(PEER_EPOCH, 0), entries=(good, bad))), NOW)
-    assert session.peer_watermarks == {(PEER, "main", "notes"): Told(Hlc(NOW, 1), NOW)}
+    assert session.peer_watermarks == {(PEER, "main", "notes"): PeerWatermark(Hlc(NOW, 1), NOW)}
     assert only(Notice, effects).kind == "skew"
     older = WatermarkEntry(PEER, "main", "notes", NOW - 1, 0)
     session.control_untrusted(wire(Watermarks(after=After(PEER_EPOCH, 0), entries=(older,))), NOW + 1)
-    assert session.peer_watermarks == {(PEER, "main", "notes"): Told(Hlc(NOW, 1), NOW)}
+    assert session.peer_watermarks == {(PEER, "main", "notes"): PeerWatermark(Hlc(NOW, 1), NOW)}
 
 
 def test_a_watermark_told_while_our_clock_was_behind_counts_once_it_is_right() -> None:
     session = resumed()
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)), NOW)
-    session.committed(Committed(PEER_EPOCH, 1, ()), NOW)
+    session.committed(CommitResult(PEER_EPOCH, 1, ()), NOW)
     ahead = WatermarkEntry(THIRD, "main", "notes", NOW + SKEW_MS + 5, 0)
     told = session.control_untrusted(wire(Watermarks(after=After(PEER_EPOCH, 0), entries=(ahead,))), NOW)
     assert jobs(told) + jobs(session.timer(NOW + 4)) == []
     effects = session.timer(NOW + 5)
     assert only(PeerWatermarks, effects).entries == 1
     assert only(Commit, effects).claims == (ahead,)
-    assert session.peer_watermarks == {(THIRD, "main", "notes"): Told(Hlc(NOW + SKEW_MS + 5, 0), NOW + 5)}
+    assert session.peer_watermarks == {(THIRD, "main", "notes"): PeerWatermark(Hlc(NOW + SKEW_MS + 5, 0), NOW + 5)}
 
 
 def test_nothing_goes_to_a_peer_that_said_bye() -> None:
@@ -577,7 +577,7 @@ def test_nothing_goes_to_a_peer_that_said_bye() -> None:
 
 def test_goodbye_says_why() -> None:
     session = resumed()
-    effects = session.goodbye(CloseCode.SHUTTING_DOWN, "off")
+    effects = session.send_bye(CloseCode.SHUTTING_DOWN, "off")
     assert controls(effects) == [Bye(code=10, reason="off")]
     assert closes(effects) == CloseCode.SHUTTING_DOWN
 
@@ -593,15 +593,15 @@ def stored(no: int, epoch: bytes = PEER_EPOCH) -> StoredAck:
     return StoredAck(no, digest(batch(no, epoch)[4:]), b"\xa1" + bytes([no]))
 
 
-def committed(*nos: int) -> Committed:
-    return Committed(PEER_EPOCH, nos[-1] + 1 if nos else 1, tuple(stored(no) for no in nos))
+def committed(*nos: int) -> CommitResult:
+    return CommitResult(PEER_EPOCH, nos[-1] + 1 if nos else 1, tuple(stored(no) for no in nos))
 
 
 def test_frames_are_committed_in_order_and_acknowledged_only_then() -> None:
     session = receiving()
     effects = session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
     job = only(Commit, effects)
-    assert job.adopt == Adopt(PEER_EPOCH, 1)
+    assert job.adopt == AdoptEpoch(PEER_EPOCH, 1)
     assert [each.no for each in job.frames] == [1]
     assert not any(isinstance(each, SendControl) for each in effects)
     assert session.events_untrusted(batch(2) + batch(3), NOW) == []
@@ -647,12 +647,12 @@ def test_what_is_not_on_disk_is_counted_and_a_session_that_ended_keeps_none_of_i
     session.events_untrusted(wire(Open(epoch=NEXT_EPOCH, next=1)), NOW)
     assert session.uncommitted_bytes == 0
     session.events_untrusted(batch(1, NEXT_EPOCH), NOW)
-    session.goodbye(CloseCode.DONE, "")
+    session.send_bye(CloseCode.DONE, "")
     assert session.uncommitted_bytes == 0
     early = Session(GREETING, PEER)
     early.start(LinkState(None, None), NOW)
     early.events_untrusted(frames[0], NOW)
-    early.goodbye(CloseCode.DONE, "")
+    early.send_bye(CloseCode.DONE, "")
     assert early.uncommitted_bytes == 0
 
 
@@ -718,7 +718,7 @@ def test_another_epoch_replaces_what_was_queued_of_the_one_before() -> None:
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
     session.events_untrusted(batch(2) + wire(Open(epoch=NEXT_EPOCH, next=1)) + batch(1, NEXT_EPOCH), NOW)
     job = only(Commit, session.committed(committed(1), NOW))
-    assert job.adopt == Adopt(NEXT_EPOCH, 1)
+    assert job.adopt == AdoptEpoch(NEXT_EPOCH, 1)
     assert [each.content.epoch for each in job.frames] == [NEXT_EPOCH]
 
 
@@ -749,7 +749,7 @@ def test_nothing_is_waited_for_while_a_job_runs_or_nothing_may_go_out() -> None:
     session = resumed()
     session.log_grew(NOW)
     assert session.next_timer() is None
-    session.advanced(Advanced(0, (), False, ()), NOW)
+    session.advanced(AdvanceResult(0, (), False, ()), NOW)
     assert session.next_timer() == NOW + 1_000  # the watermarks
     session.publish(False, NOW)
     session.log_grew(NOW)
@@ -759,7 +759,7 @@ def test_nothing_is_waited_for_while_a_job_runs_or_nothing_may_go_out() -> None:
 def test_what_the_peer_brought_is_looked_at_again_a_little_later() -> None:
     session = receiving()
     session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
-    session.advanced(Advanced(0, (), False, ()), NOW)
+    session.advanced(AdvanceResult(0, (), False, ()), NOW)
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
     brought = replace(committed(1), added=True)
     assert jobs(session.committed(brought, NOW)) == []
@@ -777,7 +777,7 @@ def live_session(*frames: StagedFrame) -> Session:
     session.control_untrusted(hello(inbound=Inbound(EPOCH, 1, b""), features=("live",)), NOW)
     if frames:
         session.resent(frames, NOW)
-    session.advanced(Advanced(0, (), False, (), 7), NOW)
+    session.advanced(AdvanceResult(0, (), False, (), 7), NOW)
     return session
 
 
@@ -787,7 +787,7 @@ def test_a_full_window_leaves_room_for_what_goes_ahead_of_it() -> None:
     job = only(Advance, session.log_grew(NOW))
     assert (job.room, job.live_room, job.live_after) == (0, LIVE_FRAMES, 7)
     ahead = [replace(each, staged=replace(each.staged, live=True)) for each in map(staged, (7, 8))]
-    assert len(sent_events(session.advanced(Advanced(0, tuple(ahead), True, None, 9), NOW))) == LIVE_FRAMES
+    assert len(sent_events(session.advanced(AdvanceResult(0, tuple(ahead), True, None, 9), NOW))) == LIVE_FRAMES
     assert jobs(session.log_grew(NOW)) == [], "the window is full"
     job = only(Advance, session.control_untrusted(ack(frames[0]), NOW))
     assert (job.room, job.live_room, job.live_after) == (1, 0, 9), "neither takes the other's part of the window"
@@ -798,7 +798,7 @@ def test_what_went_ahead_and_was_rejected_is_not_offered_again_by_a_cycle() -> N
     ahead = replace(first, staged=replace(first.staged, live=True))
     session = live_session(ahead)
     session.control_untrusted(ack(ahead, rejected=(0,)), NOW)
-    session.advanced(Advanced(1, (), False), NOW)
+    session.advanced(AdvanceResult(1, (), False), NOW)
     assert not only(Advance, session.log_grew(NOW)).retry
 
 
@@ -811,7 +811,7 @@ def test_a_new_epoch_looks_for_what_goes_ahead_from_the_beginning() -> None:
 
 def test_labels_are_cut_to_what_a_frame_may_carry() -> None:
     session = resumed()
-    (bye,) = controls(session.goodbye(CloseCode.DONE, "ü" * 100))
+    (bye,) = controls(session.send_bye(CloseCode.DONE, "ü" * 100))
     assert isinstance(bye, Bye)
     assert bye.reason == "ü" * 64
 

@@ -9,7 +9,7 @@ from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import CorruptStateError
@@ -18,7 +18,7 @@ from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.delivery.backfills import Wanted
+from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.sync.effects import NewEpoch
 from meshnode.wire.stream_state import PATH
 
@@ -34,7 +34,7 @@ def pair(tmp_path: Path) -> tuple[Node, Node]:
 
 def state(node: Node, peer: Node, scope: Scope | None = None) -> SyncState:
     with node.context.transaction() as tx:
-        return sync_state(tx, peer.site, PATH, Filter(scope or Scope()), node.time.now_ms)
+        return sync_state(tx, peer.site, PATH, PeerFilter(scope or Scope()), node.time.now_ms)
 
 
 def until_staged(wire: Wire, frames: int) -> None:
@@ -108,7 +108,7 @@ def test_requests_reoffers_and_backfills_are_shown(pair: tuple[Node, Node]) -> N
         end.wire.cut()
     left.classify(TableClass.SHARED)
     right.classify(TableClass.SHARED)
-    assert list(state(left, right).backfills) == [Wanted(*NOTES, covering=True)]
+    assert list(state(left, right).backfills) == [BackfillSelector(*NOTES, covering=True)]
     (asked,) = state(right, left).asked
     assert (asked.what, asked.schema, asked.table, asked.covering) == ("table", *NOTES, True)
     with left.context.transaction() as tx:

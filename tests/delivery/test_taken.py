@@ -9,8 +9,19 @@ from support.pair import Node, Wire, mesh
 
 from meshnode.engine.delivery import outbox
 from meshnode.engine.delivery.session_setup import open_link
-from meshnode.limits import TAKEN_RANGES
-from meshnode.model.ack_ranges import AGAIN, LIVE, MERGED, ORDERED, SENT, Taken, first_taken, pruned, taken_by, was_sent
+from meshnode.limits import ACK_RANGES
+from meshnode.model.ack_ranges import (
+    LIVE,
+    MERGED,
+    ORDERED,
+    RESENT,
+    SENT,
+    AckRange,
+    acked_by,
+    first_acked,
+    prune_ranges,
+    was_sent,
+)
 from meshnode.model.hlc import Hlc
 from meshnode.model.policy import TableClass
 from meshnode.store.delivery import ack_history
@@ -22,48 +33,48 @@ def at(clock: int) -> Hlc:
     return Hlc(clock, 0)
 
 
-def ranges(node: Node, peer: Node) -> list[Taken]:
+def ranges(node: Node, peer: Node) -> list[AckRange]:
     with node.context.transaction() as tx:
         return ack_history.of_peer(tx, node.context.sites.number(tx, peer.site))
 
 
 def test_the_earliest_ack_counts_and_silence_is_no_ack() -> None:
     found = [
-        Taken(1, 4, at(10), ORDERED),
-        Taken(5, 8, None, ORDERED),
-        Taken(3, 3, at(7), LIVE),
-        Taken(6, 6, at(12), AGAIN),
+        AckRange(1, 4, at(10), ORDERED),
+        AckRange(5, 8, None, ORDERED),
+        AckRange(3, 3, at(7), LIVE),
+        AckRange(6, 6, at(12), RESENT),
     ]
-    assert [taken_by(found, position) for position in (2, 3, 5, 6, 9)] == [at(10), at(7), None, at(12), None]
-    assert [first_taken(found, position) for position in (2, 3, 5, 6, 9)] == [at(10), at(7), None, None, None]
+    assert [acked_by(found, position) for position in (2, 3, 5, 6, 9)] == [at(10), at(7), None, at(12), None]
+    assert [first_acked(found, position) for position in (2, 3, 5, 6, 9)] == [at(10), at(7), None, None, None]
     assert [was_sent(found, position) for position in (1, 8, 9)] == [True, True, False]
 
 
 def test_what_had_been_sent_before_may_have_come_before() -> None:
-    found = [Taken(0, 3, None, SENT), Taken(1, 4, at(10), ORDERED)]
-    assert (taken_by(found, 2), first_taken(found, 2), first_taken(found, 4)) == (at(10), None, at(10))
+    found = [AckRange(0, 3, None, SENT), AckRange(1, 4, at(10), ORDERED)]
+    assert (acked_by(found, 2), first_acked(found, 2), first_acked(found, 4)) == (at(10), None, at(10))
 
 
 def test_what_is_pruned_is_later_or_unknown_and_never_earlier() -> None:
     random = Random(1)
-    found = [Taken(0, 2, None, SENT)]
+    found = [AckRange(0, 2, None, SENT)]
     for number in range(80):
         hlc = None if random.random() < 0.1 else at(number)
-        found.append(Taken(number * 3 + 1, number * 3 + 3, hlc, ORDERED))
+        found.append(AckRange(number * 3 + 1, number * 3 + 3, hlc, ORDERED))
         if random.random() < 0.3:
-            found.append(Taken(number * 3 + 2, number * 3 + 2, at(max(number - 1, 0)), LIVE))
-    kept = pruned(found, 32)
+            found.append(AckRange(number * 3 + 2, number * 3 + 2, at(max(number - 1, 0)), LIVE))
+    kept = prune_ranges(found, 32)
     assert len(kept) <= 32
     for position in range(1, 241):
-        exact, less = taken_by(found, position), taken_by(kept, position)
+        exact, less = acked_by(found, position), acked_by(kept, position)
         assert less is None or (exact is not None and less >= exact)
-        assert first_taken(kept, position) in (None, first_taken(found, position))
+        assert first_acked(kept, position) in (None, first_acked(found, position))
 
 
 def test_a_live_frame_that_was_pruned_still_came_before_the_batch() -> None:
-    kept = pruned([Taken(position, position, at(position), LIVE) for position in range(10, 50)], 32)
-    found = [*kept, Taken(1, 49, at(99), ORDERED)]
-    assert [first_taken(found, position) for position in (9, 10, 49)] == [at(99), None, at(49)]
+    kept = prune_ranges([AckRange(position, position, at(position), LIVE) for position in range(10, 50)], 32)
+    found = [*kept, AckRange(1, 49, at(99), ORDERED)]
+    assert [first_acked(found, position) for position in (9, 10, 49)] == [at(99), None, at(49)]
 
 
 def test_acks_of_a_long_stream_are_kept_within_bounds(tmp_path: Path) -> None:
@@ -74,8 +85,8 @@ def test_acks_of_a_long_stream_are_kept_within_bounds(tmp_path: Path) -> None:
         wire.settle()
         wire.cut()
     found = ranges(left, right)
-    assert 0 < len(found) <= TAKEN_RANGES
-    clocks = [taken_by(found, position) for position in range(1, 41)]
+    assert 0 < len(found) <= ACK_RANGES
+    clocks = [acked_by(found, position) for position in range(1, 41)]
     assert None not in clocks
     assert clocks == sorted(clocks)  # type: ignore[type-var]
 
@@ -84,7 +95,7 @@ def test_a_peer_that_lost_its_database_is_not_taken_to_have_anything(tmp_path: P
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     Wire(left, right).settle()
-    assert taken_by(ranges(left, right), 1) is not None
+    assert acked_by(ranges(left, right), 1) is not None
     right.lose()
     right.create_notes()
     right.admit(*(row[0] for row in left.query("SELECT record FROM meshnode_records")))  # type: ignore[arg-type]
@@ -93,10 +104,10 @@ def test_a_peer_that_lost_its_database_is_not_taken_to_have_anything(tmp_path: P
     while not any(each.kind == SENT for each in ranges(left, right)):
         for step in wire.steps()[:1]:
             step()
-    assert taken_by(ranges(left, right), 1) is None
+    assert acked_by(ranges(left, right), 1) is None
     wire.settle()
-    assert taken_by(ranges(left, right), 1) is not None
-    assert first_taken(ranges(left, right), 1) is None
+    assert acked_by(ranges(left, right), 1) is not None
+    assert first_acked(ranges(left, right), 1) is None
 
 
 def test_a_stream_that_begins_anew_may_have_been_taken_as_far_as_it_was_sent(tmp_path: Path) -> None:
@@ -113,9 +124,9 @@ def test_a_stream_that_begins_anew_may_have_been_taken_as_far_as_it_was_sent(tmp
     assert len(opened.staged) == 1
     again = outbox.open_epoch(left.context, right.site, PATH, expected=opened.epoch, at="settled")
     assert again is not None
-    assert ranges(left, right) == [Taken(0, 2, None, SENT), before]
+    assert ranges(left, right) == [AckRange(0, 2, None, SENT), before]
     outbox.open_epoch(left.context, right.site, PATH, expected=again.epoch, at="genesis")
-    assert ranges(left, right) == [Taken(0, 2, None, SENT)]
+    assert ranges(left, right) == [AckRange(0, 2, None, SENT)]
 
 
 def test_what_a_peer_asks_for_or_was_not_to_get_it_may_lack(tmp_path: Path) -> None:
@@ -125,21 +136,21 @@ def test_what_a_peer_asks_for_or_was_not_to_get_it_may_lack(tmp_path: Path) -> N
     left.write("n1", "private")
     left.write("n1", "shared", table=("main", "more"))
     Wire(left, right).settle()
-    assert taken_by(ranges(left, right), 1) is not None
+    assert acked_by(ranges(left, right), 1) is not None
     left.classify(TableClass.SHARED)
-    assert taken_by(ranges(left, right), 1) is None
+    assert acked_by(ranges(left, right), 1) is None
     for end in list(left.ends):
         end.wire.settle()
     assert right.rows() == {"n1": "private"}
-    assert taken_by(ranges(left, right), 1) is not None
+    assert acked_by(ranges(left, right), 1) is not None
     asked = Request(id=bytes(8), what="table", schema="main", table="notes")
     assert outbox.queue_answer(left.context, right.site, PATH, asked)
     left.write("n2", "Bread")
     left.ends[0].run_job()
-    assert taken_by(ranges(left, right), 1) is None
+    assert acked_by(ranges(left, right), 1) is None
     left.ends[0].wire.settle()
-    assert taken_by(ranges(left, right), 1) is not None
-    assert first_taken(ranges(left, right), 1) is None
+    assert acked_by(ranges(left, right), 1) is not None
+    assert first_acked(ranges(left, right), 1) is None
 
 
 def test_events_of_a_frame_of_which_some_were_rejected_are_not_taken_to_be_there(tmp_path: Path) -> None:
@@ -155,5 +166,5 @@ def test_events_of_a_frame_of_which_some_were_rejected_are_not_taken_to_be_there
         end.timer()
     wire.settle()
     assert right.rows() != {}
-    assert taken_by(ranges(left, right), 1) is not None
+    assert acked_by(ranges(left, right), 1) is not None
     assert MERGED not in {each.kind for each in ranges(left, right)}

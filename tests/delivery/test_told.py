@@ -13,7 +13,7 @@ from support.records import site_key
 
 from meshnode import limits
 from meshnode.engine.delivery import watermark_reports
-from meshnode.engine.delivery.watermark_reports import keep_told_untrusted
+from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.model.hlc import Hlc
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import peer_watermarks, peers
@@ -21,9 +21,9 @@ from meshnode.store.delivery.peers import PeerRow
 from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import Database
 from meshnode.sync import watermarks
-from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, HeardWatermarks
+from meshnode.sync.watermarks import ENTRIES_PER_MESSAGE, ReceivedWatermarks
 from meshnode.wire.frames import After, WatermarkEntry, Watermarks
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 PEER, OTHER, STRANGER = site_key(2).site, site_key(3).site, site_key(9).site
 EPOCH = bytes(8)
@@ -38,22 +38,22 @@ def group(table: str = "notes", site: bytes = OTHER) -> GroupName:
     return (site, "main", table)
 
 
-def at(ms: int, told_ms: int = 7) -> Told:
-    return Told(Hlc(ms, 0), told_ms)
+def at(ms: int, told_ms: int = 7) -> PeerWatermark:
+    return PeerWatermark(Hlc(ms, 0), told_ms)
 
 
-def keep(node: Node, words: Mapping[GroupName, Told], *, peer: bytes = PEER, anew: bool = False) -> None:
+def keep(node: Node, words: Mapping[GroupName, PeerWatermark], *, peer: bytes = PEER, anew: bool = False) -> None:
     with node.context.transaction() as tx:
-        keep_told_untrusted(node.context, tx, peer, words, anew=anew)
+        save_peer_watermarks_untrusted(node.context, tx, peer, words, anew=anew)
 
 
-def kept(node: Node, peer: bytes = PEER) -> dict[GroupName, Told]:
+def kept(node: Node, peer: bytes = PEER) -> dict[GroupName, PeerWatermark]:
     with node.context.transaction() as tx:
         return peer_watermarks.of_peer(tx, peer)
 
 
 def test_it_outlives_a_restart_and_stays_apart_by_peer(node: Node) -> None:
-    highest = Told(Hlc(2**64 - 1, 2**63), 8)
+    highest = PeerWatermark(Hlc(2**64 - 1, 2**63), 8)
     keep(node, {group(): at(5), group(site=PEER): highest})
     keep(node, {group(): at(6)}, peer=OTHER)
     node.crash()
@@ -97,35 +97,35 @@ def entry(name: str, ms: int) -> WatermarkEntry:
 
 
 def test_a_link_remembers_a_bounded_number_of_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(watermarks, "TOLD_GROUPS_PER_PEER", 3)
-    heard = HeardWatermarks()
+    monkeypatch.setattr(watermarks, "REPORTED_GROUPS_PER_PEER", 3)
+    heard = ReceivedWatermarks()
     heard.take_untrusted(message(*(entry(f"t{number}", 1) for number in range(9))), 10)
     heard.take_untrusted(message(entry("t1", 5), entry("t8", 5)), 11)
     assert heard.entries == {group("t0"): at(1, 10), group("t1"): at(5, 11), group("t2"): at(1, 10)}
-    assert limits.TOLD_GROUPS_PER_PEER == 16_384
+    assert limits.REPORTED_GROUPS_PER_PEER == 16_384
 
 
 def test_what_rose_is_handed_over_once_and_in_parts() -> None:
-    heard = HeardWatermarks()
+    heard = ReceivedWatermarks()
     heard.take_untrusted(message(entry("a", 5), entry("b", 5)), 10)
     heard.take_untrusted(message(entry("a", 6), entry("b", 4)), 11)
-    assert heard.take_risen() == {group("a"): at(6, 11), group("b"): at(5, 10)}
+    assert heard.drain_advanced() == {group("a"): at(6, 11), group("b"): at(5, 10)}
     heard.take_untrusted(message(entry("a", 6)), 12)
-    assert heard.take_risen() == {}
+    assert heard.drain_advanced() == {}
     heard.take_untrusted(message(*(entry(f"t{number}", 1) for number in range(ENTRIES_PER_MESSAGE + 1))), 13)
-    assert [len(heard.take_risen()) for _ in range(3)] == [ENTRIES_PER_MESSAGE, 1, 0]
+    assert [len(heard.drain_advanced()) for _ in range(3)] == [ENTRIES_PER_MESSAGE, 1, 0]
 
 
 def test_what_a_peer_wants_is_kept_with_what_it_said(node: Node) -> None:
     row = PeerRow(PEER, "lap", "test", 5, 0)
     with node.context.transaction() as tx:
         assert peers.scope_of(tx, PEER) == Scope()
-        peers.heard(tx, row, Scope(("main.*", "!main.notes")))
+        peers.save_hello(tx, row, Scope(("main.*", "!main.notes")))
     node.crash()
     with node.context.transaction() as tx:
         assert peers.scope_of(tx, PEER).patterns == ("main.*", "!main.notes")
-        peers.heard(tx, row, Scope())
-        assert (peers.scope_of(tx, PEER), peers.all_heard(tx)) == (Scope(), {PEER: row})
+        peers.save_hello(tx, row, Scope())
+        assert (peers.scope_of(tx, PEER), peers.read_all(tx)) == (Scope(), {PEER: row})
 
 
 def test_a_database_of_the_format_before_is_brought_up(tmp_path: Path) -> None:
@@ -139,7 +139,7 @@ def test_a_database_of_the_format_before_is_brought_up(tmp_path: Path) -> None:
     with database.transaction() as tx:
         migrations.migrate(tx)
         migrations.check_readable(tx)
-        assert (peer_watermarks.of_peer(tx, PEER), peers.scope_of(tx, PEER), peers.all_heard(tx)) == (
+        assert (peer_watermarks.of_peer(tx, PEER), peers.scope_of(tx, PEER), peers.read_all(tx)) == (
             {},
             Scope(),
             {PEER: row},

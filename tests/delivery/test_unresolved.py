@@ -23,7 +23,7 @@ def follow_schema(node: Node) -> None:
 
 def test_what_names_a_row_once_its_table_has_the_right_key_reaches_those_behind(tmp_path: Path) -> None:
     author, relay, last = mesh(tmp_path, 3, tables=False)
-    relay.context.on_schema_change = lambda tx: schema_changes.look(relay.context, tx)
+    relay.context.on_schema_change = lambda tx: schema_changes.detect_schema_changes(relay.context, tx)
     for node in (author, last):
         add_notes(node, "id")
     author.write("n", "x")

@@ -32,7 +32,7 @@ from meshnode.wire.frames import (
     digest,
     encode_frame,
 )
-from meshnode.wire.stream_state import PATH, Adopt, Received
+from meshnode.wire.stream_state import PATH, AdoptEpoch, ReceivedFrame
 
 EPOCH = b"an epoch"
 
@@ -58,20 +58,24 @@ def mark(node: Node, author: Node, table: str = "notes") -> Hlc | None:
 def reasons(node: Node) -> list[tuple[str, str]]:
     """Tables in which the node says that it is behind, and why."""
     with node.context.transaction() as tx:
-        return [(each.group[2], each.reason) for each in stalled_groups.lagging(tx, node.site)]
+        return [(each.group[2], each.reason) for each in stalled_groups.find_stalled_groups(tx, node.site)]
 
 
 def written(author: Node, ms: int, table: str = "notes") -> Event:
     return author.event(f"row {ms}", "x", table=("main", table), hlc=Hlc(author.time.now_ms + ms, 0))
 
 
-def batch(no: int, *events: Event) -> Received:
+def batch(no: int, *events: Event) -> ReceivedFrame:
     content = Batch(epoch=EPOCH, no=no, clock={}, events=[event.data for event in events])
-    return Received(no, digest(encode_frame(content)), content)
+    return ReceivedFrame(no, digest(encode_frame(content)), content)
 
 
 def receive(
-    node: Node, author: Node, *frames: Received, adopt: Adopt | None = None, claims: Iterable[WatermarkEntry] = ()
+    node: Node,
+    author: Node,
+    *frames: ReceivedFrame,
+    adopt: AdoptEpoch | None = None,
+    claims: Iterable[WatermarkEntry] = (),
 ) -> None:
     committed = inbox.receive(
         node.context,
@@ -92,7 +96,7 @@ def add_table(node: Node, name: str) -> None:
 
 
 def test_an_author_that_opens_in_the_middle_claims_nothing_by_its_events(here: Node, author: Node) -> None:
-    receive(here, author, batch(7, written(author, 7)), adopt=Adopt(EPOCH, 7))
+    receive(here, author, batch(7, written(author, 7)), adopt=AdoptEpoch(EPOCH, 7))
     assert (mark(here, author), here.rows()) == (None, {"row 7": "x"})
     assert reasons(here) == [("notes", HOLE)]
 
@@ -101,7 +105,7 @@ def test_holes_are_looked_for_among_the_latest_events_of_a_site(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     add_table(here, "other")
-    receive(here, author, batch(7, written(author, 7, "other"), written(author, 8)), adopt=Adopt(EPOCH, 7))
+    receive(here, author, batch(7, written(author, 7, "other"), written(author, 8)), adopt=AdoptEpoch(EPOCH, 7))
     assert reasons(here) == [("notes", HOLE), ("other", HOLE)]
     monkeypatch.setattr(stalled_groups, "LATEST_LOOKED_AT", 1)
     assert reasons(here) == [("notes", HOLE)]
@@ -122,11 +126,11 @@ def test_what_the_author_was_asked_to_send_again_is_a_hole_until_it_answered(
     with here.context.transaction() as tx:
         history_requests.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
     early, late, later = (written(author, ms) for ms in (1, 5, 6))
-    receive(here, author, batch(1, late), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, late), adopt=AdoptEpoch(EPOCH, 1))
     assert (mark(here, author), reasons(here)) == (None, [("notes", HOLE)])
     here.crash()
     answered = Answered(epoch=EPOCH, no=3, id=asked.id)
-    receive(here, author, batch(2, early), Received(3, digest(encode_frame(answered)), answered))
+    receive(here, author, batch(2, early), ReceivedFrame(3, digest(encode_frame(answered)), answered))
     assert mark(here, author) is None
     receive(here, author, batch(4, later))
     assert (mark(here, author), reasons(here)) == (later.hlc, [])
@@ -154,7 +158,7 @@ def test_what_was_rejected_of_a_group_without_a_row_is_remembered_for_the_site(
 ) -> None:
     monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 1)
     first, lost, late = written(author, 1, "one"), written(author, 2, "two"), written(author, 3, "two")
-    receive(here, author, batch(1, first, lost), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, first, lost), adopt=AdoptEpoch(EPOCH, 1))
     assert reasons(here) == [("*", REJECTED), ("one", HELD)]
     add_table(here, "one")
     here.crash()
@@ -172,7 +176,7 @@ def test_a_group_that_claimed_something_goes_on_while_others_have_no_row(
 ) -> None:
     monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 0)
     early, lost, late = written(author, 1), written(author, 2, "two"), written(author, 3)
-    receive(here, author, batch(1, early), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, early), adopt=AdoptEpoch(EPOCH, 1))
     receive(here, author, batch(2, lost, late))
     assert mark(here, author) == late.hlc
     assert reasons(here) == [("*", REJECTED)]
@@ -180,7 +184,7 @@ def test_a_group_that_claimed_something_goes_on_while_others_have_no_row(
 
 def test_a_rejected_interval_keeps_it_below_over_restarts(here: Node, author: Node) -> None:
     low, high, late = written(author, SKEW_MS + 1), written(author, SKEW_MS + 9), written(author, 5)
-    receive(here, author, batch(1, late, high, low), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, late, high, low), adopt=AdoptEpoch(EPOCH, 1))
     here.crash()
     here.time.now_ms += 20
     receive(here, author, batch(2, written(author, SKEW_MS)))
@@ -194,7 +198,7 @@ def test_a_rejected_interval_keeps_it_below_over_restarts(here: Node, author: No
 def test_each_rejected_event_keeps_it_below_whichever_settles_first(here: Node, author: Node) -> None:
     """The highest may come by another stream, or ahead of its log (feature `live`)."""
     low, middle, high = (written(author, SKEW_MS + ms) for ms in (1, 2, 3))
-    receive(here, author, batch(1, low, middle, high), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, low, middle, high), adopt=AdoptEpoch(EPOCH, 1))
     here.crash()
     here.time.now_ms += 20
     receive(here, author, batch(2, high))
@@ -208,7 +212,7 @@ def test_each_rejected_event_keeps_it_below_whichever_settles_first(here: Node, 
 
 def test_of_many_rejected_events_the_highest_are_known_beside_the_lowest(here: Node, author: Node) -> None:
     rejected = [written(author, SKEW_MS + ms) for ms in range(1, REJECTED_PER_GROUP + 3)]
-    receive(here, author, batch(1, *rejected), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, *rejected), adopt=AdoptEpoch(EPOCH, 1))
     assert here.query("SELECT length(rejected_high) FROM meshnode_watermarks") == [(REJECTED_PER_GROUP * 16,)]
     here.time.now_ms += 1_000
     receive(here, author, batch(2, *rejected[1:]))
@@ -222,7 +226,7 @@ def test_events_that_are_over_quota_and_held_keep_it_below_too(
 ) -> None:
     fits, over = written(author, 1, "later"), written(author, 2, "later")
     monkeypatch.setattr(validation, "HELD_BYTES_PER_SITE", len(fits.data))
-    receive(here, author, batch(1, fits, over), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, fits, over), adopt=AdoptEpoch(EPOCH, 1))
     add_table(here, "later")
     assert (mark(here, author, "later"), reasons(here)) == (None, [("later", REJECTED)])
     receive(here, author, batch(2, over))
@@ -230,7 +234,7 @@ def test_events_that_are_over_quota_and_held_keep_it_below_too(
 
 
 def test_it_never_falls_whatever_comes_late(here: Node, author: Node) -> None:
-    receive(here, author, batch(1, written(author, 9)), adopt=Adopt(EPOCH, 1))
+    receive(here, author, batch(1, written(author, 9)), adopt=AdoptEpoch(EPOCH, 1))
     reached = mark(here, author)
     here.time.now_ms -= 2 * SKEW_MS  # the wall clock steps back: what is known already is rejected when it comes again
     receive(here, author, batch(2, written(author, 3), written(author, 9)))

@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 
 from meshnode.errors import CloseCode
 from meshnode.features.discovery.dial_plan import DialPlan
-from meshnode.features.discovery.dial_state import LASTING, Attempt, Dialing, DialPolicy
+from meshnode.features.discovery.dial_state import PERSISTENT_FAILURES, Attempt, DialPolicy, DialState
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.net.host.addresses import Address
 
@@ -66,11 +66,11 @@ def test_a_site_that_is_linked_or_being_dialed_is_left_alone() -> None:
 def test_a_link_that_does_not_answer_is_dialed_beside_and_left_alone_once_it_does() -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
-    plan.doubted(LARGE, 0.0)  # without a link there is nothing to doubt
+    plan.mark_unresponsive(LARGE, 0.0)  # without a link there is nothing to doubt
     plan.linked(LARGE, 0.0)
     assert plan.due(10.0) == []
-    plan.doubted(LARGE, 10.0)
-    plan.doubted(LARGE, 10.0)
+    plan.mark_unresponsive(LARGE, 10.0)
+    plan.mark_unresponsive(LARGE, 10.0)
     (attempt,) = plan.due(10.0)
     plan.failed(attempt, 10.5)
     assert plan.due(10.5 + POLICY.base_s) != [], "as long as the doubt stands, with pauses as ever"
@@ -83,7 +83,7 @@ def test_a_doubt_is_about_one_link(became: str) -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
     plan.linked(LARGE, 0.0)
-    plan.doubted(LARGE, 10.0)
+    plan.mark_unresponsive(LARGE, 10.0)
     if became == "linked":
         plan.linked(LARGE, 11.0)
     else:
@@ -101,7 +101,7 @@ def test_news_does_not_wait_for_an_attempt_where_nobody_is(news: str) -> None:
 
     def tell(now: float) -> None:
         if news == "doubt":
-            plan.doubted(LARGE, now)
+            plan.mark_unresponsive(LARGE, now)
         elif news == "network":
             plan.network_changed(now)
         else:
@@ -233,7 +233,7 @@ def test_a_hundred_peers_that_lost_their_switch_do_not_come_back_at_once() -> No
     assert max(sum(1 for other in moments if moment <= other < moment + 0.05) for moment in moments) < 20
 
 
-@pytest.mark.parametrize("code", sorted(LASTING))
+@pytest.mark.parametrize("code", sorted(PERSISTENT_FAILURES))
 def test_a_refusal_that_lasts_waits_long_and_never_at_once(code: CloseCode) -> None:
     plan = plan_of(LARGE, draw=0.0)
     plan.remembered(LARGE, [HERE], 0.0)
@@ -400,9 +400,9 @@ def test_where_a_peer_dialed_from_it_can_be_dialed_too() -> None:
     plan = plan_of(LARGE)
     assert plan.next_due() is None
     plan.linked(LARGE, 0.0)
-    plan.came_from(LARGE, HERE)
-    plan.came_from(LARGE, HERE)
-    plan.came_from(SMALL, HERE)  # no member
+    plan.record_inbound_address(LARGE, HERE)
+    plan.record_inbound_address(LARGE, HERE)
+    plan.record_inbound_address(SMALL, HERE)  # no member
     assert plan.due(1.0) == []
     plan.unlinked(LARGE, 1.0)
     (attempt,) = plan.due(10.0)
@@ -427,10 +427,10 @@ def test_members_that_are_away_keep_nobody_waiting_of_whom_there_is_a_sign(sign:
     elif sign == "named":
         plan.static([HERE], 2.0)
     else:
-        plan.doubted(LARGE, 2.0)
+        plan.mark_unresponsive(LARGE, 2.0)
     assert plan.next_due() == 2.0
     assert [attempt.addresses for attempt in plan.due(2.0)] == [(HERE,)]
-    assert plan.explain(away[-1], 2.0).state is Dialing.QUEUED
+    assert plan.explain(away[-1], 2.0).state is DialState.QUEUED
 
 
 def test_what_is_due_of_a_whole_mesh_is_found_in_few_steps() -> None:

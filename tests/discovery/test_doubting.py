@@ -12,17 +12,25 @@ from support.lan import Lan, lan_available
 from support.quic import PATIENCE_S
 from support.virtual_time import run_virtually
 
-from meshnode.features.discovery.liveness_probe import Doubts, elsewhere
-from meshnode.limits import LINK_ANSWER_S, LINK_DOUBT_S
+from meshnode.features.discovery.liveness_probe import LivenessProber, announces_new_path
+from meshnode.limits import LINK_ANSWER_S, LINK_PROBE_S
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Interface
-from meshnode.net.host.network_changes import LOOK_S, SLEPT_S, TRUSTED_S, KernelNews, Look, Remembered, changed
+from meshnode.net.host.network_changes import (
+    POLL_S,
+    SLEPT_S,
+    TRUSTED_S,
+    InterfaceCache,
+    NetlinkMonitor,
+    NetworkSnapshot,
+    changed,
+)
 from meshnode.net.quic.link import Link
 
 SITE = b"\x01" * 16
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%3", 4747)
 NETWORK = (Interface("eth0", 2, (IPv4Interface("10.0.0.7/24"),)),)
-LOOK = Look(100.0, 5000.0, NETWORK)
+LOOK = NetworkSnapshot(100.0, 5000.0, NETWORK)
 
 
 @pytest.mark.parametrize(
@@ -36,19 +44,19 @@ LOOK = Look(100.0, 5000.0, NETWORK)
     ids=["the-same", "another-start", "one-more-address", "another-address"],
 )
 def test_what_an_announcement_says_of_a_link(boot: bytes, addresses: list[Address], is_elsewhere: bool) -> None:
-    assert elsewhere(b"boot-one", "10.0.0.1:4747", boot, addresses) is is_elsewhere
-    assert elsewhere(None, "10.0.0.1:4747", boot, addresses) is (addresses != [HERE])
-    assert not elsewhere(b"boot-one", "[fe80::1%3]:4747", b"boot-one", [THERE])
+    assert announces_new_path(b"boot-one", "10.0.0.1:4747", boot, addresses) is is_elsewhere
+    assert announces_new_path(None, "10.0.0.1:4747", boot, addresses) is (addresses != [HERE])
+    assert not announces_new_path(b"boot-one", "[fe80::1%3]:4747", b"boot-one", [THERE])
 
 
 def test_what_is_a_change_of_the_network() -> None:
-    later = replace(LOOK, monotonic_s=100.0 + LOOK_S, wall_s=5000.0 + LOOK_S)
+    later = replace(LOOK, monotonic_s=100.0 + POLL_S, wall_s=5000.0 + POLL_S)
     assert not changed(LOOK, later)
-    assert not changed(LOOK, replace(later, monotonic_s=100.0 + LOOK_S + SLEPT_S / 2))
+    assert not changed(LOOK, replace(later, monotonic_s=100.0 + POLL_S + SLEPT_S / 2))
     assert not changed(LOOK, replace(later, wall_s=0.0)), "a clock that was set back"
     assert changed(LOOK, replace(later, interfaces=()))
-    assert changed(LOOK, replace(later, wall_s=5000.0 + LOOK_S + SLEPT_S)), "the machine slept"
-    assert changed(LOOK, replace(later, monotonic_s=100.0 + LOOK_S + SLEPT_S)), "this process stood still"
+    assert changed(LOOK, replace(later, wall_s=5000.0 + POLL_S + SLEPT_S)), "the machine slept"
+    assert changed(LOOK, replace(later, monotonic_s=100.0 + POLL_S + SLEPT_S)), "this process stood still"
 
 
 def test_interfaces_are_looked_at_again_only_where_they_may_be_others() -> None:
@@ -59,7 +67,7 @@ def test_interfaces_are_looked_at_again_only_where_they_may_be_others() -> None:
         looks.append(1)
         return len(looks)
 
-    seen = Remembered(look, lambda: now)
+    seen = InterfaceCache(look, lambda: now)
     assert [seen.look(), seen.look()] == [1, 2], "nobody tells of changes"
     seen.trusted = True
     assert [seen.look(), seen.look()] == [2, 2]
@@ -80,7 +88,7 @@ def test_a_look_that_fails_is_remembered_by_nobody() -> None:
             raise answer
         return answer
 
-    seen = Remembered(look, lambda: 0.0)
+    seen = InterfaceCache(look, lambda: 0.0)
     seen.trusted = True
     with pytest.raises(OSError, match="no file"):
         seen.look()
@@ -107,7 +115,7 @@ class Asked:
         self.link = link
         self.said: list[tuple[str, float]] = []
         self.begun = self.now()
-        self.doubts = Doubts(
+        self.doubts = LivenessProber(
             lambda site: cast("Link | None", self.link),
             on_silent=lambda site: self.said.append(("silent", self.now() - self.begun)),
             on_answer=lambda site: self.said.append(("answers", self.now() - self.begun)),
@@ -124,7 +132,7 @@ def test_a_link_that_answers_is_asked_once_a_second_however_much_is_announced() 
         for _ in range(1000):
             asked.doubts.ask(SITE)
             await asyncio.sleep(0.01)
-        assert 9 <= link.pings <= 10 / LINK_DOUBT_S + 1
+        assert 9 <= link.pings <= 10 / LINK_PROBE_S + 1
         assert asked.said == []
         await asked.doubts.stop()
 
@@ -167,7 +175,7 @@ async def test_the_kernel_says_that_an_address_changed() -> None:
     with Lan(1) as lan:
         stirred = asyncio.Event()
         with lan.inside(0):
-            news = KernelNews(stirred.set)
+            news = NetlinkMonitor(stirred.set)
         lan.readdress(0, "10.47.0.77/24")
         async with asyncio.timeout(PATIENCE_S):
             await stirred.wait()

@@ -14,13 +14,13 @@ from support.announcer import MESH_ID, site_key
 from meshnode import Config
 from meshnode.errors import TransportError
 from meshnode.features.discovery import peer_discovery
-from meshnode.features.discovery.peer_discovery import Finder
+from meshnode.features.discovery.peer_discovery import PeerDiscovery
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import LINK_ANSWER_S, LINK_SILENT_S
 from meshnode.net.host.adapters import local_interfaces
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 
 OWN, PEER = site_key(1), site_key(2)
 OLD, NEW = Address("10.0.0.2", 4747), Address("10.0.0.3", 4747)
@@ -46,7 +46,7 @@ class Rig:
         )
         self.interfaces: Any = Selection(())
         settings = NetworkSettings(OWN, MESH_ID, "own", "software", Config(mdns_enabled=False), False, True)
-        self.finder = Finder(
+        self.finder = PeerDiscovery(
             settings,
             b"own-boot",
             key_of=lambda site: None,
@@ -74,7 +74,7 @@ class Rig:
 
     def sight(self, boot: bytes, *addresses: Address) -> None:
         hosts = tuple(address.host for address in addresses)
-        self.finder._seen(Sighting(PEER.site, b"tag", 4747, hosts, b"", True, boot))
+        self.finder._seen(DiscoveredSite(PEER.site, b"tag", 4747, hosts, b"", True, boot))
 
 
 @asynccontextmanager
@@ -94,7 +94,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
 
 @pytest.mark.parametrize("news", ["start", "address", "network", "silence"])
 async def test_a_dead_link_is_dialed_beside_after_the_news(news: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(peer_discovery, "LOOK_S", 0.01)
+    monkeypatch.setattr(peer_discovery, "POLL_S", 0.01)
     async with running(answers=False) as rig:
         await asyncio.sleep(0)  # the watch took its first look
         if news == "network":
@@ -123,7 +123,7 @@ async def test_a_machine_that_does_not_tell_of_its_interfaces_is_looked_at_again
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As where no file is free for a moment: whatever changed meanwhile shows afterwards."""
-    monkeypatch.setattr(peer_discovery, "LOOK_S", 0.01)
+    monkeypatch.setattr(peer_discovery, "POLL_S", 0.01)
     async with running(answers=True) as rig:
         await asyncio.sleep(0)  # the watch took its first look
         refused = asyncio.Event()

@@ -24,16 +24,16 @@ from meshnode.net.host.interfaces import Interface, Rules, Selection, select
 from meshnode.net.host.wifi_guard import WifiGuard
 from meshnode.net.host.wifi_policy import Network, Wifi, WifiPolicy
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
-from meshnode.net.mdns.announcement_status import Standing
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
+from meshnode.net.mdns.announcement_status import AnnouncementStatus
 from meshnode.net.mdns.discovery import ONLY_LOOPBACK, UNHEARD, Discovery
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import LABEL_BYTES, SERVICE_TYPE, Resolved, Responder, Service, instance_label
-from meshnode.net.mdns.timing import DiscoveryState, Pace
+from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
 
 LIMIT_S = 5.0
 (LOOPBACK,) = (one for one in local_interfaces() if one.loopback)
-QUICK = Pace(rescan_s=0.005, heard_s=0.02, sweep_s=0.01, browse_s=0.0, retry_s=0.005, retry_cap_s=0.02)
+QUICK = DiscoveryTiming(rescan_s=0.005, heard_s=0.02, sweep_s=0.01, browse_s=0.0, retry_s=0.005, retry_cap_s=0.02)
 OWN_INSTANCE = "own._meshnode._udp.local."
 
 
@@ -78,7 +78,7 @@ class FakeResponder:
     async def change(self, service: Service, addresses: tuple[str, ...]) -> None:
         self._wire.log.append(f"change {service.port} {','.join(addresses)}")
 
-    def glance(self, instance: str) -> Resolved | None:
+    def cached_summary(self, instance: str) -> Resolved | None:
         known = self._wire.known.get(instance)
         return None if known is None else replace(known, hosts=())
 
@@ -99,7 +99,7 @@ class FakeResponder:
 
 
 class Rig:
-    def __init__(self, pace: Pace, service: Service | None) -> None:
+    def __init__(self, pace: DiscoveryTiming, service: Service | None) -> None:
         self.wire = Wire()
         self.interfaces: tuple[Interface, ...] = (LOOPBACK,)
         self.rules = Rules()
@@ -107,7 +107,7 @@ class Rig:
         self.guard = WifiGuard(WifiPolicy(), now=lambda: 0.0, read=self.read)
         self.scans = 0
         self.networks = asyncio.Event()
-        self.sightings: asyncio.Queue[Sighting] = asyncio.Queue()
+        self.sightings: asyncio.Queue[DiscoveredSite] = asyncio.Queue()
         self.gone: asyncio.Queue[bytes] = asyncio.Queue()
         self.notices: asyncio.Queue[tuple[str, str]] = asyncio.Queue()
         keys = {site_key(2).site: site_key(2).public_key}
@@ -148,7 +148,7 @@ class Rig:
 
 
 @contextlib.asynccontextmanager
-async def running(pace: Pace = QUICK, *, announces: bool = True) -> AsyncIterator[Rig]:
+async def running(pace: DiscoveryTiming = QUICK, *, announces: bool = True) -> AsyncIterator[Rig]:
     rig = Rig(pace, service_of({"who": 1}) if announces else None)
     rig.discovery.start()
     try:
@@ -224,26 +224,26 @@ async def test_an_address_that_comes_is_announced_without_a_goodbye() -> None:
 
 
 async def test_another_port_is_announced_at_once() -> None:
-    async with running(Pace(rescan_s=LIMIT_S * 2)) as rig:
+    async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.discovery.update(service_of({"who": 1, "port": 5000}))
         await rig.until(lambda: rig.wire.log[-1].startswith("change 5000"))
 
 
 async def test_refresh_asks_again_and_only_so_often() -> None:
-    async with running(Pace(rescan_s=0.005, browse_s=LIMIT_S * 2)) as rig:
+    async with running(DiscoveryTiming(rescan_s=0.005, browse_s=LIMIT_S * 2)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.discovery.refresh()
         await rig.rounds(5)
         assert rig.wire.log.count("browse") == 1
-    async with running(Pace(rescan_s=LIMIT_S * 2, browse_s=0.0)) as rig:
+    async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2, browse_s=0.0)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.discovery.refresh()
         await rig.until(lambda: rig.wire.log.count("browse") == 2)
 
 
 async def test_the_network_is_asked_again_from_time_to_time() -> None:
-    async with running(Pace(rescan_s=0.005, browse_s=LIMIT_S, requery_s=0.01)) as rig:
+    async with running(DiscoveryTiming(rescan_s=0.005, browse_s=LIMIT_S, requery_s=0.01)) as rig:
         await rig.until(lambda: rig.wire.log.count("browse") >= 3)
 
 
@@ -263,8 +263,8 @@ async def test_every_announcement_is_shown_our_own_too_with_what_it_is_worth() -
         rig.wire.known["x"] = Resolved("x", 4747, ("10.0.0.1",), {})
         rig.hear("x")
         own, odd = rig.discovery.seen()
-        assert (own.instance, own.standing, own.site) == (OWN_INSTANCE, Standing.OWN, site_key(1).site)
-        assert (odd.instance, odd.standing, odd.addresses) == ("x", Standing.MALFORMED, ("10.0.0.1",))
+        assert (own.instance, own.standing, own.site) == (OWN_INSTANCE, AnnouncementStatus.OWN, site_key(1).site)
+        assert (odd.instance, odd.standing, odd.addresses) == ("x", AnnouncementStatus.MALFORMED, ("10.0.0.1",))
 
 
 async def test_a_record_that_ran_out_and_is_not_answered_for_is_gone() -> None:
@@ -324,7 +324,7 @@ async def test_the_library_keeps_nothing_of_a_flood() -> None:
         random=lambda: 1.0,
         scan=lambda: Selection((LOOPBACK,)),
         responder=lambda *how: made.append(Responder(*how)) or made[-1],  # type: ignore[func-returns-value]
-        pace=Pace(sweep_s=LIMIT_S * 2),
+        pace=DiscoveryTiming(sweep_s=LIMIT_S * 2),
     )
     discovery.start()
     try:
@@ -428,22 +428,22 @@ async def test_on_a_network_that_is_not_trusted_a_node_keeps_quiet_and_no_fault_
 
 @pytest.mark.parametrize("moved", [False, True])
 async def test_trust_that_ends_is_a_goodbye_and_a_strange_network_hears_none(moved: bool) -> None:
-    async with running(Pace(rescan_s=LIMIT_S * 2)) as rig:
+    async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.interfaces, rig.joined = (LOOPBACK, WLAN), {"wlan0": Wifi(b"Home")}
         rig.guard.follow(CAREFUL)
-        rig.discovery.look_again()
+        rig.discovery.rescan()
         await rig.until(lambda: rig.wire.log[-1:] == ["announce 4747 10.1.1.1"])
         del rig.wire.log[:]
         rig.joined = {"wlan0": Wifi(b"Cafe" if moved else b"Home")}
         rig.guard.follow(CAREFUL if moved else WifiPolicy(announce_on_untrusted_wifi=False))
-        rig.discovery.look_again()
+        rig.discovery.rescan()
         await rig.until(lambda: len(rig.wire.log) == 3)
         assert rig.wire.log[0] == ("close without a goodbye" if moved else "close")
 
 
 async def test_of_a_node_that_can_only_keep_quiet_the_networks_are_looked_at_again_soon() -> None:
-    async with running(Pace(rescan_s=0.005, retry_s=LIMIT_S * 2)) as rig:
+    async with running(DiscoveryTiming(rescan_s=0.005, retry_s=LIMIT_S * 2)) as rig:
         rig.interfaces, rig.joined = (WLAN,), {"wlan0": Wifi(b"Cafe")}
         rig.guard.follow(CAREFUL)
         once = f"{QUIET}; every network interface is skipped: wlan0"

@@ -6,7 +6,7 @@ from random import Random
 
 import pytest
 
-from meshnode.net.mdns.rate_limit import BURST_S, CORE, HOST, HOSTS, Budget, Paced
+from meshnode.net.mdns.rate_limit import BURST_S, CORE, HOST, HOSTS, Budget, RateLimitedProtocol
 
 WORK_S = 0.001  # of one datagram
 
@@ -63,7 +63,7 @@ def test_what_is_not_read_costs_nothing_and_the_rest_is_handed_on() -> None:
             clock[0] += BURST_S
 
     clock, reader = [0.0], Reader()
-    paced = Paced(reader, Budget(), lambda: clock[0])
+    paced = RateLimitedProtocol(reader, Budget(), lambda: clock[0])
     for _ in range(5):
         paced.datagram_received(b"", ("10.0.0.1", 5353))
     assert reader.read == 1

@@ -10,13 +10,13 @@ from meshnode.errors import PairingError, UsageError
 from meshnode.features.pairing import nearby_guest
 from meshnode.features.pairing.nearby_guest import Nearby
 from meshnode.home.config import Config
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 
 ONE, TWO = b"\x01" * 16, b"\x02" * 16
 
 
-def seen(site: bytes, name: str, port: int = 4748) -> Sighting:
-    return Sighting(site, bytes(8), 4747, ("192.0.2.1",), b"att", False, b"", port, name)
+def seen(site: bytes, name: str, port: int = 4748) -> DiscoveredSite:
+    return DiscoveredSite(site, bytes(8), 4747, ("192.0.2.1",), b"att", False, b"", port, name)
 
 
 @pytest.fixture(autouse=True)

@@ -13,34 +13,34 @@ from support.laws import law
 from meshnode.errors import CloseCode
 from meshnode.features.discovery.dial_plan import DialPlan
 from meshnode.net.host.addresses import Address
-from meshnode.net.quic.topology import beside, surplus, too_many
+from meshnode.net.quic.topology import excess_links, link_to_evict, ring_neighbours
 
 SITES = [bytes([number]) * 16 for number in range(1, 8)]
 A, B, C, D, E, F, G = SITES
 
 
 def test_the_nearest_on_either_side_of_the_ring() -> None:
-    assert beside(D, []) == beside(D, [D]) == frozenset()
-    assert beside(D, [F]) == {F}
-    assert beside(D, SITES) == {C, E}
-    assert beside(A, SITES) == {B, G}
-    assert beside(G, [B, C, F]) == {F, B}
+    assert ring_neighbours(D, []) == ring_neighbours(D, [D]) == frozenset()
+    assert ring_neighbours(D, [F]) == {F}
+    assert ring_neighbours(D, SITES) == {C, E}
+    assert ring_neighbours(A, SITES) == {B, G}
+    assert ring_neighbours(G, [B, C, F]) == {F, B}
 
 
 def test_a_neighbour_gets_the_place_of_the_farthest() -> None:
-    assert surplus(D, [A, B], C, 3) is None
-    assert surplus(D, [C, E, A], B, 3) == B, "nobody nearer is displaced"
-    assert surplus(D, [C, G, F], E, 3) == G
-    assert surplus(D, [A, G], E, 2) == G, "A stays: it is the nearest of them below"
-    assert surplus(D, [A], E, 1) == E, "with one link there is no place to give"
+    assert link_to_evict(D, [A, B], C, 3) is None
+    assert link_to_evict(D, [C, E, A], B, 3) == B, "nobody nearer is displaced"
+    assert link_to_evict(D, [C, G, F], E, 3) == G
+    assert link_to_evict(D, [A, G], E, 2) == G, "A stays: it is the nearest of them below"
+    assert link_to_evict(D, [A], E, 1) == E, "with one link there is no place to give"
 
 
 def test_where_fewer_links_may_stay_the_farthest_go() -> None:
     linked = [A, B, C, E, F, G]
-    assert too_many(D, linked, 6) == []
-    assert too_many(D, linked, 4) == [A, G]
-    assert set(too_many(D, linked, 2)) == set(linked) - beside(D, linked)
-    assert too_many(D, [A, B, E], 1) == [E, A]
+    assert excess_links(D, linked, 6) == []
+    assert excess_links(D, linked, 4) == [A, G]
+    assert set(excess_links(D, linked, 2)) == set(linked) - ring_neighbours(D, linked)
+    assert excess_links(D, [A, B, E], 1) == [E, A]
 
 
 class Crowd:
@@ -95,7 +95,7 @@ class Crowd:
         if acceptor in self.links[dialer]:
             return CloseCode.DUPLICATE
         for one, other in ((acceptor, dialer), (dialer, acceptor)):
-            goes = surplus(one, sorted(self.links[one]), other, self.most)
+            goes = link_to_evict(one, sorted(self.links[one]), other, self.most)
             if goes == other:
                 return CloseCode.LIMIT
             if goes is not None:

@@ -14,8 +14,8 @@ from support.announcer import MESH_ID, boot_of, service_of, site_key
 from meshnode.errors import BadSignatureError, MalformedError, UnknownSignerError
 from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, REFUSED_ANNOUNCEMENTS, SEEN_SITES
 from meshnode.net.mdns.announcement import Announcement, Attested, attestation_opener, parse_txt_untrusted
-from meshnode.net.mdns.announcement_cache import Gone, Ignored, Sighting, SightingBook
-from meshnode.net.mdns.announcement_status import Seen, Standing
+from meshnode.net.mdns.announcement_cache import AnnouncementCache, DiscoveredSite, IgnoredAnnouncement, SiteLost
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 
 TAG = bytes(8)
 OWN = b"o" * 16
@@ -55,12 +55,14 @@ def announce(number: int, *, instance: str = "", port: int = 4747, issued: int =
     return Announcement(**{**fields, **changes})  # type: ignore[arg-type]
 
 
-def book_of(*members: int) -> tuple[SightingBook, Keyring]:
+def book_of(*members: int) -> tuple[AnnouncementCache, Keyring]:
     keyring = Keyring({site(number) for number in members})
-    return SightingBook(OWN, keyring.open), keyring
+    return AnnouncementCache(OWN, keyring.open), keyring
 
 
-def only(news: list[Sighting | Gone | Ignored]) -> Sighting | Gone | Ignored:
+def only(
+    news: list[DiscoveredSite | SiteLost | IgnoredAnnouncement],
+) -> DiscoveredSite | SiteLost | IgnoredAnnouncement:
     assert len(news) == 1
     return news[0]
 
@@ -68,7 +70,7 @@ def only(news: list[Sighting | Gone | Ignored]) -> Sighting | Gone | Ignored:
 def test_a_member_is_verified_and_told_once() -> None:
     book, _ = book_of(1)
     sighting = only(book.saw(announce(1)))
-    assert isinstance(sighting, Sighting)
+    assert isinstance(sighting, DiscoveredSite)
     assert sighting.verified
     assert sighting.boot
     assert book.saw(announce(1)) == []
@@ -78,12 +80,12 @@ def test_a_member_is_verified_and_told_once() -> None:
 def test_a_stranger_is_seen_and_becomes_a_member_with_the_keyring() -> None:
     book, keyring = book_of()
     seen = only(book.saw(announce(1)))
-    assert isinstance(seen, Sighting)
+    assert isinstance(seen, DiscoveredSite)
     assert not seen.verified
     assert book.recheck() == []
     keyring.known.add(site(1))
     member = only(book.recheck())
-    assert isinstance(member, Sighting)
+    assert isinstance(member, DiscoveredSite)
     assert member.verified
 
 
@@ -97,7 +99,7 @@ def test_our_own_announcement_is_not_a_sighting() -> None:
 )
 def test_an_attestation_that_does_not_hold_is_ignored(lie: dict[str, Any]) -> None:
     book, _ = book_of(1, 2)
-    assert isinstance(only(book.saw(announce(1, **lie))), Ignored)
+    assert isinstance(only(book.saw(announce(1, **lie))), IgnoredAnnouncement)
     assert book.sightings() == []
 
 
@@ -105,8 +107,8 @@ def test_a_forged_replacement_takes_the_instance_down() -> None:
     book, _ = book_of(1)
     book.saw(announce(1))
     ignored, gone = book.saw(announce(1, attestation=b"forged"))
-    assert isinstance(ignored, Ignored)
-    assert gone == Gone(site(1))
+    assert isinstance(ignored, IgnoredAnnouncement)
+    assert gone == SiteLost(site(1))
 
 
 @given(st.permutations([1, 2, 3]))
@@ -116,7 +118,7 @@ def test_the_newest_boot_counts_in_any_order(order: list[int]) -> None:
         book.saw(announce(1, instance=f"i{issued}", issued=issued, port=4000 + issued))
     assert [sighting.port for sighting in book.sightings()] == [4003]
     moved = only(book.lost("i3"))
-    assert isinstance(moved, Sighting)
+    assert isinstance(moved, DiscoveredSite)
     assert moved.port == 4002
 
 
@@ -124,7 +126,7 @@ def test_an_instance_that_comes_back_counts_even_if_its_clock_stepped_back() -> 
     book, _ = book_of(1)
     book.saw(announce(1, issued=9, port=4000))
     again = only(book.saw(announce(1, issued=3, port=4001)))
-    assert isinstance(again, Sighting)
+    assert isinstance(again, DiscoveredSite)
     assert again.port == 4001
 
 
@@ -148,7 +150,7 @@ def test_copies_of_what_a_site_once_announced_do_not_keep_its_new_start_out(unpr
         book.saw(announce(1, instance=f"copy {number}", **({"attestation": stranger} if unproven else {})))
     assert book.saw(announce(1, instance="one more", **({"attestation": stranger} if unproven else {}))) == []
     sighting = only(book.saw(announce(1, instance="true", issued=2, addresses=("10.0.0.2",))))
-    assert isinstance(sighting, Sighting)
+    assert isinstance(sighting, DiscoveredSite)
     assert (sighting.verified, sighting.addresses) == (True, ("10.0.0.2",))
 
 
@@ -174,7 +176,7 @@ def test_a_proven_instance_beats_unproven_ones_of_its_site() -> None:
     keyring.known.discard(site(2))
     book.saw(other)
     proven = book.saw(announce(1))
-    assert isinstance(only(proven), Sighting)
+    assert isinstance(only(proven), DiscoveredSite)
     assert book.sightings()[0].verified
 
 
@@ -182,8 +184,8 @@ def test_goodbye_of_the_last_instance_is_gone() -> None:
     book, _ = book_of(1)
     book.saw(announce(1, instance="a"))
     book.saw(announce(1, instance="b", issued=2))
-    assert isinstance(only(book.lost("b")), Sighting)
-    assert book.lost("a") == [Gone(site(1))]
+    assert isinstance(only(book.lost("b")), DiscoveredSite)
+    assert book.lost("a") == [SiteLost(site(1))]
     assert book.lost("a") == []
 
 
@@ -194,9 +196,9 @@ def test_strangers_are_bounded_and_members_always_fit() -> None:
         book.saw(announce(number))
     assert len(book.sightings()) == SEEN_SITES
     for number in members:
-        gone, sighting = sorted(book.saw(announce(number)), key=lambda one: isinstance(one, Sighting))
-        assert isinstance(gone, Gone)
-        assert isinstance(sighting, Sighting)
+        gone, sighting = sorted(book.saw(announce(number)), key=lambda one: isinstance(one, DiscoveredSite))
+        assert isinstance(gone, SiteLost)
+        assert isinstance(sighting, DiscoveredSite)
     assert len(book.sightings()) == SEEN_SITES
     assert sum(sighting.verified for sighting in book.sightings()) == len(members)
     assert book.saw(announce(1)) == [] or site(1) in {sighting.site for sighting in book.sightings()}
@@ -206,32 +208,36 @@ def test_an_instance_that_changes_its_site_leaves_the_old_one() -> None:
     book, _ = book_of(1, 2)
     book.saw(announce(1, instance="x"))
     news = book.saw(announce(2, instance="x"))
-    assert Gone(site(1)) in news
+    assert SiteLost(site(1)) in news
     assert [sighting.site for sighting in book.sightings()] == [site(2)]
 
 
-STANDINGS: dict[str, tuple[dict[str, Any], Standing]] = {
-    "member": ({}, Standing.VERIFIED),
-    "stranger": ({"number": 3}, Standing.UNKNOWN_SITE),
-    "other mesh": ({"number": 3, "tag": b"other   "}, Standing.OTHER_MESH),
-    "no attestation": ({"attestation": b""}, Standing.NO_ATTESTATION),
-    "wrong port": ({"port": 4748, "attestation": announce(1).attestation}, Standing.WRONG_PORT),
-    "forged": ({"attestation": b"forged"}, Standing.BAD_ATTESTATION),
-    "by another": ({"site": site(2)}, Standing.BAD_ATTESTATION),
-    "own": ({"site": OWN}, Standing.OWN),
+STANDINGS: dict[str, tuple[dict[str, Any], AnnouncementStatus]] = {
+    "member": ({}, AnnouncementStatus.VERIFIED),
+    "stranger": ({"number": 3}, AnnouncementStatus.UNKNOWN_SITE),
+    "other mesh": ({"number": 3, "tag": b"other   "}, AnnouncementStatus.OTHER_MESH),
+    "no attestation": ({"attestation": b""}, AnnouncementStatus.NO_ATTESTATION),
+    "wrong port": ({"port": 4748, "attestation": announce(1).attestation}, AnnouncementStatus.WRONG_PORT),
+    "forged": ({"attestation": b"forged"}, AnnouncementStatus.BAD_ATTESTATION),
+    "by another": ({"site": site(2)}, AnnouncementStatus.BAD_ATTESTATION),
+    "own": ({"site": OWN}, AnnouncementStatus.OWN),
 }
 
 
 @pytest.mark.parametrize("case", STANDINGS)
 def test_each_announcement_is_shown_with_what_it_is_worth_until_it_goes(case: str) -> None:
     changes, standing = STANDINGS[case]
-    book = SightingBook(OWN, Keyring({site(1), site(2)}).open, TAG)
+    book = AnnouncementCache(OWN, Keyring({site(1), site(2)}).open, TAG)
     book.saw(announce(**{"number": 1, "instance": "x", **changes}))
     (seen,) = book.seen()
-    assert (seen.instance, seen.standing, bool(seen.reason)) == ("x", standing, standing is not Standing.VERIFIED)
+    assert (seen.instance, seen.standing, bool(seen.reason)) == (
+        "x",
+        standing,
+        standing is not AnnouncementStatus.VERIFIED,
+    )
     assert seen.port == changes.get("port", 4747)
     book.saw(announce(2, instance="x"))  # another announcement by that name takes its place
-    assert [each.standing for each in book.seen()] == [Standing.VERIFIED]
+    assert [each.standing for each in book.seen()] == [AnnouncementStatus.VERIFIED]
     book.lost("x")
     assert book.seen() == []
 
@@ -239,8 +245,8 @@ def test_each_announcement_is_shown_with_what_it_is_worth_until_it_goes(case: st
 def test_what_cannot_be_read_is_shown_as_malformed_and_takes_the_instance_down() -> None:
     book, _ = book_of(1)
     book.saw(announce(1, instance="x"))
-    assert book.malformed("x", 0, ("10.0.0.1",), "no port") == [Gone(site(1)), Ignored(None, "no port")]
-    assert book.seen() == [Seen("x", Standing.MALFORMED, "no port", addresses=("10.0.0.1",))]
+    assert book.malformed("x", 0, ("10.0.0.1",), "no port") == [SiteLost(site(1)), IgnoredAnnouncement(None, "no port")]
+    assert book.seen() == [SeenAnnouncement("x", AnnouncementStatus.MALFORMED, "no port", addresses=("10.0.0.1",))]
     book.lost("x")
     assert book.seen() == []
 
@@ -248,10 +254,10 @@ def test_what_cannot_be_read_is_shown_as_malformed_and_takes_the_instance_down()
 def test_with_the_keyring_what_was_a_strangers_word_may_turn_out_forged() -> None:
     book, keyring = book_of()
     book.saw(announce(1, port=4748, attestation=announce(1).attestation))
-    assert [each.standing for each in book.seen()] == [Standing.UNKNOWN_SITE]
+    assert [each.standing for each in book.seen()] == [AnnouncementStatus.UNKNOWN_SITE]
     keyring.known.add(site(1))
-    assert book.recheck() == [Gone(site(1))]
-    assert [each.standing for each in book.seen()] == [Standing.WRONG_PORT]
+    assert book.recheck() == [SiteLost(site(1))]
+    assert [each.standing for each in book.seen()] == [AnnouncementStatus.WRONG_PORT]
 
 
 def test_announcements_that_do_not_count_are_bounded_and_hide_no_member() -> None:
@@ -260,7 +266,7 @@ def test_announcements_that_do_not_count_are_bounded_and_hide_no_member() -> Non
         book.malformed(f"lie {number}", 0, (), "rubbish")
     book.saw(announce(1))
     shown = [each.standing for each in book.seen()]
-    assert (len(shown), shown.count(Standing.VERIFIED)) == (REFUSED_ANNOUNCEMENTS + 1, 1)
+    assert (len(shown), shown.count(AnnouncementStatus.VERIFIED)) == (REFUSED_ANNOUNCEMENTS + 1, 1)
 
 
 GOOD = {b"v": b"1", b"tag": b"0" * 16, b"site": b"ab" * 16, b"att": b"x"}
@@ -303,12 +309,12 @@ def test_a_device_that_says_it_is_open_to_nearby_ones(
 
 def test_opening_and_closing_is_news_and_proves_nothing() -> None:
     book, _ = book_of()
-    assert isinstance(only(book.saw(announce(1))), Sighting)
+    assert isinstance(only(book.saw(announce(1))), DiscoveredSite)
     opened = only(book.saw(announce(1, nearby=4748, name="desk")))
-    assert isinstance(opened, Sighting)
+    assert isinstance(opened, DiscoveredSite)
     assert (opened.nearby, opened.name, opened.verified) == (4748, "desk", False)
     closed = only(book.saw(announce(1)))
-    assert isinstance(closed, Sighting)
+    assert isinstance(closed, DiscoveredSite)
     assert closed.nearby == 0
 
 

@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 
 from meshnode.errors import TransportError
 from meshnode.net.host import wifi_linux, wifi_macos, wifi_windows
-from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, refusals, shown
+from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired, blocked_reasons, shown
 
 TRUSTED = frozenset({b"Home Wi-Fi", "Büro".encode()})
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=TRUSTED)
@@ -42,7 +42,9 @@ NO_KIND = "it is not known what it is joined to (netsh ended with code 1), and a
 def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: dict[Network, str]) -> None:
     every: list[Network] = [HOME, CAFE, NAMELESS, CABLE, ODD]
     named = {f"if{at}": network for at, network in enumerate(every)}
-    assert refusals(named, policy) == {name: quiet[network] for name, network in named.items() if network in quiet}
+    assert blocked_reasons(named, policy) == {
+        name: quiet[network] for name, network in named.items() if network in quiet
+    }
 
 
 @pytest.mark.parametrize(
@@ -50,7 +52,7 @@ def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: 
     [b"home wi-fi", b"Home Wi-Fi ", b" Home Wi-Fi", b"Home Wi-F", b"Home Wi-Fi\0", "Bu\u0308ro".encode(), b"B\xfcro"],
 )
 def test_a_name_is_trusted_byte_for_byte(ssid: bytes) -> None:
-    assert refusals({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
+    assert blocked_reasons({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
         "a": f"joined to {shown(ssid)}, which is not in trusted_ssids"
     }
 
@@ -62,7 +64,7 @@ def test_a_name_is_shown_without_doing_anything_to_a_terminal() -> None:
 # --- Linux
 
 
-def answering(*answers: bytes | Exception) -> tuple[wifi_linux.Run, list[tuple[str, ...]]]:
+def answering(*answers: bytes | Exception) -> tuple[wifi_linux.ToolRunner, list[tuple[str, ...]]]:
     """A `run` that gives these answers, one a call, and what it was asked."""
     left, asked = list(answers), list[tuple[str, ...]]()
 

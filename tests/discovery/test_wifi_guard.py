@@ -7,9 +7,9 @@ from ipaddress import IPv4Interface
 
 import pytest
 
-from meshnode.limits import WIFI_LOOK_S
+from meshnode.limits import WIFI_POLL_S
 from meshnode.net.host.interfaces import Interface
-from meshnode.net.host.wifi_guard import Quiet, WifiGuard, platform_reader
+from meshnode.net.host.wifi_guard import BlockedInterfaces, WifiGuard, platform_reader
 from meshnode.net.host.wifi_linux import read_linux
 from meshnode.net.host.wifi_macos import read_macos
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, WifiPolicy, Wired
@@ -39,29 +39,29 @@ class Platform:
 
 async def test_by_default_nobody_is_asked() -> None:
     platform = Platform(WifiPolicy())
-    assert await platform.guard.look(ALL) == Quiet()
+    assert await platform.guard.look(ALL) == BlockedInterfaces()
     assert platform.asked == []
 
 
 async def test_a_cable_is_used_beside_wifi_that_is_not_trusted() -> None:
     platform = Platform()
-    assert await platform.guard.look(ALL) == Quiet(NOT_TRUSTED)
+    assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
     assert platform.asked == [["eth0", "wlan0"]]
 
 
 async def test_the_platform_is_asked_again_when_an_interface_or_the_policy_changes_or_time_has_passed() -> None:
     platform = Platform()
     await platform.guard.look(ALL)
-    platform.radio, platform.now = Wifi(b"Home"), WIFI_LOOK_S - 0.1
-    assert await platform.guard.look(ALL) == Quiet(NOT_TRUSTED)
-    platform.now = WIFI_LOOK_S
-    assert await platform.guard.look(ALL) == Quiet()
+    platform.radio, platform.now = Wifi(b"Home"), WIFI_POLL_S - 0.1
+    assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
+    platform.now = WIFI_POLL_S
+    assert await platform.guard.look(ALL) == BlockedInterfaces()
     platform.radio = Wifi(b"Cafe")
     elsewhere = Interface("wlan0", 3, (IPv4Interface("10.1.0.2/24"),))
     assert (await platform.guard.look((CABLE, elsewhere))).reasons == NOT_TRUSTED
     platform.radio = Wifi(b"Home")
     platform.guard.follow(CAREFUL)
-    assert await platform.guard.look((CABLE, elsewhere)) == Quiet()
+    assert await platform.guard.look((CABLE, elsewhere)) == BlockedInterfaces()
     assert len(platform.asked) == 4
 
 
@@ -81,10 +81,10 @@ async def test_trust_that_is_withdrawn_is_a_network_to_say_goodbye_on() -> None:
     platform.radio = Wifi(b"Home")
     await platform.guard.look(ALL)
     platform.guard.follow(WifiPolicy())
-    assert await platform.guard.look(ALL) == Quiet()
+    assert await platform.guard.look(ALL) == BlockedInterfaces()
     platform.radio = Wifi(b"Cafe")  # where it is announced as anywhere
     platform.guard.follow(CAREFUL)
-    assert await platform.guard.look(ALL) == Quiet(NOT_TRUSTED)
+    assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
 
 
 async def test_each_platform_has_its_reader_and_another_one_tells_nothing() -> None:

@@ -9,11 +9,11 @@ from enum import Enum
 from pathlib import Path
 
 import meshnode
-from meshnode.cli.help.command_tree import all_commands, program
+from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.formatter import grouped
+from meshnode.cli.help.formatter import group_commands
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.main import verbs
+from meshnode.cli.main import list_commands
 from meshnode.home.config import SETTINGS
 from meshnode.home.config_toml import value_text
 from meshnode.util.log_events import LogEvent
@@ -45,10 +45,10 @@ def link(heading):
 
 
 def cli():
-    main = program()
+    main = build_command_tree()
     yield "# Command reference"
     yield "See [Command line](../cli.md) for conventions. `meshnode help COMMAND` prints the same text."
-    groups = grouped(verbs()).items()
+    groups = group_commands(list_commands()).items()
     yield table(
         ["Group", "Commands"], [(title, ", ".join(link(name) for name, _ in members)) for title, members in groups]
     )

@@ -18,7 +18,7 @@ from xml.etree import ElementTree
 from rich.console import Console
 from rich.terminal_theme import MONOKAI
 
-from meshnode.cli.demo.scenario import Story
+from meshnode.cli.demo.scenario import Scenario
 from meshnode.cli.demo.screen import Screen, summary
 
 PICTURE = Path(__file__).parents[2] / "docs" / "images" / "demo.svg"
@@ -37,7 +37,7 @@ def drawn() -> str:
     console = Console(file=io.StringIO(), width=COLUMNS, record=True, highlight=False)
     console.print("[green]$[/green] meshnode demo")
     with tempfile.TemporaryDirectory(prefix="meshnode-demo-") as folder:
-        result = asyncio.run(Story(Path(folder), Screen(console)).run())
+        result = asyncio.run(Scenario(Path(folder), Screen(console)).run())
     summary(console, result, None)
     return _FONT.sub("", console.export_svg(title="meshnode demo", theme=MONOKAI, unique_id="demo"))
 

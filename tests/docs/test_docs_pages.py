@@ -11,7 +11,7 @@ import pytest
 from support.manual import ROOT, anchors, prose, read
 
 from meshnode import Config, Node
-from meshnode.cli.help.command_tree import all_commands, program
+from meshnode.cli.help.command_tree import all_commands, build_command_tree
 from meshnode.wire import frames
 
 PROTOCOL = "meshnode/PROTOCOL.md"
@@ -27,7 +27,7 @@ def test_reference_page_is_current(name):
 
 
 def test_reference_covers_every_command_setting_and_node_method():
-    assert {command.name for command in program().commands} <= set(anchors("docs/reference/cli.md"))
+    assert {command.name for command in build_command_tree().commands} <= set(anchors("docs/reference/cli.md"))
     assert set(re.findall(r"^\| `(\w+)`", read("docs/reference/settings.md"), re.M)) == set(Config.__struct_fields__)
     documented = set(re.findall(r"#### `Node\.(\w+)`", read("docs/reference/python-api.md")))
     assert {name for name in dir(Node) if name[0] != "_" and callable(getattr(Node, name))} <= documented
@@ -54,7 +54,7 @@ def test_every_page_and_example_is_listed():
 def test_commands_and_flags_exist():
     flags = {
         command.name: {flag for each in all_commands(command) for option in each.options for flag in option.flags}
-        for command in program().commands
+        for command in build_command_tree().commands
     }
     mentions = re.findall(r"(?:`|\$ )meshnode ([a-z][a-z-]*)([^`\n]*)", TEXT)
     assert len(mentions) > 50

@@ -11,7 +11,7 @@ from support.mesh_context import START_MS
 from support.records import site_key
 
 from meshnode.engine.members import purge
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.integrity.check import check_store
 from meshnode.model.hlc import Hlc
@@ -41,7 +41,7 @@ def judge(bench: Bench, cutoffs: dict[int, int]) -> None:
     def work(tx: Tx) -> None:
         before = context.membership
         context.set_membership(following)
-        take_effect(context, tx, before, following)
+        apply_membership_change(context, tx, before, following)
 
     context.transact(work)
     bench.membership = following

@@ -13,15 +13,15 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.codec import cbor
-from meshnode.engine.core.backfill_requests import ask_site
+from meshnode.engine.core.backfill_requests import request_site
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.policy import classify, take_policy
+from meshnode.engine.delivery.policy import apply_policy, classify
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.reconcile import local_side
 from meshnode.features.reconcile.classification import Divergence, schema_note
-from meshnode.features.reconcile.local_side import send_again
-from meshnode.features.reconcile.table_negotiation import tell
+from meshnode.features.reconcile.local_side import queue_resend
+from meshnode.features.reconcile.table_negotiation import advertise_tables
 from meshnode.features.retention import eviction
 from meshnode.features.retention.erasure import forget
 from meshnode.merge.rows import RowState
@@ -162,7 +162,7 @@ def test_what_is_missing_is_named_so_that_it_can_be_sent_again(pair: Pair) -> No
     assert (len(ours), len(theirs)) == (1, 1)
     for side, items in ((comparison.own, ours), (comparison.other, theirs)):
         positions = side.side.positions(items)
-        send_again(side.bench.engine.context, side.peer, PATH, positions)
+        queue_resend(side.bench.engine.context, side.peer, PATH, positions)
         with side.bench.engine.context.transaction() as tx:
             stream = stream_of(side.bench.engine.context, tx, side.peer, PATH)
             assert resend_queue.due(tx, stream, resend_queue.EVENT, 10) == positions
@@ -193,7 +193,7 @@ def test_what_this_side_asked_for_is_on_its_way(pair: Pair) -> None:
     own, other = pair
     lose(own, "r5")
     with own.engine.context.transaction() as tx:
-        ask_site(own.engine.context, tx, own.engine.context.sites.number(tx, other.key.site), site_key(2).site)
+        request_site(own.engine.context, tx, own.engine.context.sites.number(tx, other.key.site), site_key(2).site)
     assert said(compared(own, other)) == [("r5", "pending", "an event is only there: it is waited for here")]
 
 
@@ -202,7 +202,7 @@ def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
     while sweep.step():
         pass
     sweep.finish()
-    eviction.evicted(bench.engine.context, "main", "t")
+    eviction.finish_eviction(bench.engine.context, "main", "t")
 
 
 def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart(pair: Pair) -> None:
@@ -369,17 +369,19 @@ def test_a_table_that_does_not_cross_is_not_told(pair: Pair) -> None:
     assert BenchSide(own, other.key.site).tell().tables == ()
     their = BenchSide(other, own.key.site).tell()
     assert BenchSide(own, other.key.site).taken(their.tables) == []
-    take_policy(other.engine.context, Policy(scope=Scope(("main.u",))))
+    apply_policy(other.engine.context, Policy(scope=Scope(("main.u",))))
     assert BenchSide(other, own.key.site).tell().tables == ()
 
 
 def test_one_table_has_to_be_known_and_to_cross(pair: Pair) -> None:
     own, other = pair
-    assert [each.name for each in own.read(lambda tx: tell(tx, Scope(), only=("main", "t"))).tables] == ["t"]
+    assert [each.name for each in own.read(lambda tx: advertise_tables(tx, Scope(), only=("main", "t"))).tables] == [
+        "t"
+    ]
     with pytest.raises(NotFoundError, match="nothing is known of a table 'u'"):
-        own.read(lambda tx: tell(tx, Scope(), only=("main", "u")))
+        own.read(lambda tx: advertise_tables(tx, Scope(), only=("main", "u")))
     with pytest.raises(UsageError, match="does not cross whole"):
-        own.read(lambda tx: tell(tx, Scope(("main.u",)), only=("main", "t")))
+        own.read(lambda tx: advertise_tables(tx, Scope(("main.u",)), only=("main", "t")))
     assert other is not own
 
 

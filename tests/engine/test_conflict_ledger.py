@@ -11,7 +11,7 @@ from support.mesh_context import START_MS
 from support.records import site_key
 
 from meshnode.engine.apply.local_writes import LocalChange
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.errors import UsageError
 from meshnode.features.conflicts import conflict_store, detection
 from meshnode.features.conflicts.conflict_store import Conflict
@@ -44,7 +44,7 @@ def write(bench: Bench, key: object, columns: dict[str, Scalar] | None) -> Event
 
 
 def ledger(bench: Bench) -> list[Conflict]:
-    found: list[Conflict] = bench.read(lambda tx: list(conflict_store.all_of(tx)))
+    found: list[Conflict] = bench.read(lambda tx: list(conflict_store.read_all(tx)))
     return found
 
 
@@ -173,7 +173,7 @@ def test_a_conflict_with_what_is_taken_back_is_withdrawn(bench: Bench) -> None:
     def work(tx: Tx) -> None:
         before = context.membership
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(work)
     while bench.engine.follow_schema():

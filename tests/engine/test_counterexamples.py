@@ -12,7 +12,7 @@ from support.records import site_key
 
 from meshnode.engine.apply import rebuild
 from meshnode.engine.members import purge
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema import schema_changes
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.integrity.check import check_store
@@ -55,7 +55,7 @@ def retire(bench: Bench, gone: int) -> None:
 
     def change(tx: Tx) -> None:
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(change)
     bench.membership = after

@@ -16,7 +16,7 @@ from support.mesh_context import TestTime
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.features.retention import erasure_store
-from meshnode.features.retention.erasure import ERASURE_DUE, erase, forget, go_on_erasing
+from meshnode.features.retention.erasure import ERASURE_DUE, erase, forget, resume_erasure
 
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
 WORDS = (b"PRIVATE", b"SECRET")
@@ -98,7 +98,7 @@ def test_a_forgetting_that_was_cut_short_is_finished_after_the_restart(bench: Be
     assert bool(found(bench)) == (point != POINTS[2])
     bench.reopen()
     assert due(bench) == (erasure_store.REWRITE if point == "VACUUM" else erasure_store.EMPTY_WAL)
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
 
@@ -119,7 +119,7 @@ def test_a_killed_process_leaves_what_the_next_one_finishes(bench: Bench, point:
     assert bool(found(bench)) == (point != POINTS[2])
     bench.reopen()
     assert due(bench) is not None
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
 
@@ -135,7 +135,7 @@ def test_it_is_told_from_the_restart_on_until_it_is_done(bench: Bench) -> None:
     with pytest.raises(Stopped):
         forget_row(bench)
     bench.reopen()
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert seen == [False, True]
     assert_erased(bench)
 
@@ -150,13 +150,13 @@ def test_a_reader_in_the_way_is_told_and_the_file_is_written_anew_once(bench: Be
             forget_row(bench)
         for _ in range(3):
             with pytest.raises(BusyError):
-                go_on_erasing(bench.engine.context, WAIT_MS)
+                resume_erasure(bench.engine.context, WAIT_MS)
         assert due(bench) == erasure_store.EMPTY_WAL
         assert found(bench)
         notice = bench.notices()[ERASURE_DUE]
         assert "another program reads" in notice.sample
         assert notice.count == 1
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
     assert points.count("VACUUM") == 1
     assert points.count("PRAGMA wal_checkpoint") == 5
@@ -170,7 +170,7 @@ def test_a_reader_that_outlives_the_process_changes_nothing_of_it(bench: Bench) 
             forget_row(bench)
         bench.reopen()
         assert ERASURE_DUE in bench.notices()
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
 
@@ -182,7 +182,7 @@ def test_another_row_that_is_forgotten_meanwhile_is_erased_as_well(bench: Bench)
             forget_row(bench)
         with pytest.raises(BusyError):
             forget(bench.engine.context, "main", "t", {"id": "PRIVATE too"})
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert_erased(bench)
 
 
@@ -204,6 +204,6 @@ def test_a_full_disk_is_told_and_tried_again(bench: Bench) -> None:
 def test_where_nothing_is_due_nothing_is_rewritten(bench: Bench) -> None:
     points: list[str] = []
     bench.fault = points.append
-    go_on_erasing(bench.engine.context, WAIT_MS)
+    resume_erasure(bench.engine.context, WAIT_MS)
     assert "VACUUM" not in points
     assert "PRAGMA wal_checkpoint" not in points

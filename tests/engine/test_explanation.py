@@ -17,7 +17,7 @@ from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.retention import eviction
 from meshnode.features.retention.erasure import forget
-from meshnode.features.tables.explain import explanation
+from meshnode.features.tables.explain import explain_row
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 
@@ -35,7 +35,7 @@ def bench_with(folder: Path, sql: str = "") -> Bench:
 
 
 def explain(bench: Bench, key: dict[str, Any] = ROW) -> RowExplanation:
-    found = bench.read(explanation, "main", "t", key)
+    found = bench.read(explain_row, "main", "t", key)
     assert isinstance(found, RowExplanation)
     columns = [msgspec.structs.replace(each, clock=_without_id(each.clock)) for each in found.columns]
     ends = {"existence": _without_id(found.existence), "tombstone": _without_id(found.tombstone)}
@@ -76,7 +76,7 @@ def test_each_clock_names_its_event(tmp_path: Path) -> None:
     written, removed = bench.event(2, 3, ROW, {"a": 1}), bench.event(3, 2, ROW, None)
     bench.deliver([written])
     bench.deliver([removed], peer=3)
-    found = bench.read(explanation, "main", "t", ROW)
+    found = bench.read(explain_row, "main", "t", ROW)
     assert [each.clock and each.clock.event for each in found.columns][:2] == [
         written.event_id.hex(),
         removed.event_id.hex(),
@@ -179,13 +179,13 @@ def test_a_deleted_row_that_a_trigger_keeps_says_why(tmp_path: Path) -> None:
 def test_what_was_never_heard_of_or_is_forgotten_has_no_explanation(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, ROW, {"a": 1})])
-    assert bench.read(explanation, "main", "t", {"id": "y"}) is None
+    assert bench.read(explain_row, "main", "t", {"id": "y"}) is None
     forget(bench.engine.context, "main", "t", ROW)
-    assert bench.read(explanation, "main", "t", ROW) is None
+    assert bench.read(explain_row, "main", "t", ROW) is None
     with pytest.raises(UsageError, match="exactly the columns id"):
-        bench.read(explanation, "main", "t", {"no": 1})
+        bench.read(explain_row, "main", "t", {"no": 1})
     with pytest.raises(NotFoundError, match="not registered"):
-        bench.read(explanation, "main", "u", ROW)
+        bench.read(explain_row, "main", "u", ROW)
 
 
 def test_a_column_view_says_not_null_where_the_table_does(tmp_path: Path) -> None:

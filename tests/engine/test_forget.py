@@ -13,14 +13,14 @@ from support.records import site_key
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.delivery import outbox
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
 from meshnode.features.retention.erasure import forget, unforget
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import held, removed_ranges
-from meshnode.wire.stream_state import PATH, Adopt
+from meshnode.wire.stream_state import PATH, AdoptEpoch
 
 NOW = TestTime().now_ms
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
@@ -99,7 +99,7 @@ def test_undo_takes_the_row_again_and_asks_for_it(bench: Bench) -> None:
     context = bench.engine.context
     with context.transaction() as tx:
         stream = Stream(site_key(2).site, context.sites.number(tx, site_key(2).site), PATH)
-        inbound.adopt(tx, stream, Adopt(bytes(8), 1, 1))
+        inbound.adopt_epoch(tx, stream, AdoptEpoch(bytes(8), 1, 1))
     with pytest.raises(NotFoundError):
         unforget(context, "main", "t", KEY)
     forget(context, "main", "t", KEY)
@@ -138,7 +138,7 @@ def stage(bench: Bench, peer: bytes, epoch: bytes) -> list[bytes]:
         room=8,
         retry=False,
         watermarks=False,
-        offered=Filter(),
+        offered=PeerFilter(),
     )
     assert advanced is not None
     return [each.cbor for each in advanced.frames]

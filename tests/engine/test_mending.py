@@ -13,7 +13,7 @@ from support.pair import NOTES, Node, Wire, mesh, settle
 
 from meshnode.features.integrity.check import check_store
 from meshnode.features.integrity.findings import Findings
-from meshnode.features.integrity.repair import Mending
+from meshnode.features.integrity.repair import RepairJob
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import Hlc
 from meshnode.store.tables import shapes
@@ -29,7 +29,7 @@ def mend(bench: Bench) -> Findings:
     found = checked(bench)
     for _ in range(3):
         if found.mendable:
-            mending = Mending(bench.engine.context, found.mendable)
+            mending = RepairJob(bench.engine.context, found.mendable)
             while mending.step():
                 pass
             found = checked(bench)
@@ -138,7 +138,7 @@ def look(node: Node) -> Findings:
 
 
 def repair(node: Node) -> None:
-    mending = Mending(node.context, look(node).mendable)
+    mending = RepairJob(node.context, look(node).mendable)
     while mending.step():
         pass
     node.ask()

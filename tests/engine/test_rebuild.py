@@ -8,7 +8,7 @@ from pathlib import Path
 from support.engines import PLAIN, Bench
 
 from meshnode.engine.apply.rebuild import Choice, Rebuild
-from meshnode.engine.schema.registry import required
+from meshnode.engine.schema.registry import require_table
 from meshnode.model.hlc import Hlc
 
 
@@ -16,7 +16,7 @@ def rebuild(bench: Bench, keys: Collection[bytes] | None = None) -> int:
     """Step by step, each in a transaction of its own; returns how many rows of SQL changed."""
     context = bench.engine.context
     choice: Choice | None = None if keys is None else lambda key, _state: key in keys
-    work = context.transact(lambda tx: Rebuild(context, tx, *required(context, tx, "main", "t"), choice))
+    work = context.transact(lambda tx: Rebuild(context, tx, *require_table(context, tx, "main", "t"), choice))
     while context.transact(work.step):
         pass
     return work.rewritten

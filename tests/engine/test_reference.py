@@ -22,7 +22,7 @@ from support.reference_run import Run, below, split
 
 from meshnode.engine.apply import materialize, rebuild
 from meshnode.engine.members import purge
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema import registry, schema_changes
 from meshnode.features.retention import eviction, sweep
 from meshnode.features.retention.erasure import forget, unforget
@@ -31,12 +31,12 @@ from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 
 PAGES = {
-    schema_changes: ("BATCH_EVENTS", "POSITIONS_A_STEP", "STEPS_AT_ONCE"),
+    schema_changes: ("BATCH_EVENTS", "POSITIONS_PER_STEP", "STEPS_AT_ONCE"),
     materialize: ("BATCH_EVENTS",),
-    rebuild: ("BATCH_EVENTS", "POSITIONS_A_STEP", "ROWS_LOOKED_AT"),
+    rebuild: ("BATCH_EVENTS", "POSITIONS_PER_STEP", "ROWS_LOOKED_AT"),
     registry: ("BATCH_EVENTS",),
     sweep: ("BATCH_EVENTS", "SCAN_ROWS"),
-    purge: ("EVENTS_A_STEP", "STEPS_AT_ONCE"),
+    purge: ("EVENTS_PER_STEP", "STEPS_AT_ONCE"),
 }
 
 
@@ -121,7 +121,7 @@ def retire(run: Run, cutoff: Hlc) -> None:
 
     def change(tx: Tx) -> None:
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(change)
     run.bench.membership = after

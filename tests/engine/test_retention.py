@@ -21,7 +21,7 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import removed_ranges
-from meshnode.wire.stream_state import Adopt
+from meshnode.wire.stream_state import AdoptEpoch
 
 NOW = TestTime().now_ms
 ROW = {"id": "x"}
@@ -37,7 +37,7 @@ def run(sweep: Sweep) -> int:
 def evict(bench: Bench, before: int, *, everything: bool = False) -> int:
     context = bench.engine.context
     count = run(eviction.evict(context, "main", "t", Hlc(NOW + before, 0), everything=everything))
-    eviction.evicted(context, "main", "t")
+    eviction.finish_eviction(context, "main", "t")
     return count
 
 
@@ -152,7 +152,7 @@ def test_an_interrupted_eviction_goes_on_after_a_restart(bench: Bench) -> None:
     bench.reopen()
     ((entry, again),) = eviction.pending(bench.engine.context)
     assert (entry.text, run(again), log_size(bench)) == ("t", 2, 3)
-    eviction.evicted(bench.engine.context, "main", "t")
+    eviction.finish_eviction(bench.engine.context, "main", "t")
     assert eviction.pending(bench.engine.context) == []
 
 
@@ -210,7 +210,7 @@ def hear_from(bench: Bench, number: int) -> Stream:
     context = bench.engine.context
     with context.transaction() as tx:
         stream = Stream(site_key(number).site, context.sites.number(tx, site_key(number).site), "quic")
-        inbound.adopt(tx, stream, Adopt(bytes(8), 1, 1))
+        inbound.adopt_epoch(tx, stream, AdoptEpoch(bytes(8), 1, 1))
     return stream
 
 

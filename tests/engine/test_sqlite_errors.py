@@ -12,7 +12,7 @@ import pytest
 
 from meshnode.errors import DamagedError, NoRoomError, NotAllowedError, NotFoundError, StoreError
 from meshnode.store.sqlite.database import Database, Tx
-from meshnode.store.sqlite.error_mapping import FULL_BYTES, trouble
+from meshnode.store.sqlite.error_mapping import FULL_BYTES, map_sqlite_error
 from meshnode.store.tables.table_writer import is_row_level
 
 
@@ -134,6 +134,6 @@ TROUBLES: dict[str, tuple[Exception, int, type[StoreError], str]] = {  # the err
 def test_what_is_wrong_with_a_database_is_told_apart(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     error, free, kind, todo = TROUBLES[case]
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free))
-    met = trouble(Path("/n/meshnode.db"), "the database failed", error)
+    met = map_sqlite_error(Path("/n/meshnode.db"), "the database failed", error)
     assert type(met) is kind
     assert todo in str(met)

@@ -18,8 +18,8 @@ from support.records import site_key
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.delivery import outbox
-from meshnode.engine.delivery.peer_filter import Filter
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError
 from meshnode.features.integrity.check import check_store
@@ -88,7 +88,7 @@ def retire(bench: Bench) -> None:
 
     def change(tx: Tx) -> None:
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(change)
     bench.membership = after
@@ -117,7 +117,7 @@ def stage(bench: Bench) -> None:
         room=8,
         retry=False,
         watermarks=False,
-        offered=Filter(),
+        offered=PeerFilter(),
     )
 
 

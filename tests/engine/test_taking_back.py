@@ -16,7 +16,7 @@ from support.records import site_key
 
 from meshnode.engine.apply import rebuild
 from meshnode.engine.members import purge
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.features.integrity.check import check_store
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event
@@ -39,7 +39,7 @@ def judge_anew(bench: Bench, after: Membership) -> None:
     def work(tx: Any) -> None:
         before = context.membership
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(work)
     bench.membership = after
@@ -49,7 +49,7 @@ def step_by_step(bench: Bench, after: Membership, killed_after: int) -> None:
     """The same where it is long: nothing at once, one event and one row at a time, and a restart after some step."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(purge, "STEPS_AT_ONCE", 0)
-        for module, name in ((purge, "EVENTS_A_STEP"), (rebuild, "BYTES_A_STEP")):
+        for module, name in ((purge, "EVENTS_PER_STEP"), (rebuild, "BYTES_PER_STEP")):
             patch.setattr(module, name, 1)
         judge_anew(bench, after)
         for number in range(1000):
@@ -91,8 +91,8 @@ def test_a_retired_sites_later_events_go_and_its_earlier_ones_stay(tmp_path: Pat
     assert bench.sql("SELECT id, a, b FROM t ORDER BY id") == [(1, "early", None), (3, "kept", None)]
     assert bench.sql("SELECT position FROM meshnode_log ORDER BY position") == [(1,), (4,)]
     assert bench.sql("SELECT first, last, why FROM meshnode_removed") == [
-        (2, 3, removed_ranges.TAKEN_BACK),
-        (5, 5, removed_ranges.TAKEN_BACK),
+        (2, 3, removed_ranges.PURGED),
+        (5, 5, removed_ranges.PURGED),
     ]
     notice = bench.notices()["taken-back"]
     assert (notice.count, notice.site) == (1, site_key(2).site)

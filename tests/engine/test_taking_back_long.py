@@ -18,7 +18,7 @@ from support.records import site_key
 from meshnode.engine.apply import rebuild
 from meshnode.engine.members import purge
 from meshnode.engine.members.purge import TAKING_BACK
-from meshnode.engine.members.transitions import take_effect
+from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.features.integrity.check import check_store
 from meshnode.features.retention import eviction
@@ -43,9 +43,9 @@ RETIRED = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + CUTOFF, 0)})
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing at once, and few events, rows and positions at a time."""
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
-    monkeypatch.setattr(purge, "EVENTS_A_STEP", 7)
+    monkeypatch.setattr(purge, "EVENTS_PER_STEP", 7)
     monkeypatch.setattr(rebuild, "ROWS_LOOKED_AT", 11)
-    monkeypatch.setattr(rebuild, "POSITIONS_A_STEP", 13)
+    monkeypatch.setattr(rebuild, "POSITIONS_PER_STEP", 13)
     monkeypatch.setattr(rebuild, "BATCH_EVENTS", 5)
 
 
@@ -56,7 +56,7 @@ def judge_anew(bench: Bench, after: Membership) -> None:
     def work(tx: Tx) -> None:
         before = context.membership
         context.set_membership(after)
-        take_effect(context, tx, before, after)
+        apply_membership_change(context, tx, before, after)
 
     context.transact(work)
     bench.membership = after
@@ -192,7 +192,7 @@ def test_no_step_holds_the_writer_for_long_whatever_there_is(tmp_path: Path) -> 
     assert bench.sql("SELECT count(*) FROM meshnode_log") == [(0,)]
     assert bench.sql("SELECT count(*) FROM t") == [(0,)]
     assert len(worst) > 15
-    assert worst[0] < 1.2 * 2 * purge.STEPS_AT_ONCE * purge.EVENTS_A_STEP  # each event is counted out as well
+    assert worst[0] < 1.2 * 2 * purge.STEPS_AT_ONCE * purge.EVENTS_PER_STEP  # each event is counted out as well
     assert max(worst[1:]) <= 3 * BATCH_EVENTS + 10  # a batch of rows, with its clocks and its changes
 
 
@@ -474,8 +474,8 @@ def test_any_events_before_and_between_the_steps(
     after = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + cutoff, 0)})
     with tempfile.TemporaryDirectory() as name, pytest.MonkeyPatch.context() as patch:
         patch.setattr(purge, "STEPS_AT_ONCE", 0)
-        patch.setattr(purge, "EVENTS_A_STEP", 2)
-        patch.setattr(rebuild, "BYTES_A_STEP", 1)
+        patch.setattr(purge, "EVENTS_PER_STEP", 2)
+        patch.setattr(rebuild, "BYTES_PER_STEP", 1)
         left, right = Bench(Path(name), name="left.db"), Bench(Path(name), name="right.db", membership=after)
         batches = [[left.event(by, at, {"id": key}, columns) for by, at, key, columns in each] for each in drawn]
         for bench in (left, right):

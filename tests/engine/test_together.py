@@ -31,7 +31,7 @@ def run(bench: Bench, jobs: list[Job]) -> list[Any]:
     """As the writer does; of each the key that it wrote, or the kind of its error."""
     waiting = iter(jobs)
     for first in waiting:
-        bench.engine.together(first, waiting)
+        bench.engine.run_group(first, waiting)
     return [type(error) if (error := job.future.exception(0)) else job.future.result()[0].key["id"] for job in jobs]
 
 

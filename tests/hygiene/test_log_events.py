@@ -14,7 +14,7 @@ LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}
 HOME = {"log_events.py", "logs.py"}  # where lines are made and written
 AT = {
     ("session_driver.py", "self._say"): 0,
-    ("logs.py", "Line"): 0,
+    ("logs.py", "LogLine"): 0,
 }  # where the event stands in other calls that say one
 
 

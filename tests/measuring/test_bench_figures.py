@@ -28,7 +28,7 @@ from meshnode.bench.results import (
     Machine,
     Start,
     Window,
-    middle,
+    median_result,
     percentile,
     ratios,
 )
@@ -88,8 +88,8 @@ def test_the_median_of_rounds_is_taken_number_by_number() -> None:
     rounds = [
         Live(writes=10, median_ms=one, p99_ms=two, max_ms=9.0) for one, two in ((1.0, 8.0), (3.0, 4.0), (2.0, 6.0))
     ]
-    assert middle(rounds) == Live(writes=10, median_ms=2.0, p99_ms=6.0, max_ms=9.0)
-    assert middle(rounds[:1]) == rounds[0]
+    assert median_result(rounds) == Live(writes=10, median_ms=2.0, p99_ms=6.0, max_ms=9.0)
+    assert median_result(rounds[:1]) == rounds[0]
     assert percentile([float(each) for each in range(1, 101)], 0.99) == 99.0
     assert percentile([5.0], 0.99) == 5.0
 

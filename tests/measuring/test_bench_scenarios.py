@@ -8,7 +8,7 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from meshnode.bench.homes import founded
+from meshnode.bench.homes import create_founder_home
 from meshnode.bench.nodes import NodeProcess, free_port
 from meshnode.bench.plan import Plan
 from meshnode.bench.results import Figure, Figures, ratios
@@ -89,7 +89,7 @@ async def test_a_bulk_stream(tmp_path: Path) -> None:
 
 
 async def test_a_node_that_is_given_up_while_it_starts_is_ended(tmp_path: Path) -> None:
-    node = NodeProcess(await founded(tmp_path / "a"), free_port())
+    node = NodeProcess(await create_founder_home(tmp_path / "a"), free_port())
     starting = asyncio.create_task(node.__aenter__())
     while not node.begun:  # noqa: ASYNC110  # nothing tells of it
         await asyncio.sleep(0.01)

@@ -23,12 +23,12 @@ from meshnode.engine.members.membership import (
     accept_introduction_untrusted,
     add_records,
     all_records,
-    introduction_of,
+    load_introduction,
     load_membership,
 )
 from meshnode.errors import CorruptStateError, StoreError, UsageError
 from meshnode.model.hlc import Hlc
-from meshnode.model.membership import walk
+from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import VOUCH, EndpointAttestation, Record, Vouch
 from meshnode.model.site import SiteKey
 from meshnode.store.log import event_log
@@ -124,7 +124,7 @@ def test_batches_add_up_to_the_walk_over_all(
         assert device.add(*pending[:size]).rejected == ()
         del pending[:size]
         assert device.run(lambda tx: load_membership(tx, FOUNDER.public_key)) == device.context.membership
-    assert device.context.membership == walk(records, FOUNDER.public_key)
+    assert device.context.membership == evaluate_membership(records, FOUNDER.public_key)
     assert set(stored(device)) == {each.record_id for each in records}
     device.context.db.close()
 
@@ -205,7 +205,9 @@ def test_what_does_not_count_is_bounded_per_signer(make: Callable[[], Device], m
     noise = [vouch(SECOND, FOURTH, issued) for issued in (5, 6, 7)]
     assert device.add(*noise) == RecordsOutcome(added=2, rejected=(2,))
     with monkeypatch.context() as patch:
-        patch.setattr("meshnode.engine.members.membership.walk", None)  # a record that cannot count costs no walk
+        patch.setattr(
+            "meshnode.engine.members.membership.evaluate_membership", None
+        )  # a record that cannot count costs no walk
         assert device.add(noise[2]) == RecordsOutcome(rejected=(0,))
     assert device.add(vouch(THIRD, FOURTH, 5)) == RecordsOutcome(added=1)
     # An authority's records count and are not bounded; what was rejected is taken now that it does.
@@ -360,7 +362,7 @@ def test_events_that_no_longer_stand_are_taken_back_and_surfaced_with_their_coun
             tx.execute(
                 "INSERT INTO meshnode_log (position, site_no, physical, logical, id_prefix, table_no, state, event)"
                 " VALUES (?, ?, ?, ?, 0, 1, ?, x'')",
-                (device.context.take_position(), number, to_sql(physical), 0, event_log.UNRESOLVED),
+                (device.context.allocate_position(), number, to_sql(physical), 0, event_log.UNRESOLVED),
             )
 
     device.run(fill)
@@ -419,7 +421,7 @@ def test_an_introduction_is_kept_only_if_it_admits(tmp_path: Path, time: TestTim
     second.add(*first.run(all_records))
     time.now_ms += 1
     second.run(lambda tx: issue_vouch(second.context, tx, THIRD.public_key, "laptop"))
-    shown = second.run(lambda tx: introduction_of(second.context, tx, THIRD.site))
+    shown = second.run(lambda tx: load_introduction(second.context, tx, THIRD.site))
 
     def introduced(records: list[bytes], key: SiteKey) -> bool:
         return first.run(

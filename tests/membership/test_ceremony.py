@@ -20,21 +20,21 @@ from meshnode.engine.members.authority import issue_retirement, issue_role, issu
 from meshnode.errors import CloseCode, MeshError, NotFoundError, PairingError, StoreError, UsageError
 from meshnode.features.pairing import invite_handshake, invite_store, invite_validation
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter, run_joiner
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.features.pairing.invite_store import answered_until
 from meshnode.features.pairing.invite_validation import Admission
-from meshnode.features.pairing.proofs import Ends, Proof, joiner_mac, joiner_signature, transcript
-from meshnode.model.introduction import walk_untrusted
+from meshnode.features.pairing.proofs import PairingParties, Proof, joiner_mac, joiner_signature, transcript
+from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.site import SiteKey, short_text
-from meshnode.net.quic.protocols import Ending
+from meshnode.net.quic.protocols import CloseInfo
 from meshnode.wire.frame_decoder import decode_pairing_untrusted
 from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
 
 FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 SPKI_I, SPKI_J = b"a" * 32, b"d" * 32
 
-REFUSAL = Ending(CloseCode.NOT_AUTHENTICATED, "pairing refused", local=False)
+REFUSAL = CloseInfo(CloseCode.NOT_AUTHENTICATED, "pairing refused", local=False)
 
 Hostile = Callable[["RawJoiner"], Coroutine[Any, Any, None]]
 
@@ -45,8 +45,8 @@ def make_invite(device: Device, ttl_ms: int = limits.INVITE_TTL_MS) -> Invite:
     )
 
 
-def ends_for(joiner: SiteKey) -> Ends:
-    return Ends(MESH_ID, FIRST.site, SPKI_I, joiner.public_key, SPKI_J)
+def ends_for(joiner: SiteKey) -> PairingParties:
+    return PairingParties(MESH_ID, FIRST.site, SPKI_I, joiner.public_key, SPKI_J)
 
 
 def tries(device: Device, invite: Invite) -> int:
@@ -57,7 +57,7 @@ def tries(device: Device, invite: Invite) -> int:
 
 def serve(device: Device, link: MemoryLink, unknown: UnknownInvites | None = None) -> Coroutine[Any, Any, bytes | None]:
     time = device.time
-    return invite_over(
+    return run_inviter(
         link,
         inviter_ends(link, MESH_ID, FIRST.site),
         StoreDesk(device),
@@ -69,7 +69,7 @@ def serve(device: Device, link: MemoryLink, unknown: UnknownInvites | None = Non
 
 def joining(device: Device, link: MemoryLink, invite: Invite, key: SiteKey) -> Coroutine[Any, Any, Joined]:
     time = device.time
-    return join_over(
+    return run_joiner(
         link,
         joiner_ends(link, invite, key.public_key),
         invite,
@@ -130,7 +130,7 @@ async def test_an_invite_makes_a_member(inviter: Device) -> None:
     assert joined.membership == inviter.context.membership
     member = inviter.context.membership.by_site[PHONE.site]
     assert (member.name, member.vouched_by, member.role) == ("phone", FIRST.site, "member")
-    assert link.ending == Ending(CloseCode.DONE, "", True)
+    assert link.ending == CloseInfo(CloseCode.DONE, "", True)
 
 
 async def test_what_the_joiner_got_is_a_mesh_on_its_own_disk(inviter: Device, tmp_path: Path, time: TestTime) -> None:
@@ -198,7 +198,7 @@ async def test_expired_used_burnt_withdrawn_and_unknown_look_alike(inviter: Devi
     unknown = replace(used, secret=bytes(16))
     await pair(inviter, used, LAPTOP)
     for _ in range(limits.INVITE_TRIES):
-        inviter.run(lambda tx: invite_store.burn_try(tx, burnt.invite_id))
+        inviter.run(lambda tx: invite_store.record_failed_attempt(tx, burnt.invite_id))
     inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, withdrawn.invite_id))
     time.now_ms += 2
     seen = []
@@ -237,12 +237,14 @@ async def test_wrong_proofs_burn_the_invite(inviter: Device) -> None:
 async def test_four_wrong_proofs_leave_one(inviter: Device) -> None:
     invite = make_invite(inviter)
     for _ in range(limits.INVITE_TRIES - 1):
-        inviter.run(lambda tx: invite_store.burn_try(tx, invite.invite_id))
+        inviter.run(lambda tx: invite_store.record_failed_attempt(tx, invite.invite_id))
     admitted, _, _ = await pair(inviter, invite, PHONE)
     assert admitted == PHONE.public_key
 
 
-def bad_pair(invite: Invite, change: Callable[[Ends, bytes, bytes], tuple[Ends, bytes, bytes]]) -> Hostile:
+def bad_pair(
+    invite: Invite, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
+) -> Hostile:
     """A joiner that knows the secret but whose transcript is not that of this link."""
 
     async def hostile(raw: RawJoiner) -> None:
@@ -271,7 +273,7 @@ def bad_pair(invite: Invite, change: Callable[[Ends, bytes, bytes], tuple[Ends, 
     ids=["swapped nonces", "inviter spki", "joiner spki", "inviter", "joiner key", "mesh", "old nonce"],
 )
 async def test_a_proof_of_another_link_is_wrong(
-    inviter: Device, change: Callable[[Ends, bytes, bytes], tuple[Ends, bytes, bytes]]
+    inviter: Device, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
 ) -> None:
     invite = make_invite(inviter)
     link = await attack(inviter, LAPTOP, bad_pair(invite, change))
@@ -422,7 +424,7 @@ async def test_unknown_invites_are_answered_so_often_in_a_minute(inviter: Device
             serve(inviter, ours.other, unknown), joining(inviter, ours, tried, key), return_exceptions=True
         )
 
-    async def answered(tried: Invite, key: SiteKey) -> Ending | None:
+    async def answered(tried: Invite, key: SiteKey) -> CloseInfo | None:
         ours = memory_links(FIRST, key)[1]
         await attempt(tried, key, ours)
         return ours.ending
@@ -431,7 +433,7 @@ async def test_unknown_invites_are_answered_so_often_in_a_minute(inviter: Device
     kept_waiting = memory_links(FIRST, LAPTOP)[1]
     waiting = asyncio.create_task(attempt(guess, LAPTOP, kept_waiting))
     # An invite that exists is never kept waiting, and guesses burn none of its tries.
-    assert await answered(invite, PHONE) == Ending(CloseCode.DONE, "", True)
+    assert await answered(invite, PHONE) == CloseInfo(CloseCode.DONE, "", True)
     assert tries(inviter, invite) == 0
     assert kept_waiting.ending is None
     kept_waiting.lose()
@@ -486,7 +488,7 @@ async def test_an_inviter_that_lost_its_authority_refuses(inviter: Device) -> No
 async def test_a_joiner_with_a_slow_clock_is_told(inviter: Device, time: TestTime) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
-    slow = join_over(
+    slow = run_joiner(
         ours,
         joiner_ends(ours, invite, PHONE.public_key),
         invite,
@@ -544,7 +546,7 @@ async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, ti
         return inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, invite.invite_id))
 
     withdraw(withdrawn)
-    assert [each.invite_id for each in inviter.run(lambda tx: invite_store.every_open(tx, time.now_ms))] == [
+    assert [each.invite_id for each in inviter.run(lambda tx: invite_store.list_open(tx, time.now_ms))] == [
         expired.invite_id
     ]
     with pytest.raises(NotFoundError, match=f"used by .* already: `meshnode retire {short_text(LAPTOP.site)}`"):
@@ -560,7 +562,9 @@ async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, ti
 def test_an_invite_survives_a_restart(inviter: Device) -> None:
     invite = make_invite(inviter)
     again = inviter.reopened()
-    refusal = again.run(lambda tx: invite_validation.refusal(again.context, tx, invite.invite_id, PHONE.public_key))
+    refusal = again.run(
+        lambda tx: invite_validation.invite_rejection_reason(again.context, tx, invite.invite_id, PHONE.public_key)
+    )
     assert refusal is None
     again.context.db.close()
 
@@ -572,9 +576,9 @@ def test_paired_carries_what_fits_and_what_counts_first(inviter: Device, monkeyp
     proof = Proof(ends_for(PHONE), t, PHONE.public_key, joiner_mac(invite.secret, t), joiner_signature(PHONE, t))
     inviter.add(*(vouch(site_key(number), PHONE, 5) for number in range(50, 60)))
     monkeypatch.setattr(invite_validation, "PAIRED_RECORDS_BYTES", 1_000)
-    answer = inviter.run(lambda tx: invite_validation.settle(context, tx, invite.invite_id, proof, "phone"))
+    answer = inviter.run(lambda tx: invite_validation.redeem_invite(context, tx, invite.invite_id, proof, "phone"))
     assert isinstance(answer, Admission)
     assert 3 <= len(answer.records) < 13
     assert sum(map(len, answer.records)) <= 1_000
-    alone = walk_untrusted(answer.records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
+    alone = evaluate_records_untrusted(answer.records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
     assert alone == context.membership

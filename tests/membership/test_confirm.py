@@ -18,7 +18,7 @@ from meshnode.engine.members.authority import issue_retirement, issue_role, issu
 from meshnode.errors import CloseCode, NotFoundError, PairingError, UnansweredError, UsageError
 from meshnode.features.pairing import approval, invite_handshake, invite_store, invite_validation
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter, run_joiner
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.model.site import SiteKey, short_text, site_text
 
@@ -37,7 +37,7 @@ class Ceremony:
         theirs, ours = memory_links(FIRST, key)
         self.link: MemoryLink = ours
         self.told = 0
-        inviting: Coroutine[Any, Any, bytes | None] = invite_over(
+        inviting: Coroutine[Any, Any, bytes | None] = run_inviter(
             theirs,
             inviter_ends(theirs, MESH_ID, FIRST.site),
             desk,
@@ -45,7 +45,7 @@ class Ceremony:
             nonce=time.random_bytes(16),
             unknown=UnknownInvites(time.wall_ms),
         )
-        joining = join_over(
+        joining = run_joiner(
             ours,
             joiner_ends(ours, invite, key.public_key),
             invite,

@@ -16,13 +16,13 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import InviteError
 from meshnode.features.pairing.invite_format import PREFIX, Invite, invite_id, parse_invite_untrusted
 from meshnode.features.pairing.proofs import (
-    Ends,
+    PairingParties,
     Proof,
     inviter_mac,
-    inviter_proof_holds,
     joiner_mac,
     joiner_signature,
     transcript,
+    verify_inviter_proof,
 )
 from meshnode.model.site import SiteKey
 
@@ -30,7 +30,7 @@ VECTOR = json.loads((Path(__file__).parents[1] / "vectors" / "pairing.json").rea
 INVITER = SiteKey.from_seed(bytes.fromhex(VECTOR["inviter"]))
 JOINER = SiteKey.from_seed(bytes.fromhex(VECTOR["joiner"]))
 SECRET = bytes.fromhex(VECTOR["secret"])
-ENDS = Ends(
+ENDS = PairingParties(
     bytes.fromhex(VECTOR["mesh_id"]),
     INVITER.site,
     bytes.fromhex(VECTOR["inviter_spki"]),
@@ -47,8 +47,8 @@ def test_vector_proofs() -> None:
     assert joiner_mac(SECRET, t).hex() == VECTOR["mac_joiner"]
     assert inviter_mac(SECRET, t).hex() == VECTOR["mac_inviter"]
     assert joiner_signature(JOINER, t).hex() == VECTOR["sig"]
-    assert inviter_proof_holds(SECRET, t, inviter_mac(SECRET, t))
-    assert not inviter_proof_holds(SECRET, t, joiner_mac(SECRET, t))
+    assert verify_inviter_proof(SECRET, t, inviter_mac(SECRET, t))
+    assert not verify_inviter_proof(SECRET, t, joiner_mac(SECRET, t))
 
 
 def test_proof_needs_every_part() -> None:

@@ -15,9 +15,9 @@ from support.records import FOUNDER, MESH_ID, founding, parsed, role, site_key, 
 from meshnode.engine.members.authority import honoured, issue_retirement, issue_role, issue_vouch
 from meshnode.errors import MembershipError
 from meshnode.limits import HONOURED_RECORDS, RECORD_BYTES
-from meshnode.model.authorization import Issued, objection, who_could
+from meshnode.model.authorization import RecordBody, cannot_issue_reason, eligible_signers
 from meshnode.model.hlc import Hlc
-from meshnode.model.membership import Membership, walk
+from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record, Retirement, Role, Vouch, seal_record
 from meshnode.model.site import SiteKey
 
@@ -34,7 +34,7 @@ def device(tmp_path: Path) -> Iterator[Device]:
 
 
 @st.composite
-def bodies(draw: st.DrawFn) -> Issued:
+def bodies(draw: st.DrawFn) -> RecordBody:
     """A record that somebody is about to sign."""
     subject: SiteKey = draw(st.sampled_from(SITES))
     match draw(st.sampled_from(["vouch", "role", "retire"])):
@@ -57,23 +57,23 @@ def standing(membership: Membership) -> dict[bytes, object]:
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(record_sets(), st.sampled_from(SITES), bodies())
 def test_an_objection_is_raised_exactly_where_a_record_is_without_effect(
-    records: list[Record], signer: SiteKey, body: Issued
+    records: list[Record], signer: SiteKey, body: RecordBody
 ) -> None:
-    before = walk(records, FOUNDER.public_key)
+    before = evaluate_membership(records, FOUNDER.public_key)
     if isinstance(body, Retirement):  # whoever is retired already keeps what it was honoured for
         member = before.by_site.get(body.site)
         assume(member is None or member.cutoff is None or not member.honours)
     record = parsed(seal_record(signer, MESH_ID, body))
-    after = walk([*records, record], FOUNDER.public_key)
-    why = objection(before, signer.site, body)
+    after = evaluate_membership([*records, record], FOUNDER.public_key)
+    why = cannot_issue_reason(before, signer.site, body)
     if why is None:
         assert record.record_id in after.counted
     else:
         assert standing(after) == standing(before), why
-    for each in who_could(before, body):
+    for each in eligible_signers(before, body):
         able = next(key for key in SITES if key.site == each.site)
         by_them = parsed(seal_record(able, MESH_ID, body))
-        assert by_them.record_id in walk([*records, by_them], FOUNDER.public_key).counted
+        assert by_them.record_id in evaluate_membership([*records, by_them], FOUNDER.public_key).counted
 
 
 def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> None:

@@ -18,13 +18,21 @@ from meshnode.codec.framing import FrameReader, frame
 from meshnode.engine.members.authority import issue_retirement, issue_role, issue_vouch
 from meshnode.errors import CloseCode, PairingError, ProtocolError, StoreError
 from meshnode.features.pairing import invite_validation, nearby_handshake
-from meshnode.features.pairing.nearby_handshake import Hosting, Visit, host_over, visit_over
-from meshnode.features.pairing.nearby_protocol import Comparison, Welcome
-from meshnode.model.introduction import walk_untrusted
+from meshnode.features.pairing.nearby_handshake import HostContext, HostResult, run_guest, run_host
+from meshnode.features.pairing.nearby_protocol import CodeComparison, Welcome
+from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.site import SiteKey
 from meshnode.wire.frame_decoder import decode_nearby_untrusted
 from meshnode.wire.frames import NearHello, NearOpen, NearReveal, NearWelcome, NearYes, encode_frame
-from meshnode.wire.pairing_code import NONCE_BYTES, End, NearbyEnds, Role, commitment, comparison_code, reveals
+from meshnode.wire.pairing_code import (
+    NONCE_BYTES,
+    NearbyParties,
+    Party,
+    Role,
+    commitment,
+    comparison_code,
+    matches_commitment,
+)
 
 FIRST, PHONE, MALLORY = site_key(1), site_key(2), site_key(66)
 PORT = 4747
@@ -41,10 +49,10 @@ class HostDesk:
     def __init__(self, device: Device) -> None:
         self.device = device
 
-    async def nearby_refusal(self, public_key: bytes) -> CloseCode | None:
-        return self.device.run(lambda tx: invite_validation.cannot_admit(self.device.context, public_key))
+    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
+        return self.device.run(lambda tx: invite_validation.cannot_admit_reason(self.device.context, public_key))
 
-    async def let_in(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
         context = self.device.context
 
         def vouch(tx: Any) -> tuple[bytes, ...]:
@@ -58,7 +66,7 @@ class Person:
     """Sees the digits, and answers at once, when told, or never."""
 
     def __init__(self, word: bool | None = True) -> None:
-        self.seen: list[Comparison] = []
+        self.seen: list[CodeComparison] = []
         self.asked = asyncio.Event()
         self.left = False  # the question was taken back
         self._word: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
@@ -68,7 +76,7 @@ class Person:
     def say(self, word: bool) -> None:
         self._word.set_result(word)
 
-    async def __call__(self, comparison: Comparison) -> bool:
+    async def __call__(self, comparison: CodeComparison) -> bool:
         self.seen.append(comparison)
         self.asked.set()
         try:
@@ -78,22 +86,22 @@ class Person:
             raise
 
 
-def host_ends(link: MemoryLink, key: SiteKey = FIRST) -> NearbyEnds:
-    return NearbyEnds(End(key.public_key, link.own_spki), End(link.public_key, link.spki))
+def host_ends(link: MemoryLink, key: SiteKey = FIRST) -> NearbyParties:
+    return NearbyParties(Party(key.public_key, link.own_spki), Party(link.public_key, link.spki))
 
 
-def guest_ends(link: MemoryLink, key: SiteKey = PHONE) -> NearbyEnds:
-    return NearbyEnds(End(link.public_key, link.spki), End(key.public_key, link.own_spki))
+def guest_ends(link: MemoryLink, key: SiteKey = PHONE) -> NearbyParties:
+    return NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
 
 
 def hosting(device: Device, link: MemoryLink, person: Person) -> Any:
-    settings = Hosting(MESH_ID, FOUNDER.public_key, "nas", device.time.random_bytes(NONCE_BYTES), PORT)
-    return host_over(link, host_ends(link), HostDesk(device), settings, person)
+    settings = HostContext(MESH_ID, FOUNDER.public_key, "nas", device.time.random_bytes(NONCE_BYTES), PORT)
+    return run_host(link, host_ends(link), HostDesk(device), settings, person)
 
 
 def visiting(device: Device, link: MemoryLink, person: Person, key: SiteKey = PHONE) -> Any:
     nonce = device.time.random_bytes(NONCE_BYTES)
-    return visit_over(link, guest_ends(link, key), person, name="phone", nonce=nonce, now_ms=device.time.wall_ms)
+    return run_guest(link, guest_ends(link, key), person, name="phone", nonce=nonce, now_ms=device.time.wall_ms)
 
 
 async def both(
@@ -115,14 +123,14 @@ def members(device: Device) -> set[bytes]:
 async def test_two_yes_make_a_member(host: Device) -> None:
     at_host, at_guest = Person(), Person()
     visit, (welcome, name) = await both(host, memory_links(FIRST, PHONE), at_host, at_guest)
-    assert visit == Visit("phone", True, joined=True)
+    assert visit == HostResult("phone", True, joined=True)
     assert name == "nas"
-    assert at_host.seen == [Comparison(at_guest.seen[0].code, "phone")]
+    assert at_host.seen == [CodeComparison(at_guest.seen[0].code, "phone")]
     assert at_guest.seen[0].name == "nas"
     assert (len(at_host.seen[0].code), at_host.seen[0].code.isdigit()) == (6, True)
     assert isinstance(welcome, Welcome)
     assert (welcome.mesh_id, welcome.founder, welcome.port) == (MESH_ID, FOUNDER.public_key, PORT)
-    alone = walk_untrusted(welcome.records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
+    alone = evaluate_records_untrusted(welcome.records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
     assert alone == host.context.membership
     assert alone.by_site[PHONE.site].name == "phone"
     assert host.notices() == {"joined": 1}
@@ -149,7 +157,7 @@ async def test_nothing_of_the_mesh_travels_before_both_said_yes(host: Device, fi
 async def test_no_at_the_host(host: Device) -> None:
     at_guest = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), Person(False), at_guest)
-    assert visit == Visit("phone", True, reason="declined here")
+    assert visit == HostResult("phone", True, reason="declined here")
     assert isinstance(refused, PairingError)
     assert str(refused) == "declined at the other device"
     assert at_guest.left
@@ -159,7 +167,7 @@ async def test_no_at_the_host(host: Device) -> None:
 async def test_no_at_the_guest(host: Device) -> None:
     at_host = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), at_host, Person(False))
-    assert visit == Visit("phone", True, reason="declined at the other device")
+    assert visit == HostResult("phone", True, reason="declined at the other device")
     assert str(refused) == "declined here: nothing was told to the other device"
     assert at_host.left
     assert members(host) == {FIRST.site}
@@ -179,7 +187,7 @@ async def test_yes_and_then_the_other_says_no(host: Device) -> None:
 async def test_people_have_a_bounded_time(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
-    assert visit == Visit("phone", True, reason="nobody confirmed in time")
+    assert visit == HostResult("phone", True, reason="nobody confirmed in time")
     assert isinstance(late, PairingError)
     assert "not confirmed on both devices in time" in str(late)
     assert members(host) == {FIRST.site}
@@ -314,8 +322,8 @@ async def test_one_that_pairs_with_both_cannot_make_the_digits_equal(host: Devic
     with_host = asyncio.gather(
         hosting(host, at_host, host_person), visiting(host, near_host, Person(), MALLORY), return_exceptions=True
     )
-    settings = Hosting(MESH_ID, FOUNDER.public_key, "nas", host.time.random_bytes(NONCE_BYTES), PORT)
-    posing = host_over(near_guest, host_ends(near_guest, MALLORY), HostDesk(host), settings, Person())
+    settings = HostContext(MESH_ID, FOUNDER.public_key, "nas", host.time.random_bytes(NONCE_BYTES), PORT)
+    posing = run_host(near_guest, host_ends(near_guest, MALLORY), HostDesk(host), settings, Person())
     with_guest = asyncio.gather(posing, visiting(host, at_guest, guest_person), return_exceptions=True)
     await host_person.asked.wait()
     await guest_person.asked.wait()
@@ -436,7 +444,7 @@ async def test_a_welcome_whose_records_do_not_hold_is_not_believed(
     await raw.hear()
     raw.say(NearReveal(nonce=nonce))
     assert isinstance(await raw.hear(), NearYes)
-    records = await HostDesk(host).let_in(PHONE.public_key, "phone")
+    records = await HostDesk(host).grant_access(PHONE.public_key, "phone")
     assert isinstance(records, tuple)
     raw.say(NearWelcome(**{"mesh": MESH_ID, "founder": FOUNDER.public_key, "records": records, "port": PORT, **change}))
     with pytest.raises(PairingError, match=says):
@@ -446,7 +454,7 @@ async def test_a_welcome_whose_records_do_not_hold_is_not_believed(
 # --- the digits
 
 
-ENDS = NearbyEnds(End(b"H" * 32, b"h" * 32), End(b"G" * 32, b"g" * 32))
+ENDS = NearbyParties(Party(b"H" * 32, b"h" * 32), Party(b"G" * 32, b"g" * 32))
 
 
 def test_the_digits_depend_on_everything() -> None:
@@ -455,7 +463,7 @@ def test_the_digits_depend_on_everything() -> None:
     variants = [
         (ENDS, one, two),
         (ENDS, two, one),
-        (NearbyEnds(ENDS.guest, ENDS.host), one, two),
+        (NearbyParties(ENDS.guest, ENDS.host), one, two),
         (replace(ENDS, host=replace(ENDS.host, public_key=bytes(32))), one, two),
         (replace(ENDS, host=replace(ENDS.host, spki=bytes(32))), one, two),
         (replace(ENDS, guest=replace(ENDS.guest, public_key=bytes(32))), one, two),
@@ -473,11 +481,11 @@ def test_a_commitment_is_of_one_side_of_one_link() -> None:
     committed = commitment(ENDS, Role.HOST, nonce)
     t = ["meshnode nearby commitment v1", "host", b"H" * 32, b"h" * 32, nonce]
     assert committed == blake3(cbor2.dumps(t, canonical=True)).digest()
-    assert reveals(ENDS, Role.HOST, committed, nonce)
-    assert not reveals(ENDS, Role.HOST, committed, bytes(32))
-    assert not reveals(ENDS, Role.GUEST, committed, nonce)
-    assert not reveals(replace(ENDS, host=replace(ENDS.host, spki=bytes(32))), Role.HOST, committed, nonce)
-    assert not reveals(NearbyEnds(ENDS.guest, ENDS.host), Role.GUEST, committed, nonce)
+    assert matches_commitment(ENDS, Role.HOST, committed, nonce)
+    assert not matches_commitment(ENDS, Role.HOST, committed, bytes(32))
+    assert not matches_commitment(ENDS, Role.GUEST, committed, nonce)
+    assert not matches_commitment(replace(ENDS, host=replace(ENDS.host, spki=bytes(32))), Role.HOST, committed, nonce)
+    assert not matches_commitment(NearbyParties(ENDS.guest, ENDS.host), Role.GUEST, committed, nonce)
 
 
 @pytest.mark.parametrize(

@@ -18,7 +18,7 @@ from meshnode.engine.members.authority import issue_retirement
 from meshnode.errors import CloseCode, MeshError, PairingError, TransportError
 from meshnode.features.pairing import invite_validation
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
-from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
+from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter, run_joiner
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
@@ -53,7 +53,7 @@ class Inviting:
         if link.alpn == ALPN_SYNC:
             self.synced.put_nowait(link)
             return
-        ceremony = invite_over(
+        ceremony = run_inviter(
             link,
             inviter_ends(link, MESH_ID, FIRST.site),
             StoreDesk(self.device),
@@ -102,7 +102,7 @@ def invite_of(inviting: Inviting) -> Invite:
 async def join(endpoint: Endpoint, invite: Invite, key: SiteKey, time: TestTime) -> Joined:
     host, port = invite.addrs[0].rsplit(":", 1)
     link = await endpoint.dial(host, int(port), alpn=ALPN_PAIRING, expect_site=invite.site)
-    return await join_over(
+    return await run_joiner(
         link,
         joiner_ends(link, invite, key.public_key),
         invite,

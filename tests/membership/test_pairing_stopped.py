@@ -23,10 +23,10 @@ from support.records import FOUNDER, MESH_ID, site_key
 from meshnode.errors import CloseCode, PairingError
 from meshnode.features.pairing import approval, invite_join, invite_validation
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over, join_over
-from meshnode.features.pairing.invite_protocol import Joined, admitting_untrusted
+from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter, run_joiner
+from meshnode.features.pairing.invite_protocol import Joined, verify_admission_untrusted
 from meshnode.features.pairing.invite_validation import Admission
-from meshnode.features.pairing.proofs import Ends, Proof, joiner_mac, joiner_signature, transcript
+from meshnode.features.pairing.proofs import PairingParties, Proof, joiner_mac, joiner_signature, transcript
 from meshnode.home import database_file
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -47,7 +47,7 @@ def make_invite(device: Device, *, confirm: bool = False) -> Invite:
 
 
 def proof(invite: Invite, key: SiteKey = PHONE) -> Proof:
-    ends = Ends(MESH_ID, FIRST.site, b"i" * 32, key.public_key, b"j" * 32)
+    ends = PairingParties(MESH_ID, FIRST.site, b"i" * 32, key.public_key, b"j" * 32)
     t = transcript(ends, bytes(16), bytes(16))
     return Proof(ends, t, key.public_key, joiner_mac(invite.secret, t), joiner_signature(key, t))
 
@@ -59,7 +59,7 @@ Step = Callable[[Device, Invite], Any]
 
 def settle(device: Device, invite: Invite) -> Any:
     context = device.context
-    return device.run(lambda tx: invite_validation.settle(context, tx, invite.invite_id, proof(invite), "phone"))
+    return device.run(lambda tx: invite_validation.redeem_invite(context, tx, invite.invite_id, proof(invite), "phone"))
 
 
 def say_yes(device: Device, _invite: Invite) -> Any:
@@ -187,7 +187,7 @@ async def test_a_link_that_is_lost_at_any_step_leaves_the_invite_good(
 
             end._receive = receive  # type: ignore[method-assign]
         return await asyncio.gather(
-            invite_over(
+            run_inviter(
                 links[0],
                 inviter_ends(links[0], MESH_ID, FIRST.site),
                 StoreDesk(inviter),
@@ -195,7 +195,7 @@ async def test_a_link_that_is_lost_at_any_step_leaves_the_invite_good(
                 nonce=time.random_bytes(16),
                 unknown=UnknownInvites(time.wall_ms),
             ),
-            join_over(
+            run_joiner(
                 links[1],
                 joiner_ends(links[1], invite, PHONE.public_key),
                 invite,
@@ -276,11 +276,15 @@ class Answers:
         self, invite: Invite, key: SiteKey, _config: Config, name: str, *_: object
     ) -> tuple[Joined, str]:
         device, told = self._device, proof(invite, key)
-        answer = device.run(lambda tx: invite_validation.settle(device.context, tx, invite.invite_id, told, name))
+        answer = device.run(
+            lambda tx: invite_validation.redeem_invite(device.context, tx, invite.invite_id, told, name)
+        )
         assert not isinstance(answer, CloseCode), "the joiner came back with another key"
         assert isinstance(answer, Admission)
         self.key, self._watching.vouched = key, True
-        membership = admitting_untrusted(answer.records, MESH_ID, FOUNDER.public_key, key.site, device.time.now_ms)
+        membership = verify_admission_untrusted(
+            answer.records, MESH_ID, FOUNDER.public_key, key.site, device.time.now_ms
+        )
         return Joined(answer.records, membership, "nas"), "127.0.0.1:4747"
 
 

@@ -4,7 +4,7 @@ from support.records import FOUNDER, MESH_ID, founding, site_key, vouch
 
 from meshnode.codec.digest import blake3_256
 from meshnode.model.hlc import Hlc
-from meshnode.model.introduction import walk_untrusted
+from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.record import Retirement, Role, Void, seal_record
 
 A, B = site_key(1), site_key(2)
@@ -14,7 +14,7 @@ VOID = seal_record(A, MESH_ID, Void(100, 200, 5, Hlc(50, 0)))
 
 def membership(*signed):
     records = [*founding(A), vouch(A, B, 10), VOID, *(seal_record(key, MESH_ID, body) for key, body in signed)]
-    return walk_untrusted(records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
+    return evaluate_records_untrusted(records, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
 
 
 def test_a_void_covers_only_its_signers_readings_in_the_range():

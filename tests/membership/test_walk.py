@@ -17,16 +17,16 @@ from support.record_sets import SITES, record_sets
 from support.records import FOUNDER, MESH_ID, founding, parsed, retirement, role, site_key, vouch
 
 from meshnode.model.hlc import Hlc
-from meshnode.model.introduction import introduction, walk_untrusted
+from meshnode.model.introduction import evaluate_records_untrusted, introduction
 from meshnode.model.member import acceptable_beyond
-from meshnode.model.membership import Membership, walk
+from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record
 
 VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "membership.json").read_text())
 
 
 def walked(*records: bytes) -> Membership:
-    return walk(map(parsed, records), FOUNDER.public_key)
+    return evaluate_membership(map(parsed, records), FOUNDER.public_key)
 
 
 def orders(records: list[bytes], shuffler: random.Random) -> Iterator[Sequence[bytes]]:
@@ -44,36 +44,36 @@ def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
     founder_key = bytes.fromhex(VECTORS["founder_public_key"])
     datas = [bytes.fromhex(each) for each in scenario["records"]]
     for order in orders(datas, random.Random(scenario["name"])):
-        membership = walk(map(parsed, order), founder_key)
+        membership = evaluate_membership(map(parsed, order), founder_key)
         assert membership.counted == {bytes.fromhex(each) for each in scenario["counted"]}
         for probe in scenario["probes"]:
             verdict = membership.judge(bytes.fromhex(probe["site"]), Hlc(*probe["hlc"]))
             assert (verdict or "acceptable") == probe["verdict"], probe
-    signed = walk_untrusted(datas, mesh_id=bytes.fromhex(VECTORS["mesh_id"]), founder_key=founder_key)
+    signed = evaluate_records_untrusted(datas, mesh_id=bytes.fromhex(VECTORS["mesh_id"]), founder_key=founder_key)
     assert signed == membership
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), st.randoms(use_true_random=False))
 def test_function_of_the_set(records: list[Record], shuffler: random.Random) -> None:
-    before = walk(records, FOUNDER.public_key)
+    before = evaluate_membership(records, FOUNDER.public_key)
     again = records + records[:3]
     shuffler.shuffle(again)
-    assert walk(again, FOUNDER.public_key) == before
+    assert evaluate_membership(again, FOUNDER.public_key) == before
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_what_does_not_count_has_no_effect(records: list[Record]) -> None:
-    before = walk(records, FOUNDER.public_key)
+    before = evaluate_membership(records, FOUNDER.public_key)
     counting = [each for each in records if each.record_id in before.counted]
-    assert walk(counting, FOUNDER.public_key) == before
+    assert evaluate_membership(counting, FOUNDER.public_key) == before
 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
 def test_spans_say_what_judge_says(records: list[Record]) -> None:
-    membership = walk(records, FOUNDER.public_key)
+    membership = evaluate_membership(records, FOUNDER.public_key)
     for site, member in membership.by_site.items():
         for physical in range(15):
             hlc = Hlc(physical, 0)
@@ -86,8 +86,8 @@ def test_spans_say_what_judge_says(records: list[Record]) -> None:
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), record_sets())
 def test_gained_acceptance_is_noticed(first: list[Record], second: list[Record]) -> None:
-    before = walk(first, FOUNDER.public_key)
-    after = walk(first + second, FOUNDER.public_key)
+    before = evaluate_membership(first, FOUNDER.public_key)
+    after = evaluate_membership(first + second, FOUNDER.public_key)
     for site, member in after.by_site.items():
         gained = any(
             after.judge(site, hlc) is None and before.judge(site, hlc) is not None
@@ -100,11 +100,11 @@ def test_gained_acceptance_is_noticed(first: list[Record], second: list[Record])
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(record_sets())
 def test_an_introduction_alone_admits(records: list[Record]) -> None:
-    membership = walk(records, FOUNDER.public_key)
+    membership = evaluate_membership(records, FOUNDER.public_key)
     by_id = {each.record_id: each for each in records}
     for site in membership.by_site:
         shown = [each.data for each in introduction(membership, by_id, site)]
-        alone = walk_untrusted(shown, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
+        alone = evaluate_records_untrusted(shown, mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
         assert alone.key_of(site) == membership.key_of(site)
 
 
@@ -157,6 +157,6 @@ def test_three_hundred_members_are_walked_quickly() -> None:
         records += [vouch(device, member, number), role(device, member, number, "member")]
     parsed_records = [parsed(each) for each in records]
     started = time.thread_time()
-    membership = walk(parsed_records, FOUNDER.public_key)
+    membership = evaluate_membership(parsed_records, FOUNDER.public_key)
     assert time.thread_time() - started < 0.5
     assert len(membership.members()) == 301

@@ -8,7 +8,7 @@ from typing import Any, TypeAlias
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from meshnode.merge.covering_set import Needed
+from meshnode.merge.covering_set import CoveringSet
 from meshnode.merge.rows import RowFold
 from meshnode.store.tables.affinity import acceptance, strict_accepts
 
@@ -27,7 +27,7 @@ def rank(number: int) -> bytes:
 
 
 def needed(events: Mapping[int, dict[str, Any] | None]) -> dict[int, dict[str, Any] | None]:
-    row = Needed(acceptance)
+    row = CoveringSet(acceptance)
     return {number: events[number] for number in sorted(events, reverse=True) if row.needs(events[number])}
 
 

@@ -13,7 +13,7 @@ from meshnode import limits
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.endpoint import EndpointConfig
-from meshnode.net.quic.notice_throttle import NoticeBoard
+from meshnode.net.quic.notice_throttle import NoticeThrottle
 
 CROWD = [SiteKey.from_seed(bytes([n]) * 32) for n in range(1, 8)]
 
@@ -256,7 +256,7 @@ async def test_a_peer_that_fails_again_and_again_is_one_notice() -> None:
 def test_notices_say_how_many_they_stand_for_and_are_bounded() -> None:
     now = [0.0]
     posted: list[tuple[str, bytes | None, str]] = []
-    board = NoticeBoard(lambda *notice: posted.append(notice), lambda: now[0], 60)
+    board = NoticeThrottle(lambda *notice: posted.append(notice), lambda: now[0], 60)
     for _ in range(4):
         board.post("not-authenticated", "198.51.100.7", "who is that")
     assert posted == [("not-authenticated", None, "who is that")]

@@ -24,7 +24,7 @@ from support.quic import (
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.quic.endpoint import ALPN_PAIRING, ALPN_SYNC
-from meshnode.net.quic.error_messages import quic_words
+from meshnode.net.quic.error_messages import describe_quic_error
 
 BAD_CERTIFICATES = [
     "no-binding",
@@ -211,7 +211,7 @@ async def test_a_dial_that_its_dialer_gives_up_is_no_notice() -> None:
     ],
 )
 def test_errors_of_the_transport_are_words(error: int, says: str) -> None:
-    assert quic_words(error).startswith(says)
+    assert describe_quic_error(error).startswith(says)
 
 
 async def test_a_server_with_another_alpn_is_no_peer() -> None:

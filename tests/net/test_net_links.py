@@ -11,7 +11,7 @@ from support.quic import ALICE, BOB, CAROL, FAST, PATIENCE_S, bare_client, cut_o
 
 from meshnode.errors import CloseCode, TransportError
 from meshnode.net.quic.endpoint import Endpoint
-from meshnode.net.quic.protocols import TOO_MANY_PEERS, Ending, in_words
+from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo, describe_close
 
 
 async def test_bytes_of_both_streams_arrive_in_order_in_both_directions() -> None:
@@ -231,12 +231,12 @@ async def test_a_port_that_is_taken_is_one_clear_error() -> None:
 @pytest.mark.parametrize(
     ("ending", "says"),
     [
-        (Ending(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has as many links as it may (max_links)"),
-        (Ending(CloseCode.LIMIT, TOO_MANY_PEERS, False), "it has as many links as it takes (its max_links)"),
-        (Ending(CloseCode.LIMIT, "too many strangers", False), "refused: too many strangers"),
-        (Ending(CloseCode.SHUTTING_DOWN, "", False), "refused: shutting down"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has as many links as it may (max_links)"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "it has as many links as it takes (its max_links)"),
+        (CloseInfo(CloseCode.LIMIT, "too many strangers", False), "refused: too many strangers"),
+        (CloseInfo(CloseCode.SHUTTING_DOWN, "", False), "refused: shutting down"),
     ],
     ids=["ours", "theirs", "another", "without a word"],
 )
-def test_whose_limit_it_was_is_told(ending: Ending, says: str) -> None:
-    assert in_words(ending) == says
+def test_whose_limit_it_was_is_told(ending: CloseInfo, says: str) -> None:
+    assert describe_close(ending) == says

@@ -13,7 +13,7 @@ from support.quic import ALICE, CAROL, station
 
 from meshnode.errors import TransportError
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.host.resolver import Names
+from meshnode.net.host.resolver import HostResolver
 
 THREADS = 40  # more than any event loop has of its own
 
@@ -40,7 +40,7 @@ def resolver() -> Iterator[Resolver]:
 
 async def test_names_that_hang_keep_no_address_and_no_other_thread_waiting(resolver: Resolver) -> None:
     async with station(ALICE) as alice, station(CAROL) as carol:
-        alice.endpoint._names = Names(resolver.look_up)
+        alice.endpoint._names = HostResolver(resolver.look_up)
         hanging = [asyncio.ensure_future(alice.endpoint.dial(f"nas-{number}", 4747)) for number in range(THREADS)]
         await asyncio.sleep(0)
         async with asyncio.timeout(60):
@@ -52,7 +52,7 @@ async def test_names_that_hang_keep_no_address_and_no_other_thread_waiting(resol
 
 
 async def test_a_name_is_given_up_in_time_and_asked_for_once(resolver: Resolver) -> None:
-    names = Names(resolver.look_up)
+    names = HostResolver(resolver.look_up)
     for _ in range(3):
         with pytest.raises(TransportError, match=r"nas:4747: the name was not resolved within 0\.01 s"):
             await names.resolve("nas", 4747, 0.01)
@@ -69,7 +69,7 @@ async def test_a_dead_address_of_a_name_costs_a_moment() -> None:
         return [(socket.AF_INET, socket.SOCK_DGRAM, 17, "", (at, port)) for at in ("127.0.0.99", "127.0.0.1")]
 
     async with station(ALICE) as alice, station(CAROL) as carol:
-        alice.endpoint._names = Names(two)
+        alice.endpoint._names = HostResolver(two)
         proven: list[bool] = []
         async with asyncio.timeout(3):
             link = await alice.endpoint.dial("nas", carol.endpoint.port, on_proven=lambda: proven.append(True))
@@ -82,4 +82,4 @@ async def test_a_dead_address_of_a_name_costs_a_moment() -> None:
 
 async def test_what_is_no_name_is_a_reason() -> None:
     with pytest.raises(TransportError, match="there is no host of that name"):
-        await Names().resolve("a..b", 4747, 5)
+        await HostResolver().resolve("a..b", 4747, 5)

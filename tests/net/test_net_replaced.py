@@ -18,7 +18,7 @@ from support.virtual_time import run_virtually
 from meshnode.errors import CloseCode
 from meshnode.net.quic.config import EndpointConfig
 from meshnode.net.quic.link_registry import LinkRegistry
-from meshnode.net.quic.notice_throttle import NoticeBoard
+from meshnode.net.quic.notice_throttle import NoticeThrottle
 
 SITES = (b"\x01" * 16, b"\x02" * 16)
 REPLACED_S = 3.0
@@ -54,7 +54,7 @@ class SimLink:
     def __init__(self, host: Host, path: Path, *, opened_by_us: bool, dialed_at: float, start: bytes) -> None:
         self.host, self.path = host, path
         self.site, self.opened_by_us = SITES[1 - host.number], opened_by_us
-        self.spki = self.boot = self.said_boot = start
+        self.spki = self.boot = self.reported_boot = start
         self.begun = now()
         self.live = self.closed = False
         self.asked_at: float | None = None
@@ -102,7 +102,7 @@ class Host:
         self.number = number
         self.live_at: dict[SimLink, float] = {}
         self.notices: list[str] = []
-        board = NoticeBoard(lambda kind, site, text: self.notices.append(kind), now, 60.0)
+        board = NoticeThrottle(lambda kind, site, text: self.notices.append(kind), now, 60.0)
         self.registry = LinkRegistry(SITES[number], EndpointConfig(), board, self.took)  # type: ignore[arg-type]
 
     def took(self, link: SimLink) -> None:

@@ -22,7 +22,7 @@ from meshnode.net.udp.segmentation import (
     Segmentation,
     bursts,
     segment_size,
-    taken_apart_untrusted,
+    split_datagrams_untrusted,
 )
 from meshnode.net.udp.source_address import Address
 
@@ -53,7 +53,7 @@ def test_what_leaves_together() -> None:
 
 
 def apart(data: bytes, *ancillary: tuple[int, int, bytes], flags: int = 0) -> list[bytes]:
-    return list(taken_apart_untrusted(data, ancillary, flags))
+    return list(split_datagrams_untrusted(data, ancillary, flags))
 
 
 def test_what_came_together_is_taken_apart() -> None:

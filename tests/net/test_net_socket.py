@@ -15,7 +15,7 @@ from meshnode.net.quic.endpoint import Endpoint
 from meshnode.net.udp import datagram_socket, source_address
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, host_of, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram
-from meshnode.net.udp.source_address import Address, Sources
+from meshnode.net.udp.source_address import Address, SourceAddresses
 
 
 def ipv6_works() -> bool:
@@ -89,7 +89,7 @@ async def test_remembered_sources_are_bounded_and_forgotten_when_they_fail() -> 
         def peer(port: int) -> Address:
             return ("::1", port, 0, 0) if sock.family == socket.AF_INET6 else ("127.0.0.1", port)
 
-        sources = Sources(sock)
+        sources = SourceAddresses(sock)
         for port in range(1, 3000):
             sources._remember(peer(port), bytes(15) + b"\1" + bytes(4))
         assert len(sources._pins) == ANSWERED_ADDRESSES

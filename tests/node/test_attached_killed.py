@@ -17,7 +17,7 @@ from meshnode.api.views.apps import ProjectionPage
 from meshnode.features.apps.projection import Projection
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 APP = """
 import asyncio, sys
@@ -43,7 +43,7 @@ async def test_an_app_that_is_killed_goes_on_without_gap_or_duplicate(tmp_path: 
             process = await asyncio.create_subprocess_exec(sys.executable, "-c", APP, str(database), str(home))
             async with asyncio.timeout(PATIENCE_S):
                 while len(_changes(database)) == before:  # it applies
-                    await Bell.wait(node.storage.changed.listen(), 0.2)
+                    await ChangeNotifier.wait(node.storage.changed.listen(), 0.2)
             process.send_signal(signal.SIGKILL)
             assert await process.wait() == -signal.SIGKILL
             assert not load.done()

@@ -16,18 +16,18 @@ from typing import Any
 import pytest
 
 from meshnode import open_database
-from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.probe_database import read_through
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.directory import Home
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 
 LOOKS: dict[str, Callable[[Home], Any]] = {
     "is_encrypted": lambda home: is_encrypted(home.database_path),
     "database_of": database_of,
     "open_database": lambda home: open_database(home).close(),
-    "doctor": lambda home: read_through(Patient(home, 0), 5.0),
+    "doctor": lambda home: read_through(DiagnosticContext(home, 0), 5.0),
 }
 LOCKED = """
 import fcntl, sys
@@ -47,7 +47,7 @@ def _is_locked(path: Path) -> bool:
 async def _founded(path: Path, *, encrypt: bool) -> Home:
     home = Home(path, encrypt=encrypt)
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     return home
 
 
@@ -74,7 +74,7 @@ async def test_founding_in_a_database_that_is_open_keeps_its_locks(tmp_path: Pat
         assert _is_locked(path)
         home = Home(tmp_path / "home", Config(database=str(path)))
         home.prepare()
-        await found(home, name="desk")
+        await create_mesh(home, name="desk")
         assert _is_locked(path)
 
 

@@ -11,69 +11,79 @@ import pytest
 from support.nodes import free_port, linked, loopback, pair_of_homes, until
 
 from meshnode import Home, Node
-from meshnode.features.discovery.dial_state import Dialing, DialReason
-from meshnode.features.discovery.snapshot import TOLD_OFF, Surroundings
-from meshnode.features.replication.peer_status import Heard
-from meshnode.features.status.discovery_report import dial_words, discover_view, strangers_around
+from meshnode.features.discovery.dial_state import DialReason, DialState
+from meshnode.features.discovery.snapshot import DISABLED_AT_START, DiscoverySnapshot
+from meshnode.features.replication.peer_status import PeerState
+from meshnode.features.status.discovery_report import dial_words, discover_view, discover_without_node
 from meshnode.model.site import SiteKey
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.announcement_status import Seen, Standing
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 from meshnode.node.local import open_local
 
 HERE, THERE = Address("10.0.0.1", 4747), Address("fe80::1%2", 4747)
-LINKED = Heard(linked=True, address="10.0.0.1:4747", opened_by_us=True)
+LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
 
 
 @pytest.mark.parametrize(
     ("reason", "heard", "says"),
     [
-        (DialReason(Dialing.LINKED, addresses=(HERE,)), LINKED, "linked at 10.0.0.1:4747"),
+        (DialReason(DialState.LINKED, addresses=(HERE,)), LINKED, "linked at 10.0.0.1:4747"),
         (
-            DialReason(Dialing.LINKED, failures=2, error="old", addresses=(THERE,)),
-            Heard(linked=True, address="10.0.0.1:4747", opened_by_us=False),
+            DialReason(DialState.LINKED, failures=2, error="old", addresses=(THERE,)),
+            PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=False),
             "linked at 10.0.0.1:4747, which dialed this node; its others are not needed",
         ),
-        (DialReason(Dialing.LINKED), Heard(), "linked"),
-        (DialReason(Dialing.DIALING, addresses=(HERE, THERE)), Heard(), "is being dialed now, at 2 addresses"),
-        (DialReason(Dialing.DIALING, addresses=(HERE,)), Heard(), "is being dialed now, at 1 address"),
+        (DialReason(DialState.LINKED), PeerState(), "linked"),
+        (DialReason(DialState.DIALING, addresses=(HERE, THERE)), PeerState(), "is being dialed now, at 2 addresses"),
+        (DialReason(DialState.DIALING, addresses=(HERE,)), PeerState(), "is being dialed now, at 1 address"),
         (
-            DialReason(Dialing.WAITING, 11.2, 2, "10.0.0.1:4747: no answer within 10 s", (HERE,)),
-            Heard(),
+            DialReason(DialState.WAITING, 11.2, 2, "10.0.0.1:4747: no answer within 10 s", (HERE,)),
+            PeerState(),
             "the next attempt is in 12 s; 2 failures so far; the last: 10.0.0.1:4747: no answer within 10 s",
         ),
         (
-            DialReason(Dialing.WAITING, 1.0, 1, "", (HERE, THERE), ((HERE, b"\xab" * 16),)),
-            Heard(),
+            DialReason(DialState.WAITING, 1.0, 1, "", (HERE, THERE), ((HERE, b"\xab" * 16),)),
+            PeerState(),
             "the next attempt is in 1 s; 1 failure so far; 10.0.0.1:4747 was passed over, abababab answers there",
         ),
-        (DialReason(Dialing.YIELDING, 0.42), Heard(), "the smaller site dials first: for 0.4 s more"),
-        (DialReason(Dialing.QUEUED), Heard(), "its turn has come, after the attempts that are under way"),
-        (DialReason(Dialing.NO_ADDRESS), Heard(), "no address is known: it is not seen here, and none worked before"),
+        (DialReason(DialState.YIELDING, 0.42), PeerState(), "the smaller site dials first: for 0.4 s more"),
+        (DialReason(DialState.QUEUED), PeerState(), "its turn has come, after the attempts that are under way"),
         (
-            DialReason(Dialing.NO_PLACE),
-            Heard(),
+            DialReason(DialState.NO_ADDRESS),
+            PeerState(),
+            "no address is known: it is not seen here, and none worked before",
+        ),
+        (
+            DialReason(DialState.NO_PLACE),
+            PeerState(),
             "this node has as many links as it may (max_links), and dials it when a place is free",
         ),
-        (DialReason(Dialing.DOUBLED), Heard(), "one of its addresses is being dialed already"),
+        (DialReason(DialState.DOUBLED), PeerState(), "one of its addresses is being dialed already"),
         (
-            DialReason(Dialing.OWN, error="10.0.0.1:4747: that address is this node itself"),
-            Heard(),
+            DialReason(DialState.OWN, error="10.0.0.1:4747: that address is this node itself"),
+            PeerState(),
             "this very node: remove it from peers, or leave it, it does no harm",
         ),
-        (DialReason(Dialing.NO_TARGET), Heard(), "it is not dialed yet: it was let in just now"),
+        (DialReason(DialState.NO_TARGET), PeerState(), "it is not dialed yet: it was let in just now"),
     ],
     ids=lambda value: value.state.value if isinstance(value, DialReason) else "",
 )
-def test_every_reason_is_a_sentence(reason: DialReason, heard: Heard, says: str) -> None:
+def test_every_reason_is_a_sentence(reason: DialReason, heard: PeerState, says: str) -> None:
     assert dial_words(reason, heard) == says
 
 
 def test_without_a_node_everybody_is_a_stranger() -> None:
-    seen = Seen(
-        "desk-01.", Standing.UNKNOWN_SITE, "no member", b"\x01" * 16, b"\x02" * 8, 4747, ("10.0.0.1", "fe80::1%2")
+    seen = SeenAnnouncement(
+        "desk-01.",
+        AnnouncementStatus.UNKNOWN_SITE,
+        "no member",
+        b"\x01" * 16,
+        b"\x02" * 8,
+        4747,
+        ("10.0.0.1", "fe80::1%2"),
     )
-    found = discover_view(Surroundings("on", Selection(()), (seen,)), None, "nobody looks")
+    found = discover_view(DiscoverySnapshot("on", Selection(()), (seen,)), None, "nobody looks")
     assert (found.members, found.peers) == ((), ())
     (stranger,) = found.strangers
     assert stranger.reason.startswith("this device is in no mesh yet")
@@ -96,7 +106,7 @@ async def test_a_running_node_explains_each_member_and_each_address_of_its_setti
             found = await a.discover(seconds=0)
             (member,) = found.members
             assert (found.running, found.discovery, found.strangers) == (True, "off", ())
-            assert found.deaf == (await a.status()).discovery_off == TOLD_OFF
+            assert found.deaf == (await a.status()).discovery_off == DISABLED_AT_START
             assert {each.reason for each in found.interfaces if each.up} == {"mDNS is off"}
             assert (member.name, member.linked, member.dial.state) == ("b", True, "linked")
             assert f"linked at 127.0.0.1:{ports[1]}" in member.dial.why
@@ -128,7 +138,7 @@ async def test_where_no_node_runs_that_is_the_reason_and_mdns_that_is_off_stays_
     (member,) = found.members
     assert (found.running, found.discovery, member.name, member.dial.state) == (False, "off", "b", "no-node")
     assert found.interfaces
-    assert (await strangers_around(quiet.config, 60)).members == ()
+    assert (await discover_without_node(quiet.config, 60)).members == ()
 
 
 async def test_an_address_at_which_another_member_answers_is_passed_over_and_named(tmp_path: Path) -> None:

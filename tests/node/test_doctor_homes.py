@@ -25,16 +25,16 @@ from meshnode.api.views.doctor import DoctorView, FindingView, worst
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
 from meshnode.features.doctor import probe_database, probe_network
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
-from meshnode.features.doctor.context import Patient
-from meshnode.features.doctor.database import judge_database
-from meshnode.features.doctor.offline import examine
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.database import evaluate_database
+from meshnode.features.doctor.offline import diagnose_offline
 from meshnode.features.doctor.probe_database import read_through
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
-from meshnode.home.move_marker import Mark, mark_moved
+from meshnode.home.move_marker import MoveMarker, mark_moved
 from meshnode.home.passphrase import Passphrase
 from meshnode.node.local import LocalNode, open_local
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage
 
 NOBODY = 65534  # the user that owns nothing
@@ -51,7 +51,7 @@ def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
         home = Home(path, Config(name="desk", listen="127.0.0.1", port=free_port(), mdns_enabled=False))
         home.prepare()
         home.write_config(home.config)
-        await found(home, name="desk")
+        await create_mesh(home, name="desk")
         async with open_local(home, writing=True) as node:
             await add_notes(node)
             await node.import_rows(TABLE, [note(1)])
@@ -82,7 +82,7 @@ async def test_a_node_that_does_not_run_and_is_well(path: Path) -> None:
     before = contents(path)
     told: list[str] = []
     started = time.process_time()
-    view = await examine(path, tell=told.append)
+    view = await diagnose_offline(path, tell=told.append)
     assert time.process_time() - started < HEALTHY_S
     assert (view.running, view.verdict, told) == (False, "warn", NAMES)
     amiss = {each.check for each in view.findings if each.verdict != "pass"}
@@ -170,7 +170,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, 
 async def test_damage_is_named_and_hides_nothing_else(path: Path, damage: str) -> None:
     do, check, named = DAMAGE[damage]
     do(path)
-    view = await examine(path)
+    view = await diagnose_offline(path)
     verdict, said = of(view, check)
     assert (view.verdict, verdict) == ("fail", "fail"), said
     assert named in said
@@ -214,7 +214,7 @@ async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str)
     statement, check, verdict, named = SIGNS[sign]
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute(statement)
-    view = await examine(path, [check])
+    view = await diagnose_offline(path, [check])
     assert of(view, check)[0] == verdict
     assert named in of(view, check)[1]
     assert "5ec7e7" not in repr(view)
@@ -222,7 +222,7 @@ async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str)
 
 async def test_what_needs_the_store_says_so_where_that_does_not_open(path: Path) -> None:
     truncated(path)
-    view = await examine(path, ["links", "notices"])
+    view = await diagnose_offline(path, ["links", "notices"])
     assert [(each.check, each.verdict) for each in view.findings] == [("links", "warn"), ("notices", "warn")]
     assert all("not looked at" in each.found for each in view.findings)
 
@@ -238,7 +238,7 @@ async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> 
     storage = Storage.open(database_of(home), None)
     try:
         for asked in (["database", "links"], ["links"]):
-            view = await diagnose(Patient(home, 0, home.config, Reading(home, storage)), asked)
+            view = await diagnose(DiagnosticContext(home, 0, home.config, Reading(home, storage)), asked)
             assert [(each.check, each.verdict) for each in view.findings] == [("database", "fail"), ("links", "warn")]
             assert "malformed" in of(view, "database")[1]
             assert "`database`" in of(view, "links")[1]
@@ -270,7 +270,7 @@ def unwritable(pristine: Path) -> Iterator[Path]:
 
 async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path) -> None:
     with unwritable(pristine) as path:
-        view = await examine(path, ["database", "key", "disk"])
+        view = await diagnose_offline(path, ["database", "key", "disk"])
         with pytest.raises(NotAllowedError, match="meshnode doctor home disk"):
             database_of(Home(path)).writer()
     assert [each.verdict for each in view.findings] == ["pass", "pass", "fail"], view.findings
@@ -278,15 +278,15 @@ async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path
 
 
 async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
-    nothing = await examine(tmp_path / "none")
+    nothing = await diagnose_offline(tmp_path / "none")
     assert "meshnode init" in of(nothing, "home")[1]
     assert {each.check for each in nothing.findings} == {"home", "versions", "interfaces", "mdns"}
     assert not (tmp_path / "none").exists()
     (tmp_path / "file").write_text("")
     (tmp_path / "begun").mkdir(mode=0o700)
     (tmp_path / "begun" / "unfinished").write_text("joining\n")
-    assert "go on with `meshnode join INVITE`" in of(await examine(tmp_path / "begun"), "home")[1]
-    assert "no folder" in of(await examine(tmp_path / "file"), "home")[1]
+    assert "go on with `meshnode join INVITE`" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
+    assert "no folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
 
 
 @contextmanager
@@ -306,7 +306,7 @@ def shut(path: Path) -> Iterator[None]:
 
 async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
     with shut(path):
-        view = await examine(path)
+        view = await diagnose_offline(path)
         with pytest.raises(ConfigError, match="run meshnode as the user whose home it is"):
             Home(path, Config()).refuse_empty()
     assert "cannot be looked into: Permission denied" in of(view, "home")[1]
@@ -315,22 +315,22 @@ async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
 async def test_networks_that_are_not_trusted_are_not_used_while_no_node_runs_either(path: Path) -> None:
     home = Home(path, Config())
     config = Config(announce_on_untrusted_wifi=False, announce_on_wired_networks=False)
-    view = await diagnose(Patient(home, 0, config), ["interfaces", "mdns"])
+    view = await diagnose(DiagnosticContext(home, 0, config), ["interfaces", "mdns"])
     assert [of(view, check)[0] for check in ("interfaces", "mdns")] == ["warn", "warn"]
 
 
 async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) -> None:
     home = Home(path)
-    mark_moved(home, Mark(file="/usb/desk", draft="", day="1 May"))
+    mark_moved(home, MoveMarker(file="/usb/desk", draft="", day="1 May"))
     home.write_renewed_key(bytes(32))
-    view = await examine(path, ["identity"])
+    view = await diagnose_offline(path, ["identity"])
     assert [each.verdict for each in view.findings] == ["fail", "warn"]
     assert "/usb/desk" in of(view, "identity")[1]
 
 
 async def test_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
-    view = await examine(path, ["disk"])
+    view = await diagnose_offline(path, ["disk"])
     assert of(view, "disk")[0] == "fail"
 
 
@@ -339,11 +339,11 @@ async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> No
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute("CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n"
                            " LIMIT 20000) SELECT i, hex(randomblob(8)) AS text FROM n")  # fmt: skip
-    facts = read_through(Patient(home, 0, home.config), 0.0)
+    facts = read_through(DiagnosticContext(home, 0, home.config), 0.0)
     assert (facts.finished, facts.problems) == (False, ())
-    (finding,) = judge_database(facts)
+    (finding,) = evaluate_database(facts)
     assert (finding.verdict, "not to its end" in finding.found) == ("warn", True)
-    assert read_through(Patient(home, 0, home.config), 60.0).finished
+    assert read_through(DiagnosticContext(home, 0, home.config), 60.0).finished
 
 
 @pytest.mark.usefixtures("cheap_passphrases")
@@ -351,21 +351,21 @@ async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
     pytest.importorskip("sqlcipher3")
     home = Home(tmp_path / "n", loopback(), passphrase="correct horse", encrypt=True)
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     asked: list[str] = []
 
     def typed(question: str) -> str | None:
         asked.append(question)
         return None
 
-    view = await examine(home.path, passphrase=Passphrase(ask=typed))
+    view = await diagnose_offline(home.path, passphrase=Passphrase(ask=typed))
     assert (of(view, "key")[0], of(view, "database")[0], len(asked)) == ("warn", "warn", 1)
-    view = await examine(
+    view = await diagnose_offline(
         home.path, ["key", "database", "versions", "membership"], passphrase=Passphrase("correct horse")
     )
     assert [each.verdict for each in view.findings] == ["pass"] * 4
     assert "encrypted" in of(view, "database")[1]
-    wrong = await examine(home.path, passphrase=Passphrase("wrong horse"))
+    wrong = await diagnose_offline(home.path, passphrase=Passphrase("wrong horse"))
     assert of(wrong, "key")[0] == "fail"
     assert "horse" not in repr(view) + repr(wrong)
 
@@ -373,17 +373,17 @@ async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
 async def test_a_port_that_another_program_has(path: Path) -> None:
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as taking:
         taking.bind(("127.0.0.1", Home(path).config.port))
-        verdict, said = of(await examine(path, ["port"]), "port")
+        verdict, said = of(await diagnose_offline(path, ["port"]), "port")
     assert verdict == "warn"
     if sys.platform.startswith("linux"):
         assert f"process {os.getpid()} (" in said
-    assert of(await examine(path, ["port"]), "port")[0] == "pass"
+    assert of(await diagnose_offline(path, ["port"]), "port")[0] == "pass"
 
 
 async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as taking:
         config = Config(metrics_port=taking.getsockname()[1], dashboard_port=free_port())
-        patient = Patient(Home(path), 0, config)
+        patient = DiagnosticContext(Home(path), 0, config)
         said = of(await diagnose(patient, ["port"]), "port")[1]
     assert f"(`metrics_port`) is taken by {'process' if sys.platform.startswith('linux') else ''}" in said
     assert "dashboard_port" not in said
@@ -391,7 +391,7 @@ async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
 
 
 async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    async def broken(_patient: Patient) -> None:
+    async def broken(_patient: DiagnosticContext) -> None:
         raise ZeroDivisionError("oh")
 
     def silent(_facts: None) -> list[FindingView]:
@@ -400,14 +400,14 @@ async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch:
     checks = (Check("disk", broken, silent), *(check for check in CHECKS if check.name != "disk"))
     monkeypatch.setattr("meshnode.features.doctor.checks.CHECKS", checks)
     home = Home(path)
-    view = await diagnose(Patient(home, 0, home.config), ["disk", "config"])
+    view = await diagnose(DiagnosticContext(home, 0, home.config), ["disk", "config"])
     assert [(each.check, each.verdict) for each in view.findings] == [("disk", "fail"), ("config", "pass")]
     assert "ZeroDivisionError" in view.findings[0].found
 
 
 async def test_a_check_that_is_none_is_refused_with_the_nearest(path: Path) -> None:
     with pytest.raises(UsageError, match="did you mean 'disk'"):
-        await examine(path, ["disc"])
+        await diagnose_offline(path, ["disc"])
 
 
 async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
@@ -425,7 +425,7 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             assert str(ports[1]) in of(view, "port")[1]
             b.home.config_path.write_text("port = what")
             assert of(await b.doctor(["config"]), "config")[0] == "fail"
-            beside = await examine(homes[0], ["node", "port"])
+            beside = await diagnose_offline(homes[0], ["node", "port"])
             assert of(beside, "node")[0] == "pass"
             assert "an embedded Node" in of(beside, "node")[1]
             await b.add_table("plans", KEY, COLUMNS)

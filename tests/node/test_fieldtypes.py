@@ -11,7 +11,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.features.tables.field_types import KINDS, kept
+from meshnode.features.tables.field_types import FIELD_CODECS, to_column_value
 
 ZONES = st.integers(-23 * 60, 23 * 60).map(lambda minutes: timezone(timedelta(minutes=minutes)))
 TIMES = st.datetimes(datetime(2, 1, 1), datetime(9998, 12, 30), timezones=ZONES)  # noqa: DTZ001
@@ -29,19 +29,19 @@ VALUES: dict[type, st.SearchStrategy[Any]] = {
 @given(st.sampled_from(list(VALUES)).flatmap(lambda kind: st.tuples(st.just(kind), VALUES[kind])))
 def test_what_is_written_comes_back(pair: tuple[type, Any]) -> None:
     kind, value = pair
-    stored = KINDS[kind].write(value)
-    back = KINDS[kind].read(stored)
+    stored = FIELD_CODECS[kind].write(value)
+    back = FIELD_CODECS[kind].read(stored)
     assert (type(back), back) == (kind, value)
     assert kind is not Decimal or str(back) == str(value)
     assert kind is not float or math.copysign(1, back) == math.copysign(1, value)
-    assert kept(value) == stored
+    assert to_column_value(value) == stored
 
 
 @given(TIMES, st.sampled_from([0, 1, 500_000, 999_999, 1_000_000]), ZONES)
 def test_the_order_of_texts_is_that_of_times(time: datetime, later_us: int, zone: timezone) -> None:
     one = time.replace(microsecond=0)
     other = (one + timedelta(microseconds=later_us)).astimezone(zone)
-    first, second = KINDS[datetime].write(one), KINDS[datetime].write(other)
+    first, second = FIELD_CODECS[datetime].write(one), FIELD_CODECS[datetime].write(other)
     assert (str(first) < str(second), first == second) == (one < other, one == other)
     assert str(first).endswith("Z")
 
@@ -74,7 +74,7 @@ def test_the_order_of_texts_is_that_of_times(time: datetime, later_us: int, zone
 def test_what_others_wrote_is_read_or_refused(kind: type, stored: Any, value: Any) -> None:
     if value is None:
         with pytest.raises(ValueError, match="is no"):
-            KINDS[kind].read(stored)
+            FIELD_CODECS[kind].read(stored)
     else:
-        assert KINDS[kind].read(stored) == value
-        assert type(KINDS[kind].read(stored)) is kind
+        assert FIELD_CODECS[kind].read(stored) == value
+        assert type(FIELD_CODECS[kind].read(stored)) is kind

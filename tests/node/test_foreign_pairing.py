@@ -21,7 +21,7 @@ from meshnode.errors import PairingError
 from meshnode.features.pairing import invite_handshake, invite_store
 from meshnode.features.pairing.nearby_guest import pair_nearby
 from meshnode.features.pairing.nearby_handshake import STRANGERS
-from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.features.pairing.nearby_protocol import CodeComparison
 
 # --- invites
 
@@ -206,9 +206,9 @@ async def test_strangers_do_not_push_out_the_guest_that_is_compared(tmp_path: Pa
 async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:
     peer = found()
     certificate = certificate_for(peer.site, NO_MESH)
-    seen: asyncio.Queue[Comparison] = asyncio.Queue()
+    seen: asyncio.Queue[CodeComparison] = asyncio.Queue()
 
-    async def yes(comparison: Comparison) -> bool:
+    async def yes(comparison: CodeComparison) -> bool:
         seen.put_nowait(comparison)
         return True
 
@@ -216,7 +216,7 @@ async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:
         guest = asyncio.create_task(pair_nearby(tmp_path / "n", f"127.0.0.1:{listening.port}", ask=yes, name="lap"))
         host = Nearby(await listening.wire(), peer.site, certificate, host=True)
         code = await host.until_digits_at_the_host()
-        assert await seen.get() == Comparison(code, "foreigner")
+        assert await seen.get() == CodeComparison(code, "foreigner")
         await host.hear("near-yes")
         public_key, _ = host.other
         site = Site.__new__(Site)
@@ -244,7 +244,7 @@ async def test_a_ceremony_relayed_between_two_links_shows_no_digits(tmp_path: Pa
     """The middle hands every frame on as it is: commitments are of the ends that TLS proved, so the first one fails."""
     middle, asked = Site(random_bytes(32)), []
 
-    async def yes(comparison: Comparison) -> bool:
+    async def yes(comparison: CodeComparison) -> bool:
         asked.append(comparison)
         return True
 

@@ -18,8 +18,8 @@ from meshnode.features.replication.lag import (
 )
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import site_text
-from meshnode.store.log.stalled_groups import HELD, HOLE, Lagging
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.store.log.stalled_groups import HELD, HOLE, StalledGroup
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 DESK, LAP = site_key(1).site, site_key(2).site
 NAMES = {DESK: "desk", LAP: "lap"}
@@ -33,20 +33,20 @@ def everything(_schema: str, _table: str) -> bool:
     return True
 
 
-def compare(applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, Told]) -> PeerGroups:
+def compare(applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark]) -> PeerGroups:
     return peer_groups(applied, told, everything, everything, NAMES.__getitem__)
 
 
 def test_equal_watermarks_are_no_difference() -> None:
-    assert compare({group(): Hlc(5, 1)}, {group(): Told(Hlc(5, 1), 9)}) == PeerGroups(told_ms=9)
+    assert compare({group(): Hlc(5, 1)}, {group(): PeerWatermark(Hlc(5, 1), 9)}) == PeerGroups(told_ms=9)
 
 
 def test_both_sides_are_told_apart_with_both_clocks_and_the_gap() -> None:
     applied = {group(): Hlc(5_000, 1), group("more"): Hlc(1_000, 0), group("same ms"): Hlc(7, 8)}
     told = {
-        group(): Told(Hlc(2_000, 7), 9),
-        group("more"): Told(Hlc(1_500, 0), 10),
-        group("same ms"): Told(Hlc(7, 7), 8),
+        group(): PeerWatermark(Hlc(2_000, 7), 9),
+        group("more"): PeerWatermark(Hlc(1_500, 0), 10),
+        group("same ms"): PeerWatermark(Hlc(7, 7), 8),
     }
     found = compare(applied, told)
     assert (found.behind, found.ahead, found.told_ms) == (2, 1, 10)
@@ -85,14 +85,14 @@ def test_both_sides_are_told_apart_with_both_clocks_and_the_gap() -> None:
 
 
 def test_what_was_never_told_is_never_up_to_date() -> None:
-    found = compare({group(): Hlc(5, 0), group("x"): Hlc(9_000, 0)}, {group("x"): Told(Hlc(1, 0), 3)})
+    found = compare({group(): Hlc(5, 0), group("x"): Hlc(9_000, 0)}, {group("x"): PeerWatermark(Hlc(1, 0), 3)})
     first = found.shown[0]
     assert (found.behind, first.table, first.told, first.gap_ms, first.told_ms) == (2, "notes", None, None, None)
     assert compare({group(): Hlc(5, 0)}, {}).behind == 1
 
 
 def test_what_is_not_applied_here_is_ahead_by_no_known_length() -> None:
-    found = compare({}, {group(): Told(Hlc(5, 0), 3)})
+    found = compare({}, {group(): PeerWatermark(Hlc(5, 0), 3)})
     assert [(each.side, each.applied, each.told, each.gap_ms) for each in found.shown] == [(AHEAD, None, (5, 0), None)]
 
 
@@ -107,10 +107,10 @@ def test_in_what_this_node_does_not_take_whole_it_lags_behind_nobody() -> None:
     def takes(_schema: str, table: str) -> bool:
         return table != "notes"
 
-    told = {group(): Told(Hlc(5, 0), 3), group("t"): Told(Hlc(5, 0), 3)}
+    told = {group(): PeerWatermark(Hlc(5, 0), 3), group("t"): PeerWatermark(Hlc(5, 0), 3)}
     found = peer_groups({}, told, everything, takes, NAMES.__getitem__)
     assert ([each.table for each in found.shown], found.ahead) == (["t"], 1)
-    hole, stopped = (Lagging(group(), Hlc(1, 0), Hlc(3, 0), reason) for reason in (HOLE, HELD))
+    hole, stopped = (StalledGroup(group(), Hlc(1, 0), Hlc(3, 0), reason) for reason in (HOLE, HELD))
     missing = lagging_views([hole], {}, {LAP: told}, takes, NAMES.__getitem__)
     assert [(each.table, each.reason) for each in missing] == [("t", MISSING)]
     waiting = lagging_views([stopped], {}, {}, takes, NAMES.__getitem__)  # whatever may come: these events are here
@@ -119,8 +119,8 @@ def test_in_what_this_node_does_not_take_whole_it_lags_behind_nobody() -> None:
 
 def test_so_many_groups_are_listed_and_all_are_counted() -> None:
     applied = {group(f"t{number}"): Hlc(10_000 + number, 0) for number in range(500)}
-    told = {name: Told(Hlc(10_000, 0), 1) for name in applied}
-    told |= {group(f"u{number}"): Told(Hlc(1, 0), 1) for number in range(3)}
+    told = {name: PeerWatermark(Hlc(10_000, 0), 1) for name in applied}
+    told |= {group(f"u{number}"): PeerWatermark(Hlc(1, 0), 1) for number in range(3)}
     found = compare(applied, told)
     assert (found.behind, found.ahead) == (499, 3)
     assert len(found.shown) == GROUPS_SHOWN // 2 + 3
@@ -130,18 +130,22 @@ def test_so_many_groups_are_listed_and_all_are_counted() -> None:
 
 
 def lagging_of(
-    *here: Lagging, applied: Mapping[GroupName, Hlc], told: Mapping[bytes, Mapping[GroupName, Told]]
+    *here: StalledGroup, applied: Mapping[GroupName, Hlc], told: Mapping[bytes, Mapping[GroupName, PeerWatermark]]
 ) -> list[LaggingView]:
     return lagging_views(here, applied, told, everything, NAMES.__getitem__)
 
 
 def test_this_node_is_behind_in_what_stopped_and_in_what_peers_told() -> None:
-    stopped = Lagging(group("late"), Hlc(0, 0), Hlc(9, 0), HELD, 4)
-    hole = Lagging(group("hole"), Hlc(100, 0), Hlc(300, 0), HOLE)
+    stopped = StalledGroup(group("late"), Hlc(0, 0), Hlc(9, 0), HELD, 4)
+    hole = StalledGroup(group("hole"), Hlc(100, 0), Hlc(300, 0), HOLE)
     applied = {group(): Hlc(5, 0), group("hole"): Hlc(100, 0)}
     told = {
-        LAP: {group(): Told(Hlc(1_005, 0), 1), group("late"): Told(Hlc(10, 0), 1), group("new"): Told(Hlc(7, 0), 1)},
-        DESK: {group(): Told(Hlc(6, 0), 1), group("hole"): Told(Hlc(100, 0), 1)},
+        LAP: {
+            group(): PeerWatermark(Hlc(1_005, 0), 1),
+            group("late"): PeerWatermark(Hlc(10, 0), 1),
+            group("new"): PeerWatermark(Hlc(7, 0), 1),
+        },
+        DESK: {group(): PeerWatermark(Hlc(6, 0), 1), group("hole"): PeerWatermark(Hlc(100, 0), 1)},
     }
     found = lagging_of(stopped, hole, applied=applied, told=told)
     assert [(each.table, each.reason, each.gap_ms, each.events, each.told_by) for each in found] == [
@@ -154,4 +158,4 @@ def test_this_node_is_behind_in_what_stopped_and_in_what_peers_told() -> None:
 
 
 def test_a_node_that_has_applied_all_that_it_knows_of_lags_in_nothing() -> None:
-    assert lagging_of(applied={group(): Hlc(5, 0)}, told={LAP: {group(): Told(Hlc(5, 0), 1)}, DESK: {}}) == []
+    assert lagging_of(applied={group(): Hlc(5, 0)}, told={LAP: {group(): PeerWatermark(Hlc(5, 0), 1)}, DESK: {}}) == []

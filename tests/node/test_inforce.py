@@ -8,42 +8,46 @@ import msgspec
 from hypothesis import given
 from hypothesis import strategies as st
 
-from meshnode.features.settings.effective_config import InForce, digest_of
+from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import Config
-from meshnode.home.config_toml import said_in
+from meshnode.home.config_toml import parse_config_text
 from meshnode.util.file_poll import Settling
 
-FILE = said_in("name = 'desk'\nport = 1\nscope = ['main.a']\n")
+FILE = parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 
 
 def test_what_is_live_follows_the_file_and_the_rest_waits() -> None:
-    force, changed = InForce.begin(FILE).taking(said_in("port = 2\nscope = ['main.b']\npeers = ['a:1']\n"))
+    force, changed = EffectiveConfig.begin(FILE).with_file_config(
+        parse_config_text("port = 2\nscope = ['main.b']\npeers = ['a:1']\n")
+    )
     assert changed == ["peers", "scope"]
     assert force.config == Config(name="desk", port=1, scope=["main.b"], peers=["a:1"])
     assert force.pending == ("name", "port")
     assert (force.view("port").value, force.view("port").pending) == (1, 2)
     assert force.view("scope").pending is msgspec.UNSET
-    back, changed = force.taking(FILE)
-    assert (back, changed) == (InForce.begin(FILE), ["peers", "scope"])
+    back, changed = force.with_file_config(FILE)
+    assert (back, changed) == (EffectiveConfig.begin(FILE), ["peers", "scope"])
 
 
 def test_what_a_run_was_started_with_stands_until_its_line_changes_or_somebody_names_it() -> None:
     given = msgspec.structs.replace(FILE.config, port=9, scope=[], mdns_enabled=False)
-    force = InForce.begin(FILE, given)
+    force = EffectiveConfig.begin(FILE, given)
     assert force.overridden == ("port", "mdns_enabled", "scope")
     assert [force.source(name) for name in ("name", "port", "listen")] == ["file", "command line", "default"]
-    same, changed = force.taking(said_in("name = 'desk'\nport = 1\nscope = ['main.a']\nlisten = '::1'\n"))
+    same, changed = force.with_file_config(
+        parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\nlisten = '::1'\n")
+    )
     assert (same.config, changed, same.pending) == (given, [], ("listen",))
-    named, changed = same.taking(same.said, ["scope", "port"])
+    named, changed = same.with_file_config(same.said, ["scope", "port"])
     assert (named.config.scope, named.config.port, changed) == (["main.a"], 9, ["scope"])
-    moved, changed = same.taking(said_in("scope = ['main.c']\nmdns_enabled = true\n"))
+    moved, changed = same.with_file_config(parse_config_text("scope = ['main.c']\nmdns_enabled = true\n"))
     assert (moved.config.scope, moved.config.mdns_enabled, changed) == (["main.c"], False, ["scope"])
 
 
 def test_the_digest_is_of_what_is_said_and_not_of_how() -> None:
-    assert digest_of(said_in("port = 0 # default\n").config) == digest_of(Config())
-    assert digest_of(FILE.config) != digest_of(Config())
-    assert len(digest_of(Config())) == 64
+    assert config_digest(parse_config_text("port = 0 # default\n").config) == config_digest(Config())
+    assert config_digest(FILE.config) != config_digest(Config())
+    assert len(config_digest(Config())) == 64
 
 
 def test_a_file_is_read_once_it_stands_still() -> None:

@@ -14,7 +14,7 @@ import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loopback, note, take
 
 from meshnode import Node, join
-from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.runtime import storage
 from meshnode.runtime.read_ahead import FEW_CHANGES, FEW_READERS
 from meshnode.store.sqlite.database import Tx
@@ -145,7 +145,7 @@ async def test_a_staging_overtakes_no_job_that_its_link_wanted_before() -> None:
     """A restored copy asks for its own history first: only then does it claim nothing of it (SSP/1 §14.2)."""
     session, jobs = MagicMock(**{"next_timer.return_value": None}), AsyncMock()
     session.log_grew.return_value = [RolledBack(None, everything=False), Advance(bytes(8), (), 0, 1, False, True)]
-    driver = PeerDriver(MagicMock(), session, jobs, MagicMock(), lambda: 0)
+    driver = SessionDriver(MagicMock(), session, jobs, MagicMock(), lambda: 0)
     driver.log_grew()
     await driver.stopped()
-    assert [name for name, _, _ in jobs.method_calls] == ["ask_own_history", "advance"]
+    assert [name for name, _, _ in jobs.method_calls] == ["request_own_history", "advance"]

@@ -18,7 +18,7 @@ from support.records import site_key
 from meshnode.home.directory import Home
 from meshnode.model.counters import Counts
 from meshnode.node.local import LocalNode, open_local
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
@@ -46,7 +46,7 @@ async def of_length(folder: Path, events: int) -> Home:
     """
     home = Home(folder)
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     home = home.reloaded()
     async with open_local(home, writing=True) as node:
         for number in (2, 3):
@@ -62,7 +62,7 @@ async def of_length(folder: Path, events: int) -> Home:
         )
         connection.execute(f"INSERT INTO {TABLE} {numbers} SELECT 'more' || i, 'title', 0 FROM n")
         connection.execute("UPDATE meshnode_meta SET value = value + ? WHERE name = 'next_position'", (events,))
-        event_counts.count_again(Tx(connection, no_fault))
+        event_counts.recount(Tx(connection, no_fault))
         connection.commit()
     return home
 

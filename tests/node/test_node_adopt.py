@@ -259,13 +259,13 @@ def test_a_schema_that_is_not_utf_8_is_refused_in_words(sql: bytes, told: str, t
 
 STOPS = {
     "adopt": (
-        "transplant.bring",
+        "table_transfer.copy_tables",
         "Home.change_setting",
         "_remove_leftover",
         "Engine.adopt_tables",
         "Engine.follow_schema",
     ),
-    "release": ("transplant.bring", "Home.change_setting", "_take_out", "transplant.take_out"),
+    "release": ("table_transfer.copy_tables", "Home.change_setting", "_take_out", "table_transfer.drop_node_tables"),
 }
 
 

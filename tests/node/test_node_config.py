@@ -14,7 +14,7 @@ from support.nodes import PATIENCE_S, Process, free_port, loopback, until
 from meshnode import Node
 from meshnode.errors import ConfigError, NotFoundError, StoreError
 from meshnode.features.settings import reload
-from meshnode.features.settings.effective_config import digest_of
+from meshnode.features.settings.effective_config import config_digest
 from meshnode.features.settings.reload import REFUSED
 from meshnode.home.config import Config
 from meshnode.home.config_file import load_config
@@ -37,7 +37,11 @@ async def test_a_change_is_in_force_or_waits_for_a_new_start(tmp_path: Path) -> 
             "replay_budget_days": 5,
         }
         said = load_config(node.home.config_path)
-        assert (receipt.reloaded, receipt.digest, receipt.site) == (True, digest_of(said), (await node.status()).site)
+        assert (receipt.reloaded, receipt.digest, receipt.site) == (
+            True,
+            config_digest(said),
+            (await node.status()).site,
+        )
         assert receipt.restart_required == ("port", "database")
         assert set(receipt.overridden) == {"name", "port", "listen", "mdns_enabled"}
         assert (await node.policy()).replay_budget_days == 5
@@ -112,8 +116,8 @@ async def test_what_could_not_be_put_in_force_is_tried_again(
     async def followed() -> bool:
         return (await node.policy()).replay_budget_days == 5
 
-    take, failures = Node._put_in_force, list[StoreError]()
-    monkeypatch.setattr(Node, "_put_in_force", follow)
+    take, failures = Node._apply_settings, list[StoreError]()
+    monkeypatch.setattr(Node, "_apply_settings", follow)
     async with Node(tmp_path / "n", config=loopback()) as node:
         failures.append(StoreError("the disk is full"))
         receipt = await node.set_config({"scope": ["main.x"]})
@@ -134,7 +138,7 @@ async def test_without_a_running_node_nothing_is_reloaded_and_nothing_waits(tmp_
     done = await meshnode("config", "set", "port", "9", "scope", '["main.x"]', "--output", "json", home=home)
     assert (done.code, done.json["reloaded"], done.json["restart_required"], done.json["site"]) == (0, False, [], "")
     assert done.json["changed"]["scope"] == {"before": [], "after": ["main.x"]}
-    assert done.json["digest"] == digest_of(load_config(home / "config.toml"))
+    assert done.json["digest"] == config_digest(load_config(home / "config.toml"))
 
 
 async def test_a_real_node_confirms_by_digest_and_takes_what_is_saved(tmp_path: Path) -> None:
@@ -150,7 +154,7 @@ async def test_a_real_node_confirms_by_digest_and_takes_what_is_saved(tmp_path: 
         assert (
             done.json["digest"]
             == (await process.client.reload()).digest
-            == digest_of(load_config(home / "config.toml"))
+            == config_digest(load_config(home / "config.toml"))
         )
         shown = await meshnode("status", home=home)
         assert "at the next start config.toml changes: name" in shown.out

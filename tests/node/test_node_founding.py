@@ -16,7 +16,7 @@ from meshnode.errors import PairingError, StoreError, UsageError
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.model.site import site_text
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.notice_log import EVERY_S, NoticeLog
 from meshnode.runtime.storage import Storage
 from meshnode.store.log.notices import Notice
@@ -26,7 +26,7 @@ async def founded(path: Path) -> Home:
     """A mesh of one."""
     home = Home(path)
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     return home
 
 

@@ -10,7 +10,7 @@ from support.command import meshnode
 from support.nodes import PATIENCE_S, TABLE, add_notes, free_port, linked, loopback, until
 
 from meshnode import Node, join
-from meshnode.api.views.common import HOW_TO_CHOOSE
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.errors import ConfigError, InviteError, PairingError, UsageError
 from meshnode.features.identity import renewal
 from meshnode.home.directory import Home
@@ -48,7 +48,7 @@ async def test_a_database_that_was_copied_alone_waits_for_its_owner(tmp_path: Pa
     await pair_of_nodes(tmp_path, ports)
     (tmp_path / "a" / "incarnation").write_text("ab" * 16)
     shown = await meshnode("status", home=tmp_path / "a")
-    assert HOW_TO_CHOOSE in shown.out
+    assert IDENTITY_CHOICE_HINT in shown.out
     async with (
         Node(tmp_path / "a", config=loopback(port=ports[0], name="a")) as a,
         Node(tmp_path / "b", config=loopback(ports[0], port=ports[1])) as b,

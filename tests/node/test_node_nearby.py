@@ -18,7 +18,7 @@ from meshnode.engine.members.authority import issue_retirement, issue_role
 from meshnode.errors import CloseCode, NotFoundError, PairingError, TransportError, UsageError
 from meshnode.features.pairing import nearby_guest, nearby_handshake, nearby_host
 from meshnode.features.pairing.nearby_guest import pair_nearby
-from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.home.directory import Home
 from meshnode.model.site import SiteKey
 from meshnode.net.quic.certificates import BINDING_OID, self_signed
@@ -34,16 +34,16 @@ async def desk(tmp_path: Path) -> AsyncIterator[Node]:
         yield node
 
 
-async def yes(_: Comparison) -> bool:
+async def yes(_: CodeComparison) -> bool:
     return True
 
 
-async def no(_: Comparison) -> bool:
+async def no(_: CodeComparison) -> bool:
     return False
 
 
 def pairing(
-    home: Path, opened: NearbyView, ask: Callable[[Comparison], Awaitable[bool]] = yes
+    home: Path, opened: NearbyView, ask: Callable[[CodeComparison], Awaitable[bool]] = yes
 ) -> asyncio.Task[JoinView]:
     """A guest at the address that the host showed."""
     return asyncio.create_task(pair_nearby(home, opened.addresses[0], ask=ask, name=home.name))
@@ -63,9 +63,9 @@ async def refused(guest: asyncio.Task[JoinView]) -> str:
 
 
 async def test_pair_nearby_then_sync(desk: Node, tmp_path: Path) -> None:
-    seen: list[Comparison] = []
+    seen: list[CodeComparison] = []
 
-    async def look(comparison: Comparison) -> bool:
+    async def look(comparison: CodeComparison) -> bool:
         seen.append(comparison)
         return True
 
@@ -78,7 +78,7 @@ async def test_pair_nearby_then_sync(desk: Node, tmp_path: Path) -> None:
     assert (await desk.nearby_answer(view.code, yes=True)).state in ("agreed", "joined")
     joined = await guest
     assert (joined.site, joined.inviter_name) == (view.who.site, "desk")
-    assert seen == [Comparison(view.code, "desk")]
+    assert seen == [CodeComparison(view.code, "desk")]
     assert (await desk.nearby(seen="agreed", timeout_s=PATIENCE_S)).state == "joined"
     async with Node(tmp_path / "lap", config=loopback(name="lap")) as lap:  # it was told no address but by pairing
         await add_notes(lap)
@@ -323,7 +323,7 @@ async def test_each_endpoint_ends_what_takes_longer_than_that(
     short = replace(nearby_handshake.endpoint_config(), pairing_s=0.2)
     monkeypatch.setattr(side, "endpoint_config", lambda: short)
 
-    async def never(_: Comparison) -> bool:
+    async def never(_: CodeComparison) -> bool:
         await asyncio.Event().wait()
         return False
 

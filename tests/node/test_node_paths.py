@@ -14,7 +14,7 @@ from support.lan import Lan, lan_available
 from support.nodes import TABLE, free_port, linked, loopback, note, pair_of_homes, until
 
 from meshnode import Config, Node
-from meshnode.features.discovery.peer_discovery import Finder
+from meshnode.features.discovery.peer_discovery import PeerDiscovery
 from meshnode.net.host.adapters import selection
 from meshnode.net.host.interfaces import Selection
 from meshnode.net.quic.link import Link
@@ -45,11 +45,11 @@ async def pair(
     ]
     hosts = {home.name: host for host, home in enumerate(homes)}
 
-    def scan(finder: Finder) -> Selection:
+    def scan(finder: PeerDiscovery) -> Selection:
         with lan.inside(hosts[finder._settings.name]):
             return selection()
 
-    monkeypatch.setattr(Finder, "_scan", scan)
+    monkeypatch.setattr(PeerDiscovery, "_scan", scan)
     async with AsyncExitStack() as stack:
         nodes = []
         for host, home in enumerate(homes):

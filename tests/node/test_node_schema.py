@@ -10,7 +10,7 @@ from support.nodes import PATIENCE_S, TABLE, add_notes, loopback, note, until
 
 from meshnode import Node
 from meshnode.limits import BATCH_EVENTS
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 ROWS = BATCH_EVENTS * 10
 
@@ -44,6 +44,6 @@ async def test_an_idle_node_notices_and_rebuilds_a_gained_column(tmp_path: Path)
         await node.put(TABLE, {"id": "n1"}, {"title": "Milk"})
         rung = node.storage.changed.listen()
         _alter(node, f"ALTER TABLE {TABLE} DROP COLUMN title", f"ALTER TABLE {TABLE} ADD COLUMN title TEXT")
-        await Bell.wait(rung, PATIENCE_S)  # nobody reads or writes meanwhile
+        await ChangeNotifier.wait(rung, PATIENCE_S)  # nobody reads or writes meanwhile
         with closing(sqlite3.connect(node.home.database_path)) as connection:
             assert connection.execute(f"SELECT title FROM {TABLE}").fetchall() == [("Milk",)]

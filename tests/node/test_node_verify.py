@@ -16,12 +16,12 @@ from meshnode.api.views.reconcile import VerifyProgress
 from meshnode.errors import CloseCode, TransportError, UsageError
 from meshnode.features.reconcile import initiator, responder
 from meshnode.features.reconcile import service as reconcile_service
-from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.model.formatting import key_text
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.wire import comparison as words
 from meshnode.wire.comparison import Range
-from meshnode.wire.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell
+from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse
 
 ROWS = 300
 
@@ -48,7 +48,7 @@ def by_hand(node: Node, sql: str, *values: object) -> None:
         connection.execute(sql, values)
 
 
-def driver(node: Node, peer: Node) -> PeerDriver:
+def driver(node: Node, peer: Node) -> SessionDriver:
     """This node's end of the link."""
     assert node._network is not None
     found = node._network.driver_to(peer.storage.engine.context.site)
@@ -135,7 +135,7 @@ async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with two(tmp_path) as (a, b):
-        real, reading = responder.answered, asyncio.Event()
+        real, reading = responder.answer_request, asyncio.Event()
 
         async def never(*_: object) -> tuple[object, ...]:
             reading.set()
@@ -145,9 +145,9 @@ async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
         async def cut() -> None:
             """The link ends while the other side reads; on the next one it answers."""
             reading.clear()
-            monkeypatch.setattr(responder, "answered", never)
+            monkeypatch.setattr(responder, "answer_request", never)
             await reading.wait()
-            monkeypatch.setattr(responder, "answered", real)
+            monkeypatch.setattr(responder, "answer_request", real)
             driver(b, a).link.close(CloseCode.DONE, "a test")
 
         monkeypatch.setattr(reconcile_service, "RELINK_S", 20.0)
@@ -183,7 +183,7 @@ class Heard:
             ended=self._closed,
         )
 
-    def _closed(self, driver: PeerDriver, ending: object) -> None:
+    def _closed(self, driver: SessionDriver, ending: object) -> None:
         self.code = getattr(ending, "code", None)
         self.ended.set()
         self._own.ended(driver, ending)  # type: ignore[arg-type]
@@ -199,16 +199,16 @@ class Heard:
 
 ID = b"hostile!"
 OPEN = Compare(ID, bytes(16), Hlc(2**63, 0), False, ())
-FIRST = CompareAsk(ID, 1, words.TABLES, (0,))
+FIRST = CompareRequest(ID, 1, words.TABLES, (0,))
 
 
 @pytest.mark.parametrize(
     "frames",
     [
-        [CompareAsk(ID, 2, words.TABLES, (0,))],
-        [CompareAsk(ID, 1, words.TABLES, (9,))],
-        [FIRST, CompareAsk(ID, 2, words.TABLES, (0,)), CompareAsk(ID, 3, words.TABLES, (0,))],
-        [CompareTell(ID, 1, words.TABLES, ())],
+        [CompareRequest(ID, 2, words.TABLES, (0,))],
+        [CompareRequest(ID, 1, words.TABLES, (9,))],
+        [FIRST, CompareRequest(ID, 2, words.TABLES, (0,)), CompareRequest(ID, 3, words.TABLES, (0,))],
+        [CompareResponse(ID, 1, words.TABLES, ())],
     ],
     ids=["out of turn", "no such table", "two at once", "an answer"],
 )
@@ -233,14 +233,14 @@ async def test_one_comparison_at_a_time_is_answered_and_what_is_unknown_is_said_
         assert answers == {CompareEnd: b"another!", Compare: ID}
         heard.say(FIRST)
         told = await heard.next()
-        assert isinstance(told, CompareTell)
+        assert isinstance(told, CompareResponse)
         assert told.of[0].sets[words.EVENTS].size == ROWS
         everything = (Range(words.EVENTS, 0, 0), Range(words.ROWS, 0, 0))
-        heard.say(CompareAsk(ID, 2, words.ITEMS, everything))
+        heard.say(CompareRequest(ID, 2, words.ITEMS, everything))
         told = await heard.next()
-        assert isinstance(told, CompareTell)
+        assert isinstance(told, CompareResponse)
         assert [len(each) for each in told.of] == [ROWS * words.ITEM_BYTES, 0]  # it told of no table, so of no rows
-        heard.say(CompareEnd(ID, "enough"), CompareAsk(ID, 3, words.NAMES, (bytes(16),)))
+        heard.say(CompareEnd(ID, "enough"), CompareRequest(ID, 3, words.NAMES, (bytes(16),)))
         assert await heard.next() == CompareEnd(ID, "no such comparison here")
         assert not heard.ended.is_set()
         await until(b, lambda: _served(b))
@@ -253,7 +253,7 @@ async def test_questions_without_end_are_not_answered(tmp_path: Path, monkeypatc
         heard.say(OPEN)
         assert isinstance(await heard.next(), Compare)
         heard.say(FIRST)
-        assert isinstance(await heard.next(), CompareTell)
+        assert isinstance(await heard.next(), CompareResponse)
         assert await heard.next() == CompareEnd(ID, "no more is answered in one comparison")
 
 

@@ -57,12 +57,12 @@ async def test_rows_go_back_from_a_key(node: LocalNode) -> None:
 
 async def test_changes_and_rows_in_their_stead_are_read_so_many_bytes_at_a_time(node: LocalNode) -> None:
     for since in (0, -2):  # from the changes; as one who was away for too long
-        place, sizes, told = change_cursor.Place(since), [], []
+        place, sizes, told = change_cursor.ChangeCursor(since), [], []
         if since < 0:
-            place = change_cursor.Place(0, change_cursor.RowPlace(0, 0, b""))
+            place = change_cursor.ChangeCursor(0, change_cursor.RowPlace(0, 0, b""))
         for _ in range(20):
             page, after = await node.storage.read(
-                lambda tx, at=place: change_cursor.read_on(tx, at, lambda _: True, 256)
+                lambda tx, at=place: change_cursor.read_next_page(tx, at, lambda _: True, 256)
             )  # type: ignore[misc]
             sizes.append(len(page))
             told += [change.key["id"] for change in page]

@@ -15,14 +15,14 @@ from meshnode.features.tables.transaction import Transaction
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.node.local import LocalNode, open_local
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 
 
 @pytest.fixture
 async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     home = Home(tmp_path / "n", Config())
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     async with open_local(Home.load(home.path), writing=True) as node:
         await node.add_table("a", {"id": "TEXT"}, {"n": "INTEGER"})
         await node.add_table("s.b", {"id": "TEXT"}, {"n": "INTEGER"})

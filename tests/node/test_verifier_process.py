@@ -16,16 +16,16 @@ import pytest
 from support.engines import members
 from support.records import MESH_ID, site_key
 
-from meshnode.engine.core.signature_verification import Checked, Verified, verify_untrusted
+from meshnode.engine.core.signature_verification import VerificationResult, VerifiedEvent, verify_untrusted
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import verifier_client, verifier_pool
 from meshnode.runtime.verifier_client import VerifierProcess, command
-from meshnode.runtime.verifier_pool import MANY_EVENTS, SOME_EVENTS, Door, Verifiers
-from meshnode.runtime.verifier_worker import Asked, encode
+from meshnode.runtime.verifier_pool import MANY_EVENTS, SOME_EVENTS, VerificationContext, VerifierPool
+from meshnode.runtime.verifier_worker import VerifyRequest, encode
 
 AUTHOR, STRANGER = site_key(1), site_key(9)
-DOOR = Door(MESH_ID, members([AUTHOR.public_key]), 7)
+DOOR = VerificationContext(MESH_ID, members([AUTHOR.public_key]), 7)
 ONE_REFUSED = repr(encode([None]))
 
 
@@ -51,7 +51,7 @@ def all_sorts() -> list[bytes]:
     return events
 
 
-def here(events: Sequence[bytes]) -> list[Checked]:
+def here(events: Sequence[bytes]) -> list[VerificationResult]:
     """What is found without a process."""
     return verify_untrusted(events, mesh_id=MESH_ID, keyring=DOOR.keyring, generation=DOOR.generation)
 
@@ -78,16 +78,16 @@ def test_a_process_says_which_events_pass() -> None:
     events = all_sorts()
     keys = [(AUTHOR.site, AUTHOR.public_key)]
     with closing(ordinary()) as process:
-        answer = process.opened(Asked(MESH_ID, keys, events))
+        answer = process.opened(VerifyRequest(MESH_ID, keys, events))
         assert [at for at, each in enumerate(answer) if each is None] == [3, 13, 23, 33, 43, 53]
-        opened = [each.event for each in here(events) if isinstance(each, Verified)]
+        opened = [each.event for each in here(events) if isinstance(each, VerifiedEvent)]
         assert repr([each for each in answer if each is not None]) == repr(opened)  # True is not 1, nor -0.0 0
-        assert process.opened(Asked(MESH_ID, [], events[:1])) == [None]
+        assert process.opened(VerifyRequest(MESH_ID, [], events[:1])) == [None]
 
 
 def test_what_a_process_finds_is_what_is_found_here(rush: list[bytes]) -> None:
     events = all_sorts()
-    with closing(Verifiers(ordinary)) as pool:
+    with closing(VerifierPool(ordinary)) as pool:
         assert pool.verify(events, DOOR).result() == here(events)
         assert not pool.pids  # few events are no reason to start one
         pool.verify(rush, DOOR).result()
@@ -99,7 +99,7 @@ def test_what_a_process_finds_is_what_is_found_here(rush: list[bytes]) -> None:
 def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
     """What comes in the course of minutes is no rush, however much it is in the end."""
     seconds = iter(range(0, 10_000, 2))
-    with closing(Verifiers(ordinary, now=lambda: float(next(seconds)))) as pool:
+    with closing(VerifierPool(ordinary, now=lambda: float(next(seconds)))) as pool:
         for _ in range(4):
             pool.verify(rush[: MANY_EVENTS // 2], DOOR).result()
         assert not pool.pids
@@ -121,7 +121,7 @@ def test_a_process_of_no_use_is_done_without(program: str, rush: list[bytes], ca
         begun.append(saying(program))
         return begun[-1]
 
-    with closing(Verifiers(start)) as pool, caplog.at_level(logging.WARNING):
+    with closing(VerifierPool(start)) as pool, caplog.at_level(logging.WARNING):
         pool.verify(rush, DOOR).result()
         for _ in range(3):
             assert pool.verify(events, DOOR).result() == here(events)
@@ -133,7 +133,7 @@ def test_a_process_of_no_use_is_done_without(program: str, rush: list[bytes], ca
 
 def test_a_process_that_hangs_is_killed(rush: list[bytes]) -> None:
     events = all_sorts()
-    with closing(Verifiers(lambda: saying("import time; time.sleep(3600)", answer_s=0.05))) as pool:
+    with closing(VerifierPool(lambda: saying("import time; time.sleep(3600)", answer_s=0.05))) as pool:
         pool.verify(rush, DOOR).result()
         assert pool.verify(events, DOOR).result() == here(events)
         assert not pool.pids
@@ -141,7 +141,7 @@ def test_a_process_that_hangs_is_killed(rush: list[bytes]) -> None:
 
 def test_a_process_that_cannot_start_is_done_without(rush: list[bytes], tmp_path: Path) -> None:
     events = all_sorts()
-    with closing(Verifiers(lambda: VerifierProcess([str(tmp_path / "none")]))) as pool:
+    with closing(VerifierPool(lambda: VerifierProcess([str(tmp_path / "none")]))) as pool:
         pool.verify(rush, DOOR).result()
         assert pool.verify(events, DOOR).result() == here(events)
 
@@ -152,7 +152,7 @@ def test_a_program_that_is_no_python_starts_none(
 ) -> None:
     monkeypatch.setattr(sys, name, value, raising=False)
     assert command() is None
-    with closing(Verifiers(verifier_pool.start)) as pool:
+    with closing(VerifierPool(verifier_pool.start)) as pool:
         pool.verify(rush, DOOR).result()
         assert not pool.pids
 
@@ -161,7 +161,7 @@ def test_a_process_that_nobody_asks_ends(rush: list[bytes]) -> None:
     """And the next rush has another."""
     line = command()
     assert line is not None
-    with closing(Verifiers(lambda: VerifierProcess(line, idle_s=0.01))) as pool:
+    with closing(VerifierPool(lambda: VerifierProcess(line, idle_s=0.01))) as pool:
         pool.verify(rush, DOOR).result()
         first = pool._seats[-1].process
         assert first is not None
@@ -175,12 +175,12 @@ def test_a_process_is_given_no_secret_of_the_environment(monkeypatch: pytest.Mon
     monkeypatch.setenv("MESHNODE_PASSPHRASE", "a secret")
     program = "import os, sys; sys.stdin.buffer.read(1); assert 'MESHNODE_PASSPHRASE' not in os.environ"
     with closing(saying(f"{program}; sys.stdout.buffer.write({ONE_REFUSED})")) as process:
-        assert process.opened(Asked(MESH_ID, [], [b""])) == [None]
+        assert process.opened(VerifyRequest(MESH_ID, [], [b""])) == [None]
 
 
 def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) -> None:
     seconds = [0.0]
-    with closing(Verifiers(ordinary, now=lambda: seconds[0])) as pool:
+    with closing(VerifierPool(ordinary, now=lambda: seconds[0])) as pool:
         pool.verify(rush, DOOR).result()
         os.kill(*pool.pids, signal.SIGKILL)
         for _ in range(2):
@@ -200,7 +200,7 @@ def test_batches_that_wait_have_a_process_for_each_core(cores: int, processes: i
         return ordinary()
 
     batches = [[*rush, signed(number)] for number in range(12)]
-    with closing(Verifiers(start, cores=cores)) as pool:
+    with closing(VerifierPool(start, cores=cores)) as pool:
         begun = [pool.verify(batch, DOOR) for batch in batches]
         assert [each.result() for each in begun] == [here(batch) for batch in batches]
         assert len(pool.pids) == processes
@@ -211,7 +211,7 @@ def test_a_process_ends_with_the_node_that_was_killed() -> None:
     program = (
         "import sys\n"
         "from meshnode.runtime.verifier_client import VerifierProcess, command\n"
-        "from meshnode.runtime.verifier_worker import Asked\n"
+        "from meshnode.runtime.verifier_worker import VerifyRequest as Asked\n"
         "process = VerifierProcess(command())\n"
         "process.opened(Asked(b'', [], [b'']))\n"
         "print(process.pid, flush=True)\n"

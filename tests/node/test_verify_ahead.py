@@ -5,25 +5,25 @@ from __future__ import annotations
 from collections.abc import Sequence
 from concurrent.futures import Future
 
-from meshnode.engine.core.signature_verification import Checked
+from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.features.replication.verify_ahead import VerifyAhead, verified
 from meshnode.wire.frames import Answered, Batch
-from meshnode.wire.stream_state import Received
+from meshnode.wire.stream_state import ReceivedFrame
 
 
-def frame(no: int, epoch: bytes = b"epoch..1") -> Received:
+def frame(no: int, epoch: bytes = b"epoch..1") -> ReceivedFrame:
     """A batch of no events."""
-    return Received(no, epoch + bytes([no]), Batch(epoch=epoch, no=no, clock={}, events=[]))
+    return ReceivedFrame(no, epoch + bytes([no]), Batch(epoch=epoch, no=no, clock={}, events=[]))
 
 
 class Pool:
     """Notes what it is given, and finds nothing in it until a test says so."""
 
     def __init__(self) -> None:
-        self.begun: list[tuple[Received, Future[Sequence[Checked]]]] = []
+        self.begun: list[tuple[ReceivedFrame, Future[Sequence[VerificationResult]]]] = []
 
-    def verify(self, frame: Received) -> Future[Sequence[Checked]]:
-        future: Future[Sequence[Checked]] = Future()
+    def verify(self, frame: ReceivedFrame) -> Future[Sequence[VerificationResult]]:
+        future: Future[Sequence[VerificationResult]] = Future()
         self.begun.append((frame, future))
         return future
 
@@ -43,7 +43,7 @@ async def test_a_frame_is_verified_once_however_often_it_is_looked_at() -> None:
 
 def test_what_nobody_looked_at_is_verified_when_it_is_taken() -> None:
     pool = Pool()
-    answered = Received(2, b"two", Answered(epoch=b"epoch..1", no=2, id=bytes(16)))
+    answered = ReceivedFrame(2, b"two", Answered(epoch=b"epoch..1", no=2, id=bytes(16)))
     assert VerifyAhead(pool.verify).take([frame(1), answered]).keys() == {1}
     assert [each.no for each, _ in pool.begun] == [1]
 

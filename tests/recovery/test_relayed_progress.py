@@ -13,7 +13,7 @@ from meshnode.cli.lag_report import peer_lines
 from meshnode.features.progress import log_checksums, report_jobs, report_store
 from meshnode.features.replication import network
 from meshnode.model.progress_report import Arrival, ReportJob, sign_report, table_tag
-from meshnode.node.read_only import open_reading
+from meshnode.node.read_only import open_read_only
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import event_counts
 from meshnode.wire.frames import FEATURE_PROGRESS, FEATURES
@@ -118,7 +118,7 @@ async def test_wait_completes_over_three_hops_and_a_restarted_relay(devices):
 
     await write(a, 3)
     await a.close()
-    async with open_reading(a.home) as stopped:
+    async with open_read_only(a.home) as stopped:
         assert (await peer(stopped, "d")).behind == 1
 
 

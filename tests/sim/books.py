@@ -6,7 +6,7 @@ from collections import defaultdict
 from collections.abc import Iterable
 from typing import TYPE_CHECKING
 
-from meshnode.merge.covering_set import Needed
+from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
@@ -38,7 +38,7 @@ def needed_of(events: Iterable[Event]) -> set[bytes]:
         rows[(event.table, event.key_bytes)].append(event)
     found: set[bytes] = set()
     for row in rows.values():
-        judge = Needed(acceptance)
+        judge = CoveringSet(acceptance)
         descending = sorted(row, key=lambda event: event.rank, reverse=True)
         found.update(event.data for event in descending if judge.needs(event.columns))
     return found

@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from sim.world import World
 
 
-_EVENTS: Final = (outbound_stream.EVENTS, outbound_stream.EVENTS_AGAIN, outbound_stream.LIVE, outbound_stream.OFFERED)
+_EVENTS: Final = (outbound_stream.EVENTS, outbound_stream.EVENTS_RESENT, outbound_stream.LIVE, outbound_stream.OFFERED)
 
 
 def stream_between(sender: Node, receiver: Host) -> Stream | None:

@@ -47,7 +47,7 @@ class ConflictsTrue(Checker):
         for node in self.world.live():
             with node.running.context.transaction() as tx:
                 found = [
-                    each for each in conflict_store.all_of(tx) if each.certain and each.status is not Status.WITHDRAWN
+                    each for each in conflict_store.read_all(tx) if each.certain and each.status is not Status.WITHDRAWN
                 ]
             for each in found:
                 ours, theirs = by_id[each.ours.event_id], by_id[each.theirs.event_id]

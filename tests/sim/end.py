@@ -13,7 +13,7 @@ from support.store_jobs import Job, Lane, Reply, run_job
 
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import session_setup
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.members.membership import accept_introduction_untrusted
 from meshnode.errors import CloseCode, MeshError, ProtocolError
 from meshnode.features.clock.recovery import recover_if_confirmed
@@ -35,7 +35,7 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.session import Session
 from meshnode.wire.frames import FEATURE_PROGRESS, Batch, Live, Progress
-from meshnode.wire.stream_state import PATH, Committed
+from meshnode.wire.stream_state import PATH, CommitResult
 from sim.network import Side
 from sim.schedule import MS, SECOND, Timer
 
@@ -72,7 +72,7 @@ class End:
 
     def closed(self, code: CloseCode | None, reason: str, *, local: bool) -> None:
         """The link ended."""
-        self.session.goodbye(code or CloseCode.DONE, reason)  # no effect of a job that is under way is carried out
+        self.session.send_bye(code or CloseCode.DONE, reason)  # no effect of a job that is under way is carried out
         if self._timer is not None:
             self._timer.cancel()
         if code is CloseCode.NOT_A_MEMBER and not local:
@@ -81,7 +81,7 @@ class End:
 
     def close(self, code: CloseCode, reason: str) -> None:
         """End the link from here."""
-        self._carry_out(self.session.goodbye(code, reason))
+        self._carry_out(self.session.send_bye(code, reason))
         self.side.close(code, reason)
 
     # --- the node
@@ -170,7 +170,7 @@ class End:
             }
         lane = self.lane
 
-        def done(outcome: tuple[Reply, Committed | None]) -> None:
+        def done(outcome: tuple[Reply, CommitResult | None]) -> None:
             reply, committed = outcome
             self._carry_out(reply(self.session, self._now_ms))
             if committed is not None:
@@ -185,7 +185,7 @@ class End:
         return job
 
     def _greeted(self, hello: PeerHello) -> None:
-        self.lane = Lane(self.process.context, self.peer.site, Filter(hello.scope, hello.features))
+        self.lane = Lane(self.process.context, self.peer.site, PeerFilter(hello.scope, hello.features))
         self._submit("hello", lambda: self._keep(hello), lambda _: None)
         if self.process.node.recovers_clock:
             self._recover_clock(hello)
@@ -207,7 +207,7 @@ class End:
 
     def _keep(self, greeted: PeerHello) -> None:
         with self.process.context.transaction() as tx:
-            session_setup.keep_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
+            session_setup.save_hello(self.process.context, tx, greeted.hello, greeted.clock_offset_ms)
 
     def _introduce(self, records: tuple[bytes, ...]) -> None:
         context, peer = self.process.context, self.peer
@@ -239,7 +239,7 @@ class End:
             self.process.rolled_back(peer)
         self._submit(
             "ask own history",
-            lambda: session_setup.ask_own_history(context, peer, PATH, everything=everything),
+            lambda: session_setup.request_own_history(context, peer, PATH, everything=everything),
             lambda asked: self._carry_out(self.session.requests(asked, self._now_ms)),
         )
 

@@ -13,7 +13,7 @@ import msgspec
 from meshnode.codec.framing import frame
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
-from meshnode.engine.delivery.staging import Staging
+from meshnode.engine.delivery.staging import FrameStager
 from meshnode.features.conflicts.causality import Concurrency
 from meshnode.merge.rows import RowFold
 from meshnode.model.event import Scalar
@@ -161,15 +161,15 @@ def reoffers_not_durable() -> Iterator[None]:
 @contextmanager
 def records_after_events() -> Iterator[None]:
     """Events are staged before the records that make them acceptable."""
-    new_records, answers = Staging._new_records, Staging._answers
+    new_records, answers = FrameStager._new_records, FrameStager._answers
 
-    def later(self: Staging) -> bool:
+    def later(self: FrameStager) -> bool:
         return False
 
-    def records_then_answers(self: Staging) -> bool:
+    def records_then_answers(self: FrameStager) -> bool:
         return new_records(self) or answers(self)
 
-    with patch.multiple(Staging, _new_records=later, _answers=records_then_answers):
+    with patch.multiple(FrameStager, _new_records=later, _answers=records_then_answers):
         yield
 
 
@@ -188,14 +188,14 @@ def own_frontier_slot_merged() -> Iterator[None]:
 @contextmanager
 def merely_offered_declined() -> Iterator[None]:
     """What any peer has offered is taken for what will come from there, and declined from then on (profile §14)."""
-    really_wanted, offered = inbox.wanted, defaultdict[bytes, set[bytes]](set)
+    really_wanted, offered = inbox.wanted_indexes, defaultdict[bytes, set[bytes]](set)
 
     def decline(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
         before, ids = set(offered[context.site]), [each.short_id for each in unpack(offer.events)]
         offered[context.site].update(ids)
         return tuple(each for each in really_wanted(context, tx, stream, offer) if ids[each] not in before)
 
-    with patch.object(inbox, "wanted", decline):
+    with patch.object(inbox, "wanted_indexes", decline):
         yield
 
 
@@ -263,7 +263,7 @@ def acks_kept_for_ever() -> Iterator[None]:
 @contextmanager
 def requests_never_answered() -> Iterator[None]:
     """What a peer asked for is sent, and that it was is never said."""
-    with patch.object(Staging, "_answers", lambda _self: False):
+    with patch.object(FrameStager, "_answers", lambda _self: False):
         yield
 
 
@@ -277,7 +277,7 @@ def groups_stand_still() -> Iterator[None]:
 @contextmanager
 def watermark_over_an_unanswered_request() -> Iterator[None]:
     """What was left out here before is no hole in what a peer sends, though it was asked for again."""
-    with patch.object(inbound, "doubts", lambda _tx, _stream: []):
+    with patch.object(inbound, "incomplete_requests", lambda _tx, _stream: []):
         yield
 
 

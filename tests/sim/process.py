@@ -16,8 +16,8 @@ from support.store_jobs import Job
 
 from meshnode.engine.apply.local_writes import LocalChange
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.delivery.policy import take_policy
-from meshnode.engine.members.membership import add_records, introduction_of
+from meshnode.engine.delivery.policy import apply_policy
+from meshnode.engine.members.membership import add_records, load_introduction
 from meshnode.errors import CloseCode, MeshError
 from meshnode.limits import INTRODUCE_BYTES
 from meshnode.model.event import Event
@@ -26,10 +26,10 @@ from meshnode.runtime.engine import Engine
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Database
 from meshnode.sync.effects import Commit
-from meshnode.sync.handshake import Greeting
+from meshnode.sync.handshake import HelloInfo
 from meshnode.util.file_locks import lock_files
 from meshnode.wire.frames import Batch, Live
-from meshnode.wire.stream_state import Committed
+from meshnode.wire.stream_state import CommitResult
 from sim.end import End
 from sim.network import Side
 from sim.reports import Reports
@@ -92,7 +92,7 @@ class Process:
         self.context = self.engine.context
         if self.node.shown and not self.node.query("SELECT 1 FROM meshnode_records"):
             self.context.transact(lambda tx: add_records(self.context, tx, self.node.shown, peer=None))
-        take_policy(self.context, Policy(self.node.scope))
+        apply_policy(self.context, Policy(self.node.scope))
         self._introduce_as(self._shown())
         if self.node.world.plan.reports:
             self.reports.schedule_round()
@@ -173,9 +173,9 @@ class Process:
 
     # --- links
 
-    def greeting(self, peer: bytes) -> Greeting:
+    def greeting(self, peer: bytes) -> HelloInfo:
         """What this node says of itself."""
-        return Greeting(
+        return HelloInfo(
             site=self.node.site,
             name=f"node {self.node.number}",
             software="sim",
@@ -219,7 +219,7 @@ class Process:
         for end in list(self.ends.values()):
             end.tell_links()
 
-    def committed(self, end: End, result: Committed) -> None:
+    def committed(self, end: End, result: CommitResult) -> None:
         """A session's commit that may concern the other sessions."""
         if result.answered:
             self._asked.clear()
@@ -254,7 +254,7 @@ class Process:
 
     def _shown(self) -> tuple[bytes, ...]:
         with self.context.transaction() as tx:
-            return tuple(introduction_of(self.context, tx, self.node.site))
+            return tuple(load_introduction(self.context, tx, self.node.site))
 
     def _introduce_as(self, shown: tuple[bytes, ...]) -> None:
         self._generation = self.context.generation

@@ -19,10 +19,10 @@ from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.net.host.adapters import loopback_selection, selection
 from meshnode.net.host.interfaces import Rules
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.mdns.responder import Service
-from meshnode.net.mdns.timing import Pace
+from meshnode.net.mdns.timing import DiscoveryTiming
 from support.lines import stdin_lines
 
 MESH_ID = bytes(range(16))
@@ -49,7 +49,7 @@ def say(event: str, **fields: Any) -> None:
     print(json.dumps({"event": event, **fields}), flush=True)
 
 
-def describe(sighting: Sighting) -> dict[str, Any]:
+def describe(sighting: DiscoveredSite) -> dict[str, Any]:
     return {
         "site": sighting.site.hex(),
         "port": sighting.port,
@@ -70,7 +70,9 @@ async def main(options: dict[str, Any]) -> None:
         on_notice=lambda kind, site, text: say("notice", kind=kind, site=site.hex() if site else None, text=text),
         random=random.random,
         scan=loopback_selection if options.get("loopback_only") else lambda: selection(rules),
-        pace=Pace(**{"rescan_s": 0.2, "browse_s": 0.0, "retry_s": 0.2, "retry_cap_s": 0.5, **options.get("pace", {})}),
+        pace=DiscoveryTiming(
+            **{"rescan_s": 0.2, "browse_s": 0.0, "retry_s": 0.2, "retry_cap_s": 0.5, **options.get("pace", {})}
+        ),
     )
     discovery.start()
     say("started")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshnode import Attached, Config, Home, Node, attach
 from meshnode.control.server import ControlServer
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 from support.nodes import PATIENCE_S, loopback
 
 
@@ -44,4 +44,4 @@ async def shows(app: Attached, holds: Callable[[dict[str, Item]], bool], table: 
                 found = {row.id: row async for row in app.table(table, Item).rows()}
                 if holds(found):
                     return found
-            await Bell.wait(rung, 1.0)
+            await ChangeNotifier.wait(rung, 1.0)

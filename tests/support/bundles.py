@@ -7,7 +7,7 @@ from pathlib import Path
 from meshnode.api.views.bundles import IntakeView
 from meshnode.features.bundles import exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.importer import Intake
+from meshnode.features.bundles.importer import BundleImporter
 from meshnode.wire.frames import Watermarks
 from support.pair import Node
 
@@ -37,7 +37,7 @@ def take(node: Node, path: Path) -> IntakeView:
         context = node.context
         sealed = reader.check(context.mesh_id)
         ingest.check_head_untrusted(sealed.head, context.mesh_id, context.site)
-        intake = Intake(context, reader, sealed)
+        intake = BundleImporter(context, reader, sealed)
         shown, asks, opened = intake.preamble()
         intake.epoch = opened.epoch
         intake.begun = ingest.begin_untrusted(context, sealed.head, shown, asks, opened)
@@ -46,7 +46,7 @@ def take(node: Node, path: Path) -> IntakeView:
             part, frame, checked = read
             if frame is None:
                 assert isinstance(part, Watermarks)
-                ingest.take_watermarks_untrusted(context, peer, part.entries)
+                ingest.apply_watermarks_untrusted(context, peer, part.entries)
             elif frame.no < intake.begun.next:
                 intake.repeat(frame)
             else:

@@ -6,15 +6,24 @@ from collections.abc import Iterable, Sequence
 from typing import Any
 
 from meshnode.features.reconcile import table_negotiation
-from meshnode.features.reconcile.classification import Divergence, divergence
-from meshnode.features.reconcile.local_side import Side
-from meshnode.features.reconcile.range_search import Ask, Narrowing
+from meshnode.features.reconcile.classification import Divergence, classify_differences
+from meshnode.features.reconcile.local_side import LocalSide
+from meshnode.features.reconcile.range_search import Query, RangeSearch
 from meshnode.features.reconcile.scanner import Scan
 from meshnode.model.scope import Scope
 from meshnode.wire import comparison as words
-from meshnode.wire.comparison import Agreement, EventName, Range, TableTold, TableTotals, Total, agree, paired
+from meshnode.wire.comparison import (
+    Agreement,
+    EventName,
+    Range,
+    TableDescriptor,
+    TableTotals,
+    Total,
+    agree,
+    match_tables,
+)
 from meshnode.wire.frame_decoder import decode_control_untrusted
-from meshnode.wire.frames import CompareAsk, CompareTell, encode_frame
+from meshnode.wire.frames import CompareRequest, CompareResponse, encode_frame
 from meshnode.wire.range_tree import RangeTree, leaf_of, leaves_of
 from meshnode.wire.stream_state import PATH
 from support.engines import Bench
@@ -30,7 +39,7 @@ class SetSide:
         self.items = sorted(items)
         self.tree = RangeTree.of(self.items)
 
-    def answer(self, ask: Ask) -> tuple[Any, ...]:
+    def answer(self, ask: Query) -> tuple[Any, ...]:
         """What it says."""
         match ask.what:
             case words.TABLES:
@@ -61,23 +70,23 @@ class Exchanged:
         self.bytes = 0
         self.frames = 0
 
-    def sent(self, ask: Ask, of: tuple[Any, ...], no: int) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
+    def sent(self, ask: Query, of: tuple[Any, ...], no: int) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
         """One question and its answer, as the other side reads them."""
-        frames = CompareAsk(bytes(8), no, ask.what, ask.of), CompareTell(bytes(8), no, ask.what, of)
+        frames = CompareRequest(bytes(8), no, ask.what, ask.of), CompareResponse(bytes(8), no, ask.what, of)
         read = []
         for each in frames:
             data = encode_frame(each)
             self.bytes += len(data)
             self.frames += 1
             decoded = decode_control_untrusted(data, FEATURE)
-            assert isinstance(decoded, CompareAsk | CompareTell)
+            assert isinstance(decoded, CompareRequest | CompareResponse)
             read.append(decoded.of)
         return read[0], read[1]
 
 
-def narrowed(own: SetSide, theirs: SetSide) -> tuple[Narrowing, Exchanged]:
+def narrowed(own: SetSide, theirs: SetSide) -> tuple[RangeSearch, Exchanged]:
     """Both sets compared to the end."""
-    narrowing, exchanged = Narrowing([0]), Exchanged()
+    narrowing, exchanged = RangeSearch([0]), Exchanged()
     while (step := narrowing.step()) is not None:
         told: tuple[Any, ...] = ()
         if step.theirs.of:
@@ -93,26 +102,26 @@ class BenchSide:
         self.bench = bench
         self.peer = peer
         self.offered = offered or Scope()
-        self.side: Side
+        self.side: LocalSide
 
-    def tell(self, named: Sequence[tuple[str, str]] = ()) -> table_negotiation.ToldTables:
+    def tell(self, named: Sequence[tuple[str, str]] = ()) -> table_negotiation.AdvertisedTables:
         """What it has."""
-        told: table_negotiation.ToldTables = self.bench.read(
-            lambda tx: table_negotiation.tell(tx, self.offered, named=named)
+        told: table_negotiation.AdvertisedTables = self.bench.read(
+            lambda tx: table_negotiation.advertise_tables(tx, self.offered, named=named)
         )
         return told
 
-    def taken(self, theirs: Sequence[TableTold]) -> list[int]:
+    def taken(self, theirs: Sequence[TableDescriptor]) -> list[int]:
         """What it goes into."""
-        taken: list[int] = self.bench.read(lambda tx: table_negotiation.taken(tx, self.offered, theirs))
+        taken: list[int] = self.bench.read(lambda tx: table_negotiation.accepted_tables(tx, self.offered, theirs))
         return taken
 
     def read(self, agreement: Agreement) -> None:
         """Read it all."""
         scan = self.bench.read(lambda tx: Scan(tx, agreement, lambda _items: None))
-        self.side = Side(scan, self.peer, PATH, self.offered)
+        self.side = LocalSide(scan, self.peer, PATH, self.offered)
 
-    def answer(self, ask: Ask) -> tuple[Any, ...]:
+    def answer(self, ask: Query) -> tuple[Any, ...]:
         """What it says."""
         if not ask.of:
             return ()
@@ -131,12 +140,12 @@ class Compared:
         own_told = self.own.tell()
         theirs = self.other.tell([(each.schema, each.name) for each in own_told.tables])
         chosen = self.own.taken(theirs.tables)
-        every = list(paired(own_told.tables, theirs.tables).values())
+        every = list(match_tables(own_told.tables, theirs.tables).values())
         self.pairs = [every[each] for each in chosen]
         self.agreement = agree(
             NONCES, (own_told.hlc, theirs.hlc), self.pairs, thinned=own_told.thinned or theirs.thinned
         )
-        self.narrowing = Narrowing(range(len(self.pairs)))
+        self.narrowing = RangeSearch(range(len(self.pairs)))
 
     def begin(self) -> Compared:
         """Both sides read what they have."""
@@ -151,10 +160,10 @@ class Compared:
             told: tuple[Any, ...] = ()
             if step.theirs.of:
                 of, _ = exchanged.sent(step.theirs, (), self.narrowing.steps)
-                answer = self.other.answer(Ask(step.theirs.what, of))
+                answer = self.other.answer(Query(step.theirs.what, of))
                 _, told = exchanged.sent(step.theirs, answer, self.narrowing.steps)
             self.narrowing.take(self.own.answer(step.own), told)
-        return divergence(self.narrowing, self.agreement)
+        return classify_differences(self.narrowing, self.agreement)
 
 
 def compared(own: Bench, other: Bench, offered: Scope | None = None) -> Divergence:

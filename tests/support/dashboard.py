@@ -178,7 +178,7 @@ class Served:
 
     async def _let_in(self) -> str:
         assert self._dashboard is not None
-        return self._dashboard.let_in()[0].url
+        return self._dashboard.grant_access()[0].url
 
     def _run(self) -> None:
         asyncio.set_event_loop(self._loop)

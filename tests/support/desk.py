@@ -6,31 +6,31 @@ import asyncio
 
 from meshnode.errors import CloseCode
 from meshnode.features.pairing import approval, invite_store, invite_validation
-from meshnode.features.pairing.invite_validation import Admission, Waiting
+from meshnode.features.pairing.invite_validation import Admission, PendingApproval
 from meshnode.features.pairing.proofs import Proof
 from meshnode.store.sqlite.database import Tx
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 from support.mesh_context import Device
 
 
 class StoreDesk:
-    """Implements `features.pairing.invite_handshake.Desk`; `asked` is set while a candidate waits, `decide` is the
-    person's word.
+    """Implements `features.pairing.invite_handshake.InviteStore`; `asked` is set while a candidate waits, `decide` is
+    the person's word.
     """
 
     def __init__(self, device: Device) -> None:
         self.device = device
         self.asked = asyncio.Event()
-        self._changed = Bell()
+        self._changed = ChangeNotifier()
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
         context = self.device.context
-        return self.device.run(lambda tx: invite_validation.refusal(context, tx, invite_id, public_key))
+        return self.device.run(lambda tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key))
 
-    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | Waiting | CloseCode:
+    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | PendingApproval | CloseCode:
         context = self.device.context
-        answer = self.device.run(lambda tx: invite_validation.settle(context, tx, invite_id, proof, name))
-        if isinstance(answer, Waiting):
+        answer = self.device.run(lambda tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name))
+        if isinstance(answer, PendingApproval):
             self.asked.set()
         return answer
 
@@ -42,7 +42,7 @@ class StoreDesk:
         rung = self._changed.listen()
         if self.device.run(look):
             return True
-        await Bell.wait(rung, seconds)
+        await ChangeNotifier.wait(rung, seconds)
         return False
 
     def decide(self, named: str, *, approve: bool) -> approval.Candidate:

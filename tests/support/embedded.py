@@ -12,20 +12,20 @@ from meshnode.errors import ClosedError
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
-from meshnode.node.embedded_api import Embedding
-from meshnode.runtime.bootstrap import found
+from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage
 
 
 @asynccontextmanager
-async def embedded(folder: Path) -> AsyncIterator[Embedding]:
+async def embedded(folder: Path) -> AsyncIterator[EmbeddedOperations]:
     """A mesh of one, founded in this folder."""
     home = Home(folder, Config())
     home.prepare()
-    await found(home, name="desk")
+    await create_mesh(home, name="desk")
     home = Home.load(folder)
     storage = Storage.open(database_of(home), home.site_key())
-    node = Embedding(home, storage)
+    node = EmbeddedOperations(home, storage)
     try:
         yield node
     finally:

@@ -11,7 +11,7 @@ from typing import Any
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.core.signature_verification import Checked, Verified
+from meshnode.engine.core.signature_verification import VerificationResult, VerifiedEvent
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import Hlc
@@ -19,7 +19,7 @@ from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.log.notices import Notice, latest
 from meshnode.store.sqlite.database import Database, Fault, Timing, Tx, no_fault
@@ -138,12 +138,17 @@ class Bench:
 
     def judge(
         self, data: Sequence[bytes], *, peer: int | None, author_stream: bool = True, scope: Scope | None = None
-    ) -> list[Judgement]:
+    ) -> list[ValidationResult]:
         return self.commit(self.engine.verify(data), peer=peer, author_stream=author_stream, scope=scope)
 
     def commit(
-        self, checked: Sequence[Checked], *, peer: int | None, author_stream: bool = True, scope: Scope | None = None
-    ) -> list[Judgement]:
+        self,
+        checked: Sequence[VerificationResult],
+        *,
+        peer: int | None,
+        author_stream: bool = True,
+        scope: Scope | None = None,
+    ) -> list[ValidationResult]:
         context = self.engine.context
         return context.transact(
             lambda tx: commit_events(
@@ -229,7 +234,7 @@ class MemoryBench(Bench):
     def deliver_verified(self, events: Iterable[Event]) -> list[str]:
         """Like `deliver`, of events whose signatures this test has just made itself."""
         generation = self.engine.context.generation
-        checked = [Verified(event, generation) for event in events]
+        checked = [VerifiedEvent(event, generation) for event in events]
         return [each.text() for each in self.commit(checked, peer=2, author_stream=False)]
 
 

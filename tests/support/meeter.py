@@ -25,10 +25,10 @@ from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.mdns.responder import Service
-from meshnode.net.mdns.timing import Pace
+from meshnode.net.mdns.timing import DiscoveryTiming
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from support.announcer import MESH_ID, say, site_key
 from support.lines import stdin_lines
@@ -67,7 +67,7 @@ class Meeter:
         def live() -> None:
             self.plan.linked(link.site, self.now())
             if not link.opened_by_us:
-                self.plan.came_from(link.site, parse_address(link.remote_address))
+                self.plan.record_inbound_address(link.site, parse_address(link.remote_address))
             say("linked", site=link.site.hex(), ours=link.opened_by_us, address=link.remote_address)
 
         def closed(code: CloseCode | None, reason: str, local: bool) -> None:
@@ -80,7 +80,7 @@ class Meeter:
         if link.live:
             live()
 
-    def sighted(self, sighting: Sighting) -> None:
+    def sighted(self, sighting: DiscoveredSite) -> None:
         if sighting.verified:
             say("sighting", site=sighting.site.hex(), addresses=list(sighting.addresses))
             addresses = [Address(host, sighting.port) for host in sighting.addresses]
@@ -118,7 +118,7 @@ class Meeter:
             on_notice=lambda kind, site, text: say("notice", kind=kind, text=text),
             random=random.random,
             on_network=self.network,
-            pace=Pace(rescan_s=0.5),
+            pace=DiscoveryTiming(rescan_s=0.5),
         )
         discovery.start()
         dialing = asyncio.create_task(asyncio.sleep(0) if self.options.get("hides") else self.dialer.run())

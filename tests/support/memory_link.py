@@ -8,9 +8,9 @@ from typing import Any
 
 from meshnode.errors import CloseCode
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.proofs import Ends
+from meshnode.features.pairing.proofs import PairingParties
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.protocols import Ending
+from meshnode.net.quic.protocols import CloseInfo
 
 
 class MemoryLink:
@@ -23,7 +23,7 @@ class MemoryLink:
         self.on_closed: Callable[[CloseCode | None, str, bool], None] = lambda *_: None
         self.other: MemoryLink
         self.sent: list[bytes] = []
-        self.ending: Ending | None = None
+        self.ending: CloseInfo | None = None
 
     def send_control(self, data: bytes) -> None:
         if self.ending is None:
@@ -46,7 +46,7 @@ class MemoryLink:
 
     def _end(self, code: CloseCode | None, reason: str, local: bool) -> None:
         if self.ending is None:
-            self.ending = Ending(code, reason, local)
+            self.ending = CloseInfo(code, reason, local)
             self.on_closed(code, reason, local)
 
 
@@ -58,11 +58,11 @@ def memory_links(acceptor: SiteKey, dialer: SiteKey) -> tuple[MemoryLink, Memory
     return first, second
 
 
-def inviter_ends(link: Any, mesh_id: bytes, site: bytes) -> Ends:
+def inviter_ends(link: Any, mesh_id: bytes, site: bytes) -> PairingParties:
     """The ends of a link that a joiner dialed; `site` is the inviter's."""
-    return Ends(mesh_id, site, link.own_spki, link.public_key, link.spki)
+    return PairingParties(mesh_id, site, link.own_spki, link.public_key, link.spki)
 
 
-def joiner_ends(link: Any, invite: Invite, public_key: bytes) -> Ends:
+def joiner_ends(link: Any, invite: Invite, public_key: bytes) -> PairingParties:
     """The ends of a link that the joiner dialed; `public_key` is its own."""
-    return Ends(invite.mesh_id, invite.site, link.spki, public_key, link.own_spki)
+    return PairingParties(invite.mesh_id, invite.site, link.spki, public_key, link.own_spki)

@@ -55,12 +55,12 @@ from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, Compare
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncRequest, SyncStateView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.settings.effective_config import InForce, digest_of
+from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.features.settings.service import config_view, receipt_of
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config, PolicyName, PolicyValue, with_settings
 from meshnode.home.config_file import FileChange
-from meshnode.home.config_toml import Said, parse_config
+from meshnode.home.config_toml import ParsedConfig, parse_config
 
 SITE = "83561adb398fd87f8e7ed8331bff2fcb"
 PEER = PeerView(site="1eed29b1654fbca94617004d7969dfc4", short="1eed29b1", name="nas", role="member", behind=3)
@@ -95,7 +95,7 @@ class MemoryNode:
         self.failure: Exception | None = None
         shown = msgspec.structs.asdict(PolicyView(scope=[], replicate_raw_ingress=False, replay_budget_days=0))
         self.settings: dict[str, Any] = {name: value for name, value in shown.items() if name != "classes"}
-        self.force = InForce.begin(Said(Config()))
+        self.force = EffectiveConfig.begin(ParsedConfig(Config()))
         self.waits: list[float] = []
         self.looked_at: list[list[str]] = []
         self.software = SOFTWARE
@@ -207,11 +207,11 @@ class MemoryNode:
         return await self._say(parse_config(text))
 
     async def reload(self) -> ReloadView:
-        return ReloadView(site=SITE, digest=digest_of(self.force.said.config), restart_required=self.force.pending)
+        return ReloadView(site=SITE, digest=config_digest(self.force.said.config), restart_required=self.force.pending)
 
     async def _say(self, config: Config) -> ConfigReceipt:
-        done = FileChange(self.force.said.config, Said(config))
-        self.force, _ = self.force.taking(done.after)
+        done = FileChange(self.force.said.config, ParsedConfig(config))
+        self.force, _ = self.force.with_file_config(done.after)
         return receipt_of(done, await self.reload())
 
     async def put(self, table: str, key: Values, columns: Values) -> Receipt:

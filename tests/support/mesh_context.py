@@ -10,7 +10,7 @@ from typing import TypeVar
 
 from meshnode.codec.digest import derive_key
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.members.authority import found_mesh
+from meshnode.engine.members.authority import issue_initial_records
 from meshnode.engine.members.membership import RecordsOutcome, add_records
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
@@ -61,7 +61,7 @@ class Device:
     def founded(cls, path: Path, key: SiteKey, time: TestTime) -> Device:
         """The first device of the mesh."""
         device = cls(path, key, time)
-        device.run(lambda tx: found_mesh(device.context, tx, FOUNDER, "first"))
+        device.run(lambda tx: issue_initial_records(device.context, tx, FOUNDER, "first"))
         return device
 
     def run(self, work: Callable[[Tx], T]) -> T:

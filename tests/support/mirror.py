@@ -7,7 +7,7 @@ from typing import Any
 
 from meshnode.api.views.common import ChangeView, RowView
 from meshnode.features.tables import change_cursor
-from meshnode.features.tables.change_cursor import Place
+from meshnode.features.tables.change_cursor import ChangeCursor
 from support.engines import Bench
 
 
@@ -45,10 +45,10 @@ def as_rows(rows: list[RowView]) -> dict[Any, tuple[dict[str, Any], set[str]]]:
     return {tuple(row.key.items()): (row.columns, set(row.cleared)) for row in rows}
 
 
-def follow(bench: Bench, place: Place, *, limit: int = 1000, table: str | None = None) -> Iterator[ChangeView]:
+def follow(bench: Bench, place: ChangeCursor, *, limit: int = 1000, table: str | None = None) -> Iterator[ChangeView]:
     """What a subscriber at this place is told until nothing is new; every page is read over a snapshot of its own."""
     while True:
-        page, after = bench.read(change_cursor.read_on, place, lambda text: table in (None, text), limit)
+        page, after = bench.read(change_cursor.read_next_page, place, lambda text: table in (None, text), limit)
         assert len(page) <= limit
         yield from page
         if after == place:

@@ -15,7 +15,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.common import ChangeView
 from meshnode.control.client import ControlClient
 from meshnode.home.directory import Home
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 from support.forks import DEVNULL, PIPE, Running, fork
 from support.ports import free_port
 
@@ -54,7 +54,7 @@ async def until(node: Node, holds: Callable[[], Awaitable[bool]], seconds: float
             rung = node.storage.changed.listen()
             if await holds():
                 return
-            await Bell.wait(rung, LOOK_S)
+            await ChangeNotifier.wait(rung, LOOK_S)
 
 
 async def linked(node: Node, *others: Node) -> None:

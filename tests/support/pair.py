@@ -16,9 +16,9 @@ from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.signature_verification import verify_untrusted
-from meshnode.engine.delivery.peer_filter import Filter
-from meshnode.engine.delivery.policy import PolicyChange, classify, take_policy
-from meshnode.engine.delivery.session_setup import ask_own_history, keep_hello, open_link, outstanding_requests
+from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.delivery.policy import PolicyChange, apply_policy, classify
+from meshnode.engine.delivery.session_setup import open_link, outstanding_requests, request_own_history, save_hello
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import CorruptStateError
 from meshnode.model.event import Event, author_event
@@ -26,7 +26,7 @@ from meshnode.model.hlc import Hlc, tick
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.migrations import migrate
@@ -42,7 +42,7 @@ from meshnode.sync.effects import (
     SendControl,
     SendEvents,
 )
-from meshnode.sync.handshake import Greeting
+from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.wire.frames import FEATURES
 from meshnode.wire.stream_state import PATH
@@ -150,7 +150,7 @@ class Node:
 
     def take(self, policy: Policy) -> PolicyChange:
         """Put a policy in force."""
-        return self._told(take_policy(self.context, policy, linked=self.linked))
+        return self._told(apply_policy(self.context, policy, linked=self.linked))
 
     def classify(self, table_class: TableClass, table: tuple[str, str] = NOTES) -> PolicyChange:
         """Say what a table is to the mesh."""
@@ -187,7 +187,7 @@ class Node:
         """Author one event and tell the sessions."""
         event: list[Event] = []
 
-        def work(tx: Tx) -> list[Judgement]:
+        def work(tx: Tx) -> list[ValidationResult]:
             self.context.clock = tick(self.context.clock, self.time.now_ms)
             event[:] = [self.event(row, title, table=table, hlc=self.context.clock)]
             checked = verify_untrusted(
@@ -251,7 +251,7 @@ class End:
         self.jobs: deque[Job] = deque()
         self.effects: list[Effect] = []
         self.closed: Close | None = None
-        greeting = Greeting(
+        greeting = HelloInfo(
             site=node.site,
             name=f"node {node.number}",
             software="test",
@@ -290,12 +290,12 @@ class End:
                 case Introduced(records):
                     self._introduced(records)
                 case PeerHello():
-                    self.lane = Lane(self.node.context, self.peer.site, Filter(effect.scope, effect.features))
+                    self.lane = Lane(self.node.context, self.peer.site, PeerFilter(effect.scope, effect.features))
                     with self.node.context.transaction() as tx:
-                        keep_hello(self.node.context, tx, effect.hello, effect.clock_offset_ms)
+                        save_hello(self.node.context, tx, effect.hello, effect.clock_offset_ms)
                     self.node.tell_links()
                 case RolledBack(_, everything):
-                    asked = ask_own_history(self.node.context, self.peer.site, PATH, everything=everything)
+                    asked = request_own_history(self.node.context, self.peer.site, PATH, everything=everything)
                     self.carry_out(self.session.requests(asked, self.now_ms))
                 case Notice():
                     self.node.notices.append(effect)

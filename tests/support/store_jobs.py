@@ -7,13 +7,13 @@ from dataclasses import dataclass, field
 from typing import TypeAlias
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Checked
+from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.engine.delivery import inbox, outbox
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.sync.effects import Advance, Answer, Commit, Effect, NewEpoch, Resend
 from meshnode.sync.session import Session
-from meshnode.wire.stream_state import PATH, Committed
+from meshnode.wire.stream_state import PATH, CommitResult
 
 Job: TypeAlias = Advance | Resend | NewEpoch | Answer | Commit
 
@@ -27,12 +27,12 @@ class Lane:
 
     context: Context
     peer: bytes
-    offered: Filter = field(default_factory=Filter)  # what the peer may get: known once its hello was read
+    offered: PeerFilter = field(default_factory=PeerFilter)  # what the peer may get: known once its hello was read
 
 
 def run_job(
-    lane: Lane, job: Job, checked: Mapping[int, Sequence[Checked]] | None = None
-) -> tuple[Reply, Committed | None]:
+    lane: Lane, job: Job, checked: Mapping[int, Sequence[VerificationResult]] | None = None
+) -> tuple[Reply, CommitResult | None]:
     """Run one job; all of it is on disk when this returns. Raises what ends the link.
 
     `checked`: what `verify_untrusted` found of a `Commit` before it was queued.

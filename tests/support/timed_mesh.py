@@ -18,7 +18,7 @@ from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.model.event import Event
 from meshnode.model.hlc import tick
 from meshnode.model.scope import Scope
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import SendControl, SendEvents
 from meshnode.wire.frames import FEATURES
@@ -113,7 +113,7 @@ def write_batch(node: Node, rows: Sequence[str], title: Callable[[str], str]) ->
     """Author one row after the other in a single transaction, and tell the sessions once."""
     events: list[Event] = []
 
-    def work(tx: Tx) -> list[Judgement]:
+    def work(tx: Tx) -> list[ValidationResult]:
         events.clear()
         for row in rows:
             node.context.clock = tick(node.context.clock, node.time.now_ms)

@@ -10,12 +10,12 @@ import sys
 from dataclasses import fields
 
 from meshnode import limits
-from meshnode.net.mdns.timing import Pace
+from meshnode.net.mdns.timing import DiscoveryTiming
 
 if __name__ == "__main__":
     chosen = json.loads(sys.argv.pop(1))
     pace = {name.removeprefix("Pace."): chosen.pop(name) for name in list(chosen) if name.startswith("Pace.")}
-    Pace.__init__.__defaults__ = tuple(pace.pop(each.name, each.default) for each in fields(Pace))
+    DiscoveryTiming.__init__.__defaults__ = tuple(pace.pop(each.name, each.default) for each in fields(DiscoveryTiming))
     assert not pace, pace
     for name, value in chosen.items():
         assert hasattr(limits, name), name

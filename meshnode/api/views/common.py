@@ -23,7 +23,7 @@ Values: TypeAlias = dict[str, Value]
 """Column name to value."""
 
 _SHOWN = 40  # characters of a text that names no table
-HOW_TO_CHOOSE = (
+IDENTITY_CHOICE_HINT = (
     "on the copy that goes on as this device run `meshnode identity resume`; on the other one `meshnode identity renew "
     "INVITE`, with an invite that `meshnode invite` makes on a device which may let others in"
 )
@@ -402,7 +402,7 @@ class CheckReport(View, frozen=True, kw_only=True):
     mendings: list[DifferenceView] = []
 
 
-class FoundView(View, frozen=True, kw_only=True):
+class MeshCreatedView(View, frozen=True, kw_only=True):
     """A mesh that was just founded."""
 
     site: str

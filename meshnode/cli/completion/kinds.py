@@ -30,36 +30,36 @@ _BY_PLACE = {  # where the name alone does not tell
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class CompletionKind:
     """`name` is one of those above, or `words`, which are in `words`."""
 
     name: str
     words: tuple[str, ...] = ()
 
 
-def places(command: Command, verbs: Sequence[str]) -> tuple[tuple[Kind, ...], bool]:
+def argument_kinds(command: Command, verbs: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
     """Of each argument by its place; and whether the last goes on."""
     found = [_kind(command, each.name, each.choices, verbs) for each in command.arguments]
     if command.name == "config set":
-        return (found[0], Kind(ANYTHING)), True  # the first setting, then what it is to be
+        return (found[0], CompletionKind(ANYTHING)), True  # the first setting, then what it is to be
     return tuple(found), bool(command.arguments) and command.arguments[-1].many
 
 
-def value_of(command: Command, option: Option, verbs: Sequence[str]) -> Kind | None:
+def option_kind(command: Command, option: Option, verbs: Sequence[str]) -> CompletionKind | None:
     """Of the value of an option; None where it takes none."""
     if option.value is None:
         return None
     place = _BY_PLACE.get((command.name, option.flags[-1]))
-    return Kind(place) if place else _kind(command, option.value, option.choices, verbs)
+    return CompletionKind(place) if place else _kind(command, option.value, option.choices, verbs)
 
 
-def _kind(command: Command, name: str, choices: tuple[str, ...], verbs: Sequence[str]) -> Kind:
+def _kind(command: Command, name: str, choices: tuple[str, ...], verbs: Sequence[str]) -> CompletionKind:
     if choices:
-        return Kind("words", choices)
+        return CompletionKind("words", choices)
     known = _words(command, name, verbs)
     if known:
-        return Kind("words", tuple(known))
-    return Kind(_BY_PLACE.get((command.name, name)) or _BY_NAME.get(name, ANYTHING))
+        return CompletionKind("words", tuple(known))
+    return CompletionKind(_BY_PLACE.get((command.name, name)) or _BY_NAME.get(name, ANYTHING))
 
 
 def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:

@@ -9,8 +9,8 @@ from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 from importlib.resources import files
 
-from meshnode.cli.completion.kinds import Kind, places, value_of
-from meshnode.cli.help.command_tree import Command, all_commands, program
+from meshnode.cli.completion.kinds import CompletionKind, argument_kinds, option_kind
+from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 
 _ABOUT = 60  # characters of what is said beside a word
 
@@ -22,14 +22,14 @@ class Entry:
     name: str
     verbs: tuple[tuple[str, str], ...]
     options: tuple[tuple[str, str], ...]
-    values: tuple[tuple[str, Kind], ...]
-    places: tuple[Kind, ...]
+    values: tuple[tuple[str, CompletionKind], ...]
+    places: tuple[CompletionKind, ...]
     goes_on: bool
 
 
 def script(shell: str) -> str:
     """The script of one shell."""
-    table = "\n".join(line for entry in entries(program()) for line in RENDERERS[shell](entry))
+    table = "\n".join(line for entry in entries(build_command_tree()) for line in RENDERERS[shell](entry))
     template = files("meshnode.cli.completion").joinpath(f"template.{shell}").read_text(encoding="utf-8")
     return template.replace("@TABLE@", table)
 
@@ -38,8 +38,8 @@ def entries(whole: Command) -> Iterator[Entry]:
     """Every command, the program first."""
     verbs = [each.name for each in whole.commands]
     for command in all_commands(whole):
-        values = [(flag, value_of(command, option, verbs)) for option in command.options for flag in option.flags]
-        known, goes_on = places(command, verbs)
+        values = [(flag, option_kind(command, option, verbs)) for option in command.options for flag in option.flags]
+        known, goes_on = argument_kinds(command, verbs)
         yield Entry(
             command.name,
             tuple((each.words[-1], each.about) for each in command.commands),
@@ -81,7 +81,7 @@ def _fish(entry: Entry) -> Iterator[str]:
 RENDERERS: dict[str, Callable[[Entry], Iterator[str]]] = {"bash": _bash, "zsh": _zsh, "fish": _fish}
 
 
-def _kind(kind: Kind) -> str:
+def _kind(kind: CompletionKind) -> str:
     return " ".join((kind.name, *kind.words))
 
 

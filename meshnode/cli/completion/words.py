@@ -11,12 +11,12 @@ from contextlib import closing
 from pathlib import Path
 
 from meshnode.home.default_path import DATABASE, default_home
-from meshnode.store.tables.completion_names import words
+from meshnode.store.tables.completion_names import list_names
 
 _HEADER = b"SQLite format 3\x00"
 
 
-def words_of(kind: str, home: str | None) -> list[str]:
+def completion_words(kind: str, home: str | None) -> list[str]:
     """Those that there are; none where anything is not as it should be: nobody asked for an answer by name."""
     try:
         path = _database(Path(home).expanduser().absolute() if home else default_home())
@@ -25,7 +25,7 @@ def words_of(kind: str, home: str | None) -> list[str]:
                 return []
         alone = "" if path.with_name(f"{path.name}-wal").exists() else "&immutable=1"
         with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro{alone}", uri=True, timeout=0)) as connection:
-            return words(connection, kind)
+            return list_names(connection, kind)
     except Exception:  # a damaged file, a strange setting, a word that is no kind: a shell waits, and shows nothing
         return []
 

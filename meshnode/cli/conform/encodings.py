@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from meshnode.cli.conform.report import CaseFailedError, Report, expect, expect_raises
-from meshnode.cli.conform.values import hlc_of, same, value_of
+from meshnode.cli.conform.values import decode_hlc, decode_value, same_value
 from meshnode.codec import cbor, ed25519
 from meshnode.errors import CodecError
 from meshnode.model import hlc
@@ -16,10 +16,10 @@ def run_cbor(vectors: dict[str, Any], report: Report) -> None:
     """Encode gives exactly the bytes, decode gives back the value, and everything else is one family of errors."""
     for case in vectors["encode"]:
         with report.case(f"encode {case['hex'][:40]}"):
-            value, data = value_of(case["value"]), bytes.fromhex(case["hex"])
+            value, data = decode_value(case["value"]), bytes.fromhex(case["hex"])
             expect("the encoding", cbor.encode(value), data)
             decoded = cbor.decode_untrusted(data)
-            if not same(decoded, value):
+            if not same_value(decoded, value):
                 raise CaseFailedError(f"decoding gives {decoded!r}")
     for case in vectors["reject"]:
         with report.case(f"reject {case['why']}"):
@@ -27,7 +27,7 @@ def run_cbor(vectors: dict[str, Any], report: Report) -> None:
             expect_raises("the encoding", CodecError, lambda bad=bad: cbor.decode_untrusted(bad))  # type: ignore[misc]
     for case in vectors["unencodable"]:
         with report.case(f"unencodable {case['why']}"):
-            value = value_of(case["value"])
+            value = decode_value(case["value"])
             expect_raises("the value", CodecError, lambda value=value: cbor.encode(value))  # type: ignore[misc]
 
 
@@ -56,8 +56,8 @@ def run_hlc(vectors: dict[str, Any], report: Report) -> None:
     """Tick, observe, the total order, and the skew bound."""
     for number, case in enumerate(vectors["cases"]):
         with report.case(f"{case['op']} {number}"):
-            last, now = hlc_of(case["last"]), case["now"]
-            found = hlc.tick(last, now) if case["op"] == "tick" else hlc.observe(last, hlc_of(case["remote"]), now)
+            last, now = decode_hlc(case["last"]), case["now"]
+            found = hlc.tick(last, now) if case["op"] == "tick" else hlc.observe(last, decode_hlc(case["remote"]), now)
             expect("the result", list(found), case["result"])
     clocks = []
     for case in vectors["order"]:

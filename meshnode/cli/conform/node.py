@@ -9,7 +9,7 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.conform.values import hlc_of
+from meshnode.cli.conform.values import decode_hlc
 from meshnode.codec.digest import blake3_256, derive_key
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.environment import Environment
@@ -18,7 +18,7 @@ from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey, site_id_of
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Database
 
@@ -53,7 +53,7 @@ def fresh_engine(vectors: dict[str, Any]) -> Iterator[Engine]:
         engine.close()
 
 
-def deliver(engine: Engine, events: Sequence[bytes], scope: Scope) -> list[Judgement]:
+def deliver(engine: Engine, events: Sequence[bytes], scope: Scope) -> list[ValidationResult]:
     """Both steps of the door, as for a batch from a peer."""
     checked = engine.verify(events)
     context = engine.context
@@ -81,5 +81,5 @@ def _member(entry: dict[str, Any]) -> Member:
         role_starts=(_BEFORE_ALL,),
         roles=(entry["role"],),
         role_ids=(bytes(32),),
-        cutoff=None if retired is None else hlc_of(retired),
+        cutoff=None if retired is None else decode_hlc(retired),
     )

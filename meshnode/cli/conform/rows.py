@@ -9,7 +9,7 @@ from typing import Any
 
 from meshnode.cli.conform.node import deliver, fresh_engine
 from meshnode.cli.conform.report import CaseFailedError, Report, expect
-from meshnode.cli.conform.values import hlc_of, same, value_of
+from meshnode.cli.conform.values import decode_hlc, decode_value, same_value
 from meshnode.codec import cbor
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.model.scope import parse_scope_untrusted
@@ -47,7 +47,7 @@ def _apply(engine: Engine, scenario: dict[str, Any], order: list[bytes], *, as_o
     columns = dict.fromkeys(scenario["columns"], "")
     engine.register_table(TableSpec("main", _TABLE, dict.fromkeys(scenario["key"], ""), columns))
     if scenario["horizon"] is not None:
-        engine.set_horizon("main", _TABLE, hlc_of(scenario["horizon"]))
+        engine.set_horizon("main", _TABLE, decode_hlc(scenario["horizon"]))
     scope = parse_scope_untrusted([])
     for batch in [order] if as_one else [[event] for event in order]:
         deliver(engine, batch, scope)
@@ -62,14 +62,14 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
         found = [dict(zip(names, row, strict=True)) for row in tx.execute(f"SELECT {selected} FROM {_TABLE}")]  # noqa: S608
         table_no = context.tables.number(tx, context.tables.entry(tx, "main", _TABLE))
         for row in scenario["rows"]:
-            key = {name: value_of(value) for name, value in row["key"]}
+            key = {name: decode_value(value) for name, value in row["key"]}
             key_bytes = cbor.encode(key)
             stored = row_states.load(tx, table_no, [key_bytes]).get(key_bytes)
             if stored is None:
                 raise CaseFailedError(f"nothing is known of the row {key}")
             states = {name: _state(stored[0], name) for name in scenario["columns"]}
             expect(f"the states of {key}", states, {name: each["state"] for name, each in row["columns"].items()})
-            matching = [values for values in found if all(same(values[name], key[name]) for name in key)]
+            matching = [values for values in found if all(same_value(values[name], key[name]) for name in key)]
             expect(f"the SQL rows of {key}", len(matching), int(row["exists"]))
             for values in matching:
                 found.remove(values)
@@ -79,9 +79,9 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
 
 def _check_values(values: dict[str, Any], columns: dict[str, Any]) -> None:
     for name, column in columns.items():
-        value = None if column["value"] is None else value_of(column["value"])
+        value = None if column["value"] is None else decode_value(column["value"])
         wanted = int(value) if isinstance(value, bool) else value
-        if not same(values[name], wanted):
+        if not same_value(values[name], wanted):
             raise CaseFailedError(f"column {name} is {values[name]!r} in SQL, not {wanted!r}")
 
 

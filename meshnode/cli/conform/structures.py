@@ -6,13 +6,13 @@ import random
 from typing import Any
 
 from meshnode.cli.conform.report import Report, expect
-from meshnode.cli.conform.values import hlc_of, value_of
+from meshnode.cli.conform.values import decode_hlc, decode_value
 from meshnode.codec import cbor, framing
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import EnvelopeError
 from meshnode.features.pairing import proofs
 from meshnode.features.pairing.invite_format import parse_invite_untrusted
-from meshnode.model.membership import walk
+from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import BINDING, Record, Vouch, open_binding_untrusted, open_record_untrusted
 from meshnode.model.site import SiteKey, site_id_of
 from meshnode.wire import frames
@@ -32,14 +32,14 @@ def run_records(vectors: dict[str, Any], report: Report) -> None:
             record = open_record_untrusted(data, mesh_id=mesh_id, key_of=keys.get, content_type=case["content_type"])
             expect("the record id", record.record_id.hex(), case["record_id"])
             expect("the signer", record.signer.hex(), case["signer"])
-            for name, wanted in value_of(case["payload"]).items():
+            for name, wanted in decode_value(case["payload"]).items():
                 expect(name, _plain(getattr(record.body, name)), wanted)
             if case["content_type"] == BINDING:
                 expect("the bound site", open_binding_untrusted(data, mesh_id)[1].hex(), case["signer"])
 
 
 def _shown_keys(records: list[dict[str, Any]]) -> list[tuple[bytes, bytes]]:
-    payloads = [value_of(record["payload"]) for record in records]
+    payloads = [decode_value(record["payload"]) for record in records]
     keys = [payload["public_key"] for payload in payloads if "public_key" in payload]
     return [(site_id_of(key), key) for key in keys]
 
@@ -53,7 +53,7 @@ def run_frames(vectors: dict[str, Any], report: Report) -> None:
     for case in vectors["frames"]:
         with report.case(case["name"]):
             data, wire = bytes.fromhex(case["cbor"]), bytes.fromhex(case["wire"])
-            _check_frame(value_of(case["frame"]), data)
+            _check_frame(decode_value(case["frame"]), data)
             expect("the digest", frames.digest(data).hex(), case["digest"])
             expect("the wire form", framing.frame(data), wire)
             expect("the frames on the wire", framing.FrameReader().feed(wire), [data])
@@ -75,7 +75,9 @@ def run_pairing(vectors: dict[str, Any], report: Report) -> None:
     """The transcript, every proof, the frames and the invite's text."""
     part = {name: bytes.fromhex(text) for name, text in vectors.items() if name not in ("about", "frames", "invite")}
     inviter, joiner = SiteKey.from_seed(part["inviter"]), SiteKey.from_seed(part["joiner"])
-    ends = proofs.Ends(part["mesh_id"], inviter.site, part["inviter_spki"], joiner.public_key, part["joiner_spki"])
+    ends = proofs.PairingParties(
+        part["mesh_id"], inviter.site, part["inviter_spki"], joiner.public_key, part["joiner_spki"]
+    )
     t = part["transcript"]
     with report.case("transcript"):
         expect("the transcript", proofs.transcript(ends, part["nonce_i"], part["nonce_j"]), t)
@@ -96,7 +98,7 @@ def run_pairing(vectors: dict[str, Any], report: Report) -> None:
         expect("the secret's digest", blake3_256(invite.secret), blake3_256(part["secret"]))
     for case in vectors["frames"]:
         with report.case(case["name"]):
-            _check_frame(value_of(case["frame"]), bytes.fromhex(case["cbor"]))
+            _check_frame(decode_value(case["frame"]), bytes.fromhex(case["cbor"]))
 
 
 def run_membership(vectors: dict[str, Any], report: Report) -> None:
@@ -110,11 +112,11 @@ def run_membership(vectors: dict[str, Any], report: Report) -> None:
             shuffle = random.Random(scenario["name"]).shuffle  # noqa: S311  # an order, not a secret
             for _ in range(_ORDERS):
                 shuffle(records)
-                membership = walk(records, founder_key)
+                membership = evaluate_membership(records, founder_key)
                 counted = sorted(record_id.hex() for record_id in membership.counted)
                 expect("what counts", counted, sorted(scenario["counted"]))
                 for probe in scenario["probes"]:
-                    site, at = bytes.fromhex(probe["site"]), hlc_of(probe["hlc"])
+                    site, at = bytes.fromhex(probe["site"]), decode_hlc(probe["hlc"])
                     verdict = membership.judge(site, at) or "acceptable"
                     expect(f"the verdict on {probe['site'][:8]} at {tuple(at)}", verdict, probe["verdict"])
 

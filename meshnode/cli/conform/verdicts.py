@@ -6,7 +6,7 @@ from typing import Any
 
 from meshnode.cli.conform.node import deliver, fresh_engine
 from meshnode.cli.conform.report import Report, expect
-from meshnode.cli.conform.values import hlc_of
+from meshnode.cli.conform.values import decode_hlc
 from meshnode.codec import cbor, cose
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.schema.registry import TableSpec
@@ -44,7 +44,7 @@ def _prepare(engine: Engine, table: dict[str, Any], given: dict[str, Any]) -> No
 
 def _change(engine: Engine, table: dict[str, Any], horizon: Any, forgotten: Any) -> None:
     if horizon is not None:
-        engine.set_horizon(table["schema"], table["name"], hlc_of(horizon))
+        engine.set_horizon(table["schema"], table["name"], decode_hlc(horizon))
     if forgotten is not None:
         engine.forget_row(table["schema"], table["name"], dict(forgotten))
 

@@ -13,7 +13,7 @@ import msgspec
 from rich.console import Console
 
 from meshnode.cli.demo.result import Result
-from meshnode.cli.demo.scenario import Story
+from meshnode.cli.demo.scenario import Scenario
 from meshnode.cli.demo.screen import Screen, summary
 from meshnode.errors import UsageError
 
@@ -23,7 +23,7 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     console = None if as_json else Console()
     folder = _folder(keep)
     try:
-        result = asyncio.run(_played(Story(folder, Screen(console))))
+        result = asyncio.run(_played(Scenario(folder, Screen(console))))
     finally:
         if keep is None:
             shutil.rmtree(folder, ignore_errors=True)
@@ -34,7 +34,7 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     return 0 if result.converged else 1
 
 
-async def _played(story: Story) -> Result:
+async def _played(story: Scenario) -> Result:
     """Play it; when this process is told to end, end the node processes with it."""
     task = asyncio.ensure_future(story.run())
     for name in ("SIGTERM", "SIGHUP"):

@@ -21,7 +21,7 @@ LOOK_S = 0.05  # seconds between looks at a starting process
 
 
 @dataclass(slots=True)
-class Actor:
+class DemoDevice:
     """One device of the story: its name, its home, and its running process, if any."""
 
     name: str
@@ -53,7 +53,7 @@ class Actor:
             raise StoreError(f"`meshnode {arguments[0]}` failed on {self.name}: {err.decode(errors='replace').strip()}")
         return out.decode()
 
-    async def verb_json(self, *arguments: str, stdin: str = "") -> object:
+    async def command_json(self, *arguments: str, stdin: str = "") -> object:
         """Run one verb with `--output json` and return its value."""
         return json.loads(await self.verb(*arguments, "--output", "json", stdin=stdin))
 

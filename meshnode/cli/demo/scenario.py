@@ -10,7 +10,7 @@ from typing import cast
 
 from meshnode.api.interface import ROWS_PER_IMPORT
 from meshnode.api.views.common import RowChange
-from meshnode.cli.demo.devices import Actor
+from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.result import NodeResult, Result
 from meshnode.cli.demo.screen import Screen
 from meshnode.cli.demo.zones import COLUMNS, KEY, TABLE, zone_rows
@@ -23,7 +23,7 @@ BURST = 60  # single writes under way when a node is killed
 
 
 @dataclass(slots=True)
-class Story:
+class Scenario:
     """The cast and what is measured on the way."""
 
     folder: Path
@@ -31,11 +31,13 @@ class Story:
     started: float = field(default_factory=time.monotonic)
     killed: list[int] = field(default_factory=list)
     cut_s: float = 0.0
-    cast: list[Actor] = field(default_factory=list)
+    cast: list[DemoDevice] = field(default_factory=list)
 
     async def run(self) -> Result:
         """Play it; raises MeshError where a step fails."""
-        laptop, phone, nas = self.cast = [Actor(name, self.folder / name, HERE) for name in ("laptop", "phone", "nas")]
+        laptop, phone, nas = self.cast = [
+            DemoDevice(name, self.folder / name, HERE) for name in ("laptop", "phone", "nas")
+        ]
         try:
             async with self.screen.following(self.cast):
                 await self._pair(laptop, phone, nas)
@@ -46,7 +48,7 @@ class Story:
         finally:
             await asyncio.gather(*(actor.stop() for actor in self.cast))
 
-    async def _pair(self, laptop: Actor, *joiners: Actor) -> None:
+    async def _pair(self, laptop: DemoDevice, *joiners: DemoDevice) -> None:
         self.screen.say("[bold]laptop[/bold] founds a mesh")
         await laptop.verb("init", "--name", "laptop")
         await laptop.start()
@@ -58,15 +60,15 @@ class Story:
         self.screen.say("every node links to every other")
         await asyncio.gather(*(self._linked(actor, len(joiners)) for actor in self.cast))
 
-    async def _linked(self, actor: Actor, peers: int) -> None:
+    async def _linked(self, actor: DemoDevice, peers: int) -> None:
         async with asyncio.timeout(WAIT_S):
             while await self._links(actor) < peers:  # noqa: ASYNC110  # links are no change that could be followed
                 await asyncio.sleep(LOOK_S)
 
-    async def _links(self, actor: Actor) -> int:
+    async def _links(self, actor: DemoDevice) -> int:
         return sum(peer.linked for peer in await actor.node.peers())
 
-    async def _load(self, laptop: Actor) -> None:
+    async def _load(self, laptop: DemoDevice) -> None:
         for actor in self.cast:
             await actor.node.add_table(TABLE, KEY, COLUMNS)
         rows = zone_rows()
@@ -75,7 +77,7 @@ class Story:
             await laptop.node.import_rows(TABLE, rows[start : start + ROWS_PER_IMPORT])
         await self._settle("every node has the table")
 
-    async def _edit_apart(self, laptop: Actor, phone: Actor, nas: Actor) -> None:
+    async def _edit_apart(self, laptop: DemoDevice, phone: DemoDevice, nas: DemoDevice) -> None:
         rows = zone_rows()[:SHARED_EDITS]
         cut_at = time.monotonic()
         await phone.node.set_online(False)
@@ -94,7 +96,7 @@ class Story:
         self.cut_s = time.monotonic() - cut_at
         self.screen.say(f"[bold]phone[/bold] is [green]back[/green] after {self.cut_s:.1f} s")
 
-    async def _kill_while_writing(self, nas: Actor, rows: list[RowChange]) -> None:
+    async def _kill_while_writing(self, nas: DemoDevice, rows: list[RowChange]) -> None:
         """Kill between two writes of a burst: what was acknowledged to the writer must be there afterwards."""
         written: list[str] = []
         half = asyncio.Event()
@@ -134,9 +136,9 @@ class Story:
             discovery=(await self.cast[0].node.status()).discovery,
         )
 
-    async def _node_result(self, actor: Actor) -> NodeResult:
+    async def _node_result(self, actor: DemoDevice) -> NodeResult:
         status = await actor.node.status()
-        digests = cast("list[dict[str, object]]", await actor.verb_json("digest", TABLE))
+        digests = cast("list[dict[str, object]]", await actor.command_json("digest", TABLE))
         return NodeResult(
             name=actor.name,
             site=status.site,

@@ -13,7 +13,7 @@ from rich.table import Table
 from rich.text import Text
 
 from meshnode.api.views.common import Status
-from meshnode.cli.demo.devices import Actor
+from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.result import Result
 
 LOOKS_PER_S = 4  # refreshes a second
@@ -37,7 +37,7 @@ class Screen:
             self._console.print(stamped)
 
     @contextlib.asynccontextmanager
-    async def following(self, actors: list[Actor]) -> AsyncIterator[None]:
+    async def following(self, actors: list[DemoDevice]) -> AsyncIterator[None]:
         """Keep the table fresh while the story runs."""
         if self._console is None or not self._console.is_terminal:
             yield
@@ -52,17 +52,17 @@ class Screen:
                 await self._look(actors)
                 live.update(self._picture(actors), refresh=True)
 
-    async def _follow(self, actors: list[Actor], live: Live) -> None:
+    async def _follow(self, actors: list[DemoDevice], live: Live) -> None:
         while True:
             await self._look(actors)
             live.update(self._picture(actors))
             await asyncio.sleep(1 / LOOKS_PER_S)
 
-    async def _look(self, actors: list[Actor]) -> None:
+    async def _look(self, actors: list[DemoDevice]) -> None:
         for actor in actors:
             self._states[actor.name] = await actor.status()
 
-    def _picture(self, actors: list[Actor]) -> Group:
+    def _picture(self, actors: list[DemoDevice]) -> Group:
         table = Table(box=None, pad_edge=False, header_style="bold")
         for heading in ("node", "site", "state", "links", "rows", "events", "lag"):
             table.add_column(heading, justify="right" if heading in ("rows", "events", "lag") else "left")
@@ -72,7 +72,7 @@ class Screen:
         return Group(table, Text(""), *story)
 
 
-def _cells(actor: Actor, status: Status | None) -> tuple[str, ...]:
+def _cells(actor: DemoDevice, status: Status | None) -> tuple[str, ...]:
     if status is None:
         state = "[yellow]starting[/yellow]" if actor.running else "[red]down[/red]"
         return (actor.name, "", state, "", "", "", "")

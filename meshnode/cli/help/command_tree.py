@@ -9,9 +9,9 @@ import argparse
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from meshnode.cli.global_options import EVERY_VERB
+from meshnode.cli.global_options import GLOBAL_OPTIONS_TITLE
 from meshnode.cli.help.formatter import first_clause
-from meshnode.cli.main import main_parser, verb_parser, verbs
+from meshnode.cli.main import command_parser, list_commands, main_parser
 
 MANY = ("*", "+")
 
@@ -57,9 +57,9 @@ class Command:
         return " ".join(self.words)
 
 
-def program() -> Command:
+def build_command_tree() -> Command:
     """All of it: this loads the module of every verb."""
-    found = tuple(_command(verb_parser(verb)[1], (verb,), does) for verb, _, does in verbs())
+    found = tuple(_command(command_parser(verb)[1], (verb,), does) for verb, _, does in list_commands())
     parser = main_parser()
     return _command(parser, (), parser.description or "", found)
 
@@ -94,7 +94,7 @@ def _command(
 
 def _shared(parser: argparse.ArgumentParser) -> set[int]:
     """The options that every verb has, by identity: argparse tells apart nothing else."""
-    groups = [group for group in parser._action_groups if group.title == EVERY_VERB]
+    groups = [group for group in parser._action_groups if group.title == GLOBAL_OPTIONS_TITLE]
     helps = [action for action in parser._actions if isinstance(action, argparse._HelpAction)]
     return {id(action) for action in (*helps, *(each for group in groups for each in group._group_actions))}
 

@@ -70,7 +70,7 @@ def _wrapped(text: str, width: int, hanging: str = "") -> list[str]:
     )
 
 
-def complete(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str, str, str]]) -> None:
+def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str, str, str]]) -> None:
     """Give a parser, just before it shows its help, all that this says."""
     if parser.formatter_class is Paragraphs:
         return  # it was shown before
@@ -114,7 +114,7 @@ def _listed(title: str, entries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *(f"  {name:{width}}  {what}" for name, what in entries.items())])
 
 
-def grouped(verbs: Sequence[tuple[str, str, str]]) -> dict[str, list[tuple[str, str]]]:
+def group_commands(verbs: Sequence[tuple[str, str, str]]) -> dict[str, list[tuple[str, str]]]:
     """The verbs by what people do with them; those that nobody put into a group come last."""
     about = {verb: does for verb, _, does in verbs}
     groups = {title: [(verb, about.pop(verb)) for verb in names if verb in about] for title, names in GROUPS.items()}
@@ -128,5 +128,5 @@ def verbs_text(verbs: Sequence[tuple[str, str, str]]) -> str:
     width = max(len(verb) for verb, _, _ in verbs)
     return "\n\n".join(
         "\n".join([f"{title}:", *(f"  {verb:{width}}  {does}" for verb, does in members)])
-        for title, members in grouped(verbs).items()
+        for title, members in group_commands(verbs).items()
     )

@@ -7,11 +7,11 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from meshnode import __version__
-from meshnode.cli.help.command_tree import Argument, Command, Option, program
+from meshnode.cli.help.command_tree import Argument, Command, Option, build_command_tree
 from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.formatter import grouped
+from meshnode.cli.help.formatter import group_commands
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.main import verbs
+from meshnode.cli.main import list_commands
 from meshnode.errors import ConfigError, reason_of
 
 SECTION = "1"
@@ -21,7 +21,7 @@ _LINE = 60  # characters of a source line, which escapes make longer
 
 def write_pages(folder: Path) -> int:
     """Write every page; returns how many."""
-    whole = program()
+    whole = build_command_tree()
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for command in (whole, *whole.commands):
@@ -50,7 +50,7 @@ def page(command: Command, whole: Command) -> str:
         *_paragraphs(command.description),
     ]
     if not command.words:
-        for title, members in grouped(verbs()).items():
+        for title, members in group_commands(list_commands()).items():
             lines += [f".SS {_text(title.capitalize())}"]
             lines += [line for verb, does in members for line in _entry(f"\\fBmeshnode\\-{_text(verb)}\\fR(1)", does)]
     lines += _own(command)

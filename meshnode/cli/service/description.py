@@ -37,7 +37,7 @@ class Service:
         return (*self.program, "--home", self.home, "up", *level, *descriptor)
 
 
-def program_of(executable: str) -> tuple[str, ...]:
+def program_command(executable: str) -> tuple[str, ...]:
     """The interpreter that runs now, with this package; `-P`, since the folder that it starts in is not to be searched.
 
     The path is not resolved: a virtual environment is found by the name of its own link to the interpreter.
@@ -47,12 +47,12 @@ def program_of(executable: str) -> tuple[str, ...]:
     return (executable, "-P", "-m", "meshnode")
 
 
-def carried(environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
+def inherited_environment(environment: Mapping[str, str]) -> tuple[tuple[str, str], ...]:
     """The variables that a service has to have as they are now."""
     return tuple((name, environment[name]) for name in _CARRIED if environment.get(name))
 
 
-def described(
+def parse_service(
     command: Sequence[str], *, usual: bool, passphrase_file: str | None, environment: Sequence[tuple[str, str]]
 ) -> Service | None:
     """The service whose command this is; None where the command is none of ours."""
@@ -66,7 +66,7 @@ def described(
     return found if found.command == tuple(command) else None
 
 
-def refuse_unwritable(service: Service) -> None:
+def check_serializable(service: Service) -> None:
     """UsageError for a word that a line of a file cannot hold: such a path is a mistake, or made to add lines."""
     words = [*service.command, service.passphrase_file or "", *(text for pair in service.environment for text in pair)]
     for word in words:

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.cli.service.description import Service
-from meshnode.cli.service.manager import Manager, Ran, Run, Step
+from meshnode.cli.service.manager import Manager, Step, ToolResult, ToolRunner
 from meshnode.errors import ConfigError, MeshError, UsageError, reason_of
 from meshnode.util.private_files import open_file, write_private
 
@@ -30,7 +30,7 @@ class Done:
 
 
 @dataclass(frozen=True, slots=True)
-class Installed:
+class ServiceStatus:
     """How a service stands; None is what the manager does not tell."""
 
     manager: str
@@ -46,7 +46,7 @@ class Installed:
     todo: str
 
 
-def install(service: Service, manager: Manager, run: Run, *, now: bool) -> Done:
+def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -> Done:
     """Write the file and have it taken up; MeshError says what is left to do where the manager does not."""
     path, text = manager.path(service), manager.text(service)
     written = _read(path) != text
@@ -63,7 +63,7 @@ def install(service: Service, manager: Manager, run: Run, *, now: bool) -> Done:
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 
 
-def remove(service: Service, manager: Manager, run: Run) -> Done:
+def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
     """Stop it and take the file away; nothing is called where there is no file."""
     path = manager.path(service)
     done = Done(manager.name, manager.label(service), str(path), ())
@@ -85,19 +85,19 @@ def remove(service: Service, manager: Manager, run: Run) -> Done:
     return replace(done, did=tuple(did))
 
 
-def inspect(service: Service, manager: Manager, run: Run) -> Installed:
+def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatus:
     """How it stands, asking the manager and comparing the file; changes nothing."""
     path = manager.path(service)
     text = _read(path)
     if text is None:
         todo = "`meshnode service install`"
-        return Installed(
+        return ServiceStatus(
             *(manager.name, manager.label(service), str(path), False, False, False),
             *("there is no such file", service.home, None, None, todo),
         )
     said, state = manager.read(text, usual=service.usual), manager.state(service, run)
     same = said is not None and _renewed(said, service, manager) == text
-    return Installed(
+    return ServiceStatus(
         *(manager.name, manager.label(service), str(path), True, state.enabled, state.running, state.said),
         home=service.home if said is None else said.home,
         program=None if said is None else shlex.join(said.program),
@@ -106,7 +106,7 @@ def inspect(service: Service, manager: Manager, run: Run) -> Installed:
     )
 
 
-def standing(value: Done | Installed) -> dict[str, Any]:
+def service_status(value: Done | ServiceStatus) -> dict[str, Any]:
     """As it is printed."""
     return asdict(value)
 
@@ -137,7 +137,7 @@ def _read(path: Path) -> bytes | None:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
 
-def _take(steps: Iterable[Step], run: Run, so_far: str) -> list[str]:
+def _take(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
     """Call one after the other; where one fails, say by which calls it can be gone on with."""
     left = list(steps)
     did = []
@@ -151,7 +151,7 @@ def _take(steps: Iterable[Step], run: Run, so_far: str) -> list[str]:
     return did
 
 
-def _refused(ran: Ran, left: list[Step], so_far: str) -> MeshError:
+def _refused(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
     said = " ".join((ran.said or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
     return MeshError(f"{so_far}: `{_line(left[0])}` failed: {said}. Go on, in a session of yours, with `{calls}`")

@@ -7,8 +7,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.service.description import Service, described, refuse_unwritable
-from meshnode.cli.service.manager import Run, State, Step
+from meshnode.cli.service.description import Service, check_serializable, parse_service
+from meshnode.cli.service.manager import State, Step, ToolRunner
 
 RESTART_S = 30  # seconds between two starts: launchd goes on for ever, whatever the exit code was
 
@@ -33,7 +33,7 @@ class Launchd:
 
     def text(self, service: Service) -> bytes:
         """The property list; no log file, which nothing would keep small."""
-        refuse_unwritable(service)
+        check_serializable(service)
         said: dict[str, Any] = {
             "Label": self.label(service),
             "ProgramArguments": list(service.command),
@@ -59,7 +59,7 @@ class Launchd:
             passphrase_file = None if said.get("StandardInPath") is None else str(said["StandardInPath"])
         except Exception:  # a file of another hand: the parser raises whatever it meets
             return None
-        return described(command, usual=usual, passphrase_file=passphrase_file, environment=environment)
+        return parse_service(command, usual=usual, passphrase_file=passphrase_file, environment=environment)
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
         """What is loaded starts, so it is left to the next login otherwise."""
@@ -82,7 +82,7 @@ class Launchd:
         """Nothing."""
         return []
 
-    def state(self, service: Service, run: Run) -> State:
+    def state(self, service: Service, run: ToolRunner) -> State:
         """As `launchctl print` has it: a service that it does not know is not loaded."""
         ran = run(("launchctl", "print", f"{self._domain}/{self.label(service)}"))
         if ran.code:

@@ -17,7 +17,7 @@ _MISSING, _SLOW = 127, 124  # as a shell says them
 
 
 @dataclass(frozen=True, slots=True)
-class Ran:
+class ToolResult:
     """How one call of a tool ended."""
 
     code: int
@@ -25,7 +25,7 @@ class Ran:
     said: str = ""
 
 
-Run = Callable[[Sequence[str]], Ran]
+ToolRunner = Callable[[Sequence[str]], ToolResult]
 """Runs a tool of the system to its end."""
 
 
@@ -76,23 +76,25 @@ class Manager(Protocol):
     def gone(self, service: Service) -> Sequence[Step]:
         """Calls after that."""
 
-    def state(self, service: Service, run: Run) -> State:
+    def state(self, service: Service, run: ToolRunner) -> State:
         """What it says of the service."""
 
     def advice(self, service: Service) -> str:
         """What to know once it is installed."""
 
 
-def run_tool(command: Sequence[str]) -> Ran:
+def run_tool(command: Sequence[str]) -> ToolResult:
     """Run a tool of the system, without a terminal to ask at."""
     try:
         done = subprocess.run(  # noqa: S603 - words of our own, no shell
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_S, check=False
         )
     except FileNotFoundError:
-        return Ran(_MISSING, said=f"there is no `{command[0]}` here")
+        return ToolResult(_MISSING, said=f"there is no `{command[0]}` here")
     except subprocess.TimeoutExpired:
-        return Ran(_SLOW, said=f"it did not end within {ANSWER_S:.0f} s")
+        return ToolResult(_SLOW, said=f"it did not end within {ANSWER_S:.0f} s")
     except OSError as error:
-        return Ran(_MISSING, said=str(error))
-    return Ran(done.returncode, *(stream.decode(errors="replace").strip() for stream in (done.stdout, done.stderr)))
+        return ToolResult(_MISSING, said=str(error))
+    return ToolResult(
+        done.returncode, *(stream.decode(errors="replace").strip() for stream in (done.stdout, done.stderr))
+    )

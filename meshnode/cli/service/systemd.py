@@ -6,8 +6,8 @@ import re
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from meshnode.cli.service.description import Service, described, refuse_unwritable
-from meshnode.cli.service.manager import Run, State, Step
+from meshnode.cli.service.description import Service, check_serializable, parse_service
+from meshnode.cli.service.manager import State, Step, ToolRunner
 from meshnode.errors import UsageError
 
 _USER = ("systemctl", "--user")
@@ -67,7 +67,7 @@ class Systemd:
 
     def text(self, service: Service) -> bytes:
         """The unit. The colon before the program is systemd's: no variable is looked for in any word."""
-        refuse_unwritable(service)
+        check_serializable(service)
         if service.passphrase_file is not None and service.passphrase_file[-1:] in (" ", "\\"):
             raise UsageError(
                 f"a unit cannot name {service.passphrase_file!r}, for how it ends: call the file otherwise"
@@ -97,7 +97,7 @@ class Systemd:
         if not command or not command[0].startswith(":"):
             return None
         words = [command[0][1:], *command[1:]]
-        return described(words, usual=usual, passphrase_file=passphrase_file, environment=environment)
+        return parse_service(words, usual=usual, passphrase_file=passphrase_file, environment=environment)
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
         """`restart` starts one that stands still, and gives one that runs what the file says now."""
@@ -121,7 +121,7 @@ class Systemd:
             Step((*_USER, "reset-failed", self.label(service)), optional=True),
         ]
 
-    def state(self, service: Service, run: Run) -> State:
+    def state(self, service: Service, run: ToolRunner) -> State:
         """As `systemctl show` has it."""
         ran = run((*_USER, "show", "--property=UnitFileState,ActiveState,Result", self.label(service)))
         if ran.code:

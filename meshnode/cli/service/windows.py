@@ -9,8 +9,8 @@ from pathlib import Path
 from xml.etree import ElementTree
 from xml.sax.saxutils import escape
 
-from meshnode.cli.service.description import Service, described, refuse_unwritable
-from meshnode.cli.service.manager import Run, State, Step
+from meshnode.cli.service.description import Service, check_serializable, parse_service
+from meshnode.cli.service.manager import State, Step, ToolRunner
 from meshnode.errors import UsageError
 
 _NAMESPACE = "http://schemas.microsoft.com/windows/2004/02/mit/task"
@@ -72,7 +72,7 @@ class Windows:
 
     def text(self, service: Service) -> bytes:
         """The task, in UTF-16 with its mark, as `schtasks` reads it."""
-        refuse_unwritable(service)
+        check_serializable(service)
         if service.passphrase_file is not None:
             raise UsageError(
                 "the Task Scheduler gives a program no file to read: use `meshnode identity protect --keyring`"
@@ -106,7 +106,7 @@ class Windows:
             return None
         program = found.findtext(f"{{{_NAMESPACE}}}Command", "")
         rest = split_words(found.findtext(f"{{{_NAMESPACE}}}Arguments", ""))
-        return described([program, *rest], usual=usual, passphrase_file=None, environment=())
+        return parse_service([program, *rest], usual=usual, passphrase_file=None, environment=())
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
         """`/F` puts it in the place of an earlier one; one that runs ends first, or the new one would be ignored."""
@@ -131,7 +131,7 @@ class Windows:
         """Nothing."""
         return []
 
-    def state(self, service: Service, run: Run) -> State:
+    def state(self, service: Service, run: ToolRunner) -> State:
         """Whether there is such a task; whether it runs is said in the language of the system, so it is not read."""
         ran = run(("schtasks", "/Query", "/TN", self.label(service)))
         return State(ran.code == 0, None, ran.said)

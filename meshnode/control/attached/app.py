@@ -19,7 +19,7 @@ import msgspec
 
 from meshnode.api.views.apps import RowWrite
 from meshnode.api.views.common import PeerView, Receipt, TableView, table_text
-from meshnode.control.attached.follower import Follower, is_final, nobody_there
+from meshnode.control.attached.follower import Follower, is_permanent_error, not_running_message
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, ClosedError, MeshError, TransportError, UsageError
 from meshnode.features.apps.projection import Projection
@@ -27,22 +27,22 @@ from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.row_writes import Intent, Write, named_key
 from meshnode.features.tables.service import TypedTables
-from meshnode.features.tables.transaction_scope import Transacting
+from meshnode.features.tables.transaction_scope import TransactionOperations
 from meshnode.features.tables.where import matching_keys
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
-from meshnode.home.lock import HomeLock, holder_of, lock_alone
+from meshnode.home.lock import HomeLock, acquire_lock, holder_of
 from meshnode.runtime import row_queries
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
-PATIENCE_S: Final = 10.0  # seconds that a node which is not there, as while it is restarted, is waited for
+TIMEOUT_S: Final = 10.0  # seconds that a node which is not there, as while it is restarted, is waited for
 
 
-class Attached(TypedTables, ChangeFeed, Transacting):
+class Attached(TypedTables, ChangeFeed, TransactionOperations):
     """An app that is attached to the node of this device: `async with attach("notes.db", schema="notes") as app:`.
 
     It has the tables of one schema, under their plain names, and sees no other. One event loop only; every method
@@ -108,7 +108,7 @@ class Attached(TypedTables, ChangeFeed, Transacting):
     async def _lock_database(self) -> HomeLock:
         path = self._file.path.with_name(f"{self._file.path.name}-attached")
         try:
-            return await lock_alone(path, "an attached app", wait_s=self._patience_s)
+            return await acquire_lock(path, "an attached app", wait_s=self._patience_s)
         except BusyError as error:
             holder = holder_of(path)
             who = f"process {holder.pid}" if holder else "another process"
@@ -219,16 +219,16 @@ class Attached(TypedTables, ChangeFeed, Transacting):
             if holds():
                 return
             error = self._running.error
-            if error is not None and is_final(error):
+            if error is not None and is_permanent_error(error):
                 raise error
             now = loop.time()
             alone_since = None if self._running.client is not None else alone_since or now
             ends = [each for each in (end, alone_since and alone_since + self._patience_s) if each is not None]
             if alone_since is not None and now >= alone_since + self._patience_s:
-                raise error or TransportError(nobody_there(self._home))
+                raise error or TransportError(not_running_message(self._home))
             if end is not None and now >= end:
                 raise BusyError(f"{self._file.path} is not up to the node yet: it goes on by itself")
-            await Bell.wait(rung, min(ends) - now if ends else None)
+            await ChangeNotifier.wait(rung, min(ends) - now if ends else None)
             if self._left:
                 raise ClosedError("this app was detached")
 
@@ -263,7 +263,7 @@ def attach(
     *,
     schema: str,
     home: Home | str | os.PathLike[str] | None = None,
-    patience_s: float = PATIENCE_S,
+    patience_s: float = TIMEOUT_S,
     shown: bool = True,
 ) -> Attached:
     """An app that shares the node which runs on this device, to be entered: `async with attach(…) as app:`.

@@ -6,7 +6,7 @@ import os
 from typing import Self
 
 from meshnode.api.views.common import PeerView, TableView
-from meshnode.control.attached.app import PATIENCE_S, Attached, attach
+from meshnode.control.attached.app import TIMEOUT_S, Attached, attach
 from meshnode.home.directory import Home
 from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver
@@ -26,7 +26,7 @@ class BlockingAttached(BlockingTables[Attached]):
         *,
         schema: str,
         home: Home | str | os.PathLike[str] | None = None,
-        patience_s: float = PATIENCE_S,
+        patience_s: float = TIMEOUT_S,
         shown: bool = True,
         deliver: Deliver | None = None,
     ) -> Self:

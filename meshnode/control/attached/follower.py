@@ -14,7 +14,7 @@ from meshnode.errors import BusyError, MeshError, TransportError
 from meshnode.features.apps.projection import Attachment, Projection
 from meshnode.home.directory import Home
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 LOOK_S: Final = 0.25  # seconds between two looks for a node that is not there
 REST_S: Final = 2.0  # seconds after an error that will hardly pass by itself
@@ -25,7 +25,7 @@ logger = logging.getLogger("meshnode.attached")
 class Follower:
     """Runs for as long as the app is attached; `changed` rings after every page, and when the node comes or goes."""
 
-    def __init__(self, home: Home, projection: Projection, changed: Bell) -> None:
+    def __init__(self, home: Home, projection: Projection, changed: ChangeNotifier) -> None:
         self.client: ControlClient | None = None
         """The node, while it is there."""
         self.error: MeshError | None = None
@@ -53,7 +53,7 @@ class Follower:
             try:
                 client = await ControlClient.connect(self._home)
                 if client is None:
-                    raise TransportError(nobody_there(self._home))
+                    raise TransportError(not_running_message(self._home))
                 self._become(client, None)
                 await self._follow(client)
             except (TransportError, BusyError) as error:
@@ -89,11 +89,11 @@ class Follower:
         self._changed.ring()
 
 
-def is_final(error: MeshError | None) -> bool:
+def is_permanent_error(error: MeshError | None) -> bool:
     """Whether it is no use to wait: what it says has to be done first."""
     return error is not None and not isinstance(error, TransportError | BusyError)
 
 
-def nobody_there(home: Home) -> str:
+def not_running_message(home: Home) -> str:
     """What to tell a person whose node does not run."""
     return f"no node runs in {home.path}: start it with `meshnode up`"

@@ -19,17 +19,17 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshnode.api.interface import Operations
 from meshnode.control.dashboard_view import DashboardView
-from meshnode.control.error_mapping import status_of
-from meshnode.control.http_server import loopback_listener, serving
+from meshnode.control.error_mapping import http_status
+from meshnode.control.http_server import loopback_listener, serve_http
 from meshnode.control.web.assets import Assets
-from meshnode.control.web.doctor_runner import Examination
-from meshnode.control.web.guard import ALIVE, ENTER, Guard, entered, new_secret
-from meshnode.control.web.live import Due, Hub, LiveResponse, Wake
+from meshnode.control.web.doctor_runner import DoctorRunner
+from meshnode.control.web.guard import ALIVE, ENTER, Guard, login_response, new_secret
+from meshnode.control.web.live import Hub, LiveFragment, LiveResponse, RefreshTrigger
 from meshnode.control.web.navigation import shell_context
-from meshnode.control.web.page_context import Context, Fragment, Looks, Page, Query, Web, said
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, SharedReads, Web, action_response
 from meshnode.control.web.pages import EVERY, PAGES
 from meshnode.control.web.rendering import Renderer, named_home
-from meshnode.control.web.sessions import TICKET_S, Doors
+from meshnode.control.web.sessions import TICKET_S, SessionStore
 from meshnode.errors import ConfigError, MeshError
 from meshnode.home.default_path import platform_home
 from meshnode.runtime.storage import wall_ms
@@ -41,13 +41,13 @@ INTERNAL = "The node failed in a way that it does not know: its log says more."
 
 
 class Dashboard:
-    """Served on a port of loopback; `let_in` opens it for one browser."""
+    """Served on a port of loopback; `grant_access` opens it for one browser."""
 
-    def __init__(self, doors: Doors, port: int) -> None:
+    def __init__(self, doors: SessionStore, port: int) -> None:
         self._doors = doors
         self.port = port
 
-    def let_in(self) -> tuple[DashboardView, float]:
+    def grant_access(self) -> tuple[DashboardView, float]:
         """A way in, and for how many seconds it is one."""
         url = f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._doors.ticket()})}"
         return DashboardView(url=url, expires_ms=wall_ms() + int(TICKET_S * 1000)), TICKET_S
@@ -60,11 +60,11 @@ async def serve_dashboard(
     """While it is entered, on `port`, else on `last` where that is free. ConfigError where the port cannot be used."""
     listener = loopback_listener(port, "dashboard_port") if port else _free_listener(last)
     port = listener.getsockname()[1]
-    doors = Doors(clock, new_secret)
+    doors = SessionStore(clock, new_secret)
     stopping = asyncio.Event()
     home = named_home((await operations.status()).home, str(platform_home()))
     app = dashboard_app(operations, doors, port, stopping, home)
-    async with serving(app, listener, stopping):
+    async with serve_http(app, listener, stopping):
         yield Dashboard(doors, port)
 
 
@@ -74,16 +74,18 @@ def _free_listener(last: int) -> socket.socket:
     return loopback_listener()
 
 
-def dashboard_app(operations: Operations, doors: Doors, port: int, stopping: asyncio.Event, home: str = "") -> Guard:
+def dashboard_app(
+    operations: Operations, doors: SessionStore, port: int, stopping: asyncio.Event, home: str = ""
+) -> Guard:
     """Everything that is served, behind the guard; `home` is what commands on pages have to name."""
     assets = Assets()
     style = assets.url("app.css")
-    looks = Looks(operations, time.monotonic)
+    looks = SharedReads(operations, time.monotonic)
     hub = Hub(operations, stopping)
-    web = Web(operations, looks, Renderer(assets, home), hub, wall_ms, Examination(operations, hub, wall_ms))
+    web = Web(operations, looks, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms))
 
     async def enter(request: Request) -> Response:
-        return entered(doors, request.query_params.get("token", ""), port, style)
+        return login_response(doors, request.query_params.get("token", ""), port, style)
 
     async def live(request: Request) -> Response:
         page = next((page for page in EVERY if page.name == request.path_params["page"]), None)
@@ -121,21 +123,21 @@ class Faultless:
             log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="a page of the dashboard")
 
 
-def fragments_of(web: Web, page: Page, query: Query) -> list[Due]:
+def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
     """All that stays true on a page: the shell's two and its own."""
 
     async def around(_web: Web, _query: Query) -> Context:
         return shell_context(PAGES, page.under or page.name, await web.looks.status(), web.now_ms())
 
-    wakes = frozenset({Wake.TICK, Wake.NOTICES, Wake.CONFLICTS})
+    wakes = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
     shell = [Fragment("state", wakes, around), Fragment("nav", wakes, around)]
 
-    def due(fragment: Fragment) -> Due:
+    def due(fragment: Fragment) -> LiveFragment:
         async def html() -> str:
             context = {"now_ms": web.now_ms(), **await fragment.context(web, query)}
             return web.render(f"fragments/{fragment.name}.html", context)
 
-        return Due(fragment.name, fragment.wakes, html, (fragment.name, page.name, *sorted(query.items())))
+        return LiveFragment(fragment.name, fragment.wakes, html, (fragment.name, page.name, *sorted(query.items())))
 
     return [due(each) for each in (*shell, *page.fragments)]
 
@@ -176,7 +178,7 @@ Handler = Callable[[Request, Exception], Awaitable[Response]]
 def _failed(web: Web) -> Handler:
     async def handle(request: Request, error: Exception) -> Response:
         assert isinstance(error, MeshError)
-        return said(web, request, str(error), kind="bad", status=status_of(type(error)))
+        return action_response(web, request, str(error), kind="bad", status=http_status(type(error)))
 
     return handle
 
@@ -185,13 +187,13 @@ def _refused(web: Web) -> Handler:
     async def handle(request: Request, error: Exception) -> Response:
         assert isinstance(error, HTTPException)
         text = "There is no such page." if error.status_code == 404 else error.detail
-        return said(web, request, text, kind="bad", status=error.status_code)
+        return action_response(web, request, text, kind="bad", status=error.status_code)
 
     return handle
 
 
 def _broken(web: Web) -> Handler:
     async def handle(request: Request, _error: Exception) -> Response:
-        return said(web, request, INTERNAL, kind="bad", status=500)
+        return action_response(web, request, INTERNAL, kind="bad", status=500)
 
     return handle

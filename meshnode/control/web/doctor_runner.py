@@ -14,9 +14,9 @@ from typing import Final
 from meshnode.api.interface import Operations
 from meshnode.api.views.doctor import FAIL, FindingView, worst
 from meshnode.control.responses import unless_stopped
-from meshnode.control.web.live import Hub, Wake
+from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.errors import MeshError
-from meshnode.features.doctor.checks import CHECKS, chosen
+from meshnode.features.doctor.checks import CHECKS, select_checks
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.dashboard")
@@ -24,7 +24,7 @@ NAMES: Final = tuple(check.name for check in CHECKS)
 
 
 @dataclass(frozen=True, slots=True)
-class Looked:
+class CheckResult:
     """What one check found, and when."""
 
     check: str
@@ -37,7 +37,7 @@ class Looked:
         return worst(self.findings)
 
 
-class Examination:
+class DoctorRunner:
     """What the checks found last, and the run that goes on, if there is one."""
 
     def __init__(self, operations: Operations, hub: Hub, now_ms: Callable[[], int]) -> None:
@@ -45,7 +45,7 @@ class Examination:
         self._hub = hub
         self._now_ms = now_ms
         self._run: asyncio.Task[None] | None = None
-        self.looked: dict[str, Looked] = {}
+        self.looked: dict[str, CheckResult] = {}
         self.wanted: tuple[str, ...] = ()  # of the run that goes on, or that was last
         self.done = 0  # how many of these have told what they found
 
@@ -66,23 +66,25 @@ class Examination:
 
     def begin(self, names: Sequence[str] = ()) -> bool:
         """Run these checks, or all; False where some are being run, and these are not. UsageError for no check."""
-        wanted = tuple(check.name for check in chosen(names))
+        wanted = tuple(check.name for check in select_checks(names))
         if self.running:
             return False
         self.wanted, self.done = wanted, 0
         self._run = asyncio.create_task(self._look(wanted), name="meshnode-dashboard-doctor")
-        self._hub.wake(Wake.CHECKS)
+        self._hub.wake(RefreshTrigger.CHECKS)
         return True
 
     async def _look(self, names: Sequence[str]) -> None:
         for name in names:
             if self._hub.stopping.is_set():
                 return
-            self.looked[name] = Looked(name, await self._findings(name), self._now_ms())
+            self.looked[name] = CheckResult(name, await self._findings(name), self._now_ms())
             self.done += 1
-            self._hub.wake(Wake.CHECKS)
+            self._hub.wake(RefreshTrigger.CHECKS)
             await asyncio.sleep(0)
-        asyncio.get_running_loop().call_soon(self._hub.wake, Wake.CHECKS)  # by then it does not go on any more
+        asyncio.get_running_loop().call_soon(
+            self._hub.wake, RefreshTrigger.CHECKS
+        )  # by then it does not go on any more
 
     async def _findings(self, name: str) -> Sequence[FindingView]:
         try:

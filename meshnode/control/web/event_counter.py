@@ -8,7 +8,7 @@ LOOK_S: Final = 0.4  # seconds at least between two looks that are compared
 LATELY_S: Final = 3.0  # a look that is older tells nothing of what comes in now
 
 
-class Arrivals:
+class EventCounter:
     """Keeps two numbers; shared by all open pages."""
 
     def __init__(self) -> None:

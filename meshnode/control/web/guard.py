@@ -17,7 +17,7 @@ from starlette.responses import HTMLResponse
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from meshnode.control.connection import KNOWN
-from meshnode.control.web.sessions import Doors
+from meshnode.control.web.sessions import SessionStore
 
 ENTER: Final = "/enter"
 STATIC: Final = "/static/"
@@ -98,7 +98,7 @@ def sessions_in(headers: Headers, port: int) -> list[str]:
 class Guard:
     """Around everything that is served."""
 
-    def __init__(self, app: ASGIApp, doors: Doors, port: int, style: str) -> None:
+    def __init__(self, app: ASGIApp, doors: SessionStore, port: int, style: str) -> None:
         self._style = style  # where the style sheet of refusals is
         self._app = app
         self._doors = doors
@@ -154,7 +154,7 @@ def ended_line() -> HTMLResponse:
     return HTMLResponse(f'<p class="note note-bad">{ENDED}</p>', 403)
 
 
-def entered(doors: Doors, ticket: str, port: int, style: str) -> HTMLResponse:
+def login_response(doors: SessionStore, ticket: str, port: int, style: str) -> HTMLResponse:
     """The page that a good ticket opens, with the cookie; it goes on by a step of its own.
 
     A redirect would still count as begun by whoever opened it, and take no Strict cookie along.

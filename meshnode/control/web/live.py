@@ -22,7 +22,7 @@ from meshnode.api.interface import Operations
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks after which how long ago something was is told anew
@@ -37,7 +37,7 @@ STREAMS: Final = 16  # open pages at once; against a page that opens one after a
 RETRY_MS: Final = 2000  # what a browser waits before it connects again
 
 
-class Wake(StrEnum):
+class RefreshTrigger(StrEnum):
     """What a fragment is looked at again for."""
 
     TICK = "tick"  # every second
@@ -49,11 +49,11 @@ class Wake(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Due:
+class LiveFragment:
     """One fragment of an open page: the event's name, what wakes it, and its HTML now."""
 
     name: str
-    wakes: frozenset[Wake]
+    wakes: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
     shown: Hashable = None  # what it shows, of which page: streams of the same share one drawing; None shares with none
 
@@ -71,8 +71,8 @@ class Hub:
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
-        self.bell = Bell()
-        self.seen = dict.fromkeys(Wake, 0)  # how often each source woke
+        self.bell = ChangeNotifier()
+        self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each source woke
         self._operations = operations
         self._streams = 0
         self._followers: list[asyncio.Task[None]] = []
@@ -102,13 +102,13 @@ class Hub:
                     each.cancel()
                 await asyncio.gather(*work, return_exceptions=True)
 
-    async def html(self, fragment: Due, *, first: bool) -> str | None:
+    async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
         """The fragment now; streams that show the same are woken at one moment, and it is drawn for all of them once.
 
         The first of a stream is its own: the page may have been shown after something that woke nobody.
         """
         now_s = asyncio.get_running_loop().time()
-        state = tuple(self.seen[wake] for wake in Wake if wake in fragment.wakes)
+        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.wakes)
         drawn = self._drawn.get(fragment.shown)
         if first or fragment.shown is None or drawn is None or drawn.state != state or now_s - drawn.at_s >= APART_S:
             done = [key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= APART_S]
@@ -119,7 +119,7 @@ class Hub:
                 self._drawn[fragment.shown] = drawn
         return await asyncio.shield(drawn.html)
 
-    def wake(self, source: Wake) -> None:
+    def wake(self, source: RefreshTrigger) -> None:
         """Something of it is otherwise."""
         self.seen[source] += 1
         self.bell.ring()
@@ -137,27 +137,31 @@ class Hub:
             except Exception:
                 return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="a source of the dashboard")
             await asyncio.sleep(AGAIN_S)
-            for source in (Wake.CHANGES, Wake.NOTICES, Wake.CONFLICTS):  # what came meanwhile was not told
+            for source in (
+                RefreshTrigger.CHANGES,
+                RefreshTrigger.NOTICES,
+                RefreshTrigger.CONFLICTS,
+            ):  # what came meanwhile was not told
                 self.wake(source)
 
     async def _tick(self) -> None:
         for tick in itertools.count(1):
             await asyncio.sleep(TICK_S)
             if tick % COARSE_TICKS == 0:
-                self.seen[Wake.COARSE] += 1
-            self.wake(Wake.TICK)
+                self.seen[RefreshTrigger.COARSE] += 1
+            self.wake(RefreshTrigger.TICK)
 
     async def _follow_changes(self) -> None:
-        await self._follow(Wake.CHANGES, self._operations.changes())
+        await self._follow(RefreshTrigger.CHANGES, self._operations.changes())
 
     async def _follow_notices(self) -> None:
         async for _ in self._operations.follow_notices():
-            self.wake(Wake.NOTICES)
+            self.wake(RefreshTrigger.NOTICES)
 
     async def _follow_conflicts(self) -> None:
-        await self._follow(Wake.CONFLICTS, self._operations.conflict_changes())
+        await self._follow(RefreshTrigger.CONFLICTS, self._operations.conflict_changes())
 
-    async def _follow(self, source: Wake, views: AsyncIterator[Any]) -> None:
+    async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
         """Take all there is, so that nothing is told late; wake at the first, and once more for what came meanwhile."""
         loop = asyncio.get_running_loop()
         later: asyncio.TimerHandle | None = None
@@ -180,7 +184,7 @@ class LiveResponse(Response):
     `alive` says whether the session is one still, and lets it live on: a page that is open is being looked at.
     """
 
-    def __init__(self, hub: Hub, fragments: Sequence[Due], alive: Callable[[], bool] = lambda: True) -> None:
+    def __init__(self, hub: Hub, fragments: Sequence[LiveFragment], alive: Callable[[], bool] = lambda: True) -> None:
         super().__init__()
         self._hub = hub
         self._fragments = fragments
@@ -230,19 +234,19 @@ class LiveResponse(Response):
             if now_s - spoke_s >= HEARTBEAT_S:
                 await _send(send, ":\n\n")
                 spoke_s = now_s
-            await Bell.wait(rung, min(pace.wait_s(self._hub.seen, now_s), spoke_s + HEARTBEAT_S - now_s))
+            await ChangeNotifier.wait(rung, min(pace.wait_s(self._hub.seen, now_s), spoke_s + HEARTBEAT_S - now_s))
 
 
 class Pace:
     """Which fragments of one stream are to be looked at, and whether they are news (time is an argument)."""
 
-    def __init__(self, fragments: Sequence[Due]) -> None:
+    def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments
-        self._seen: dict[str, dict[Wake, int]] = {}
+        self._seen: dict[str, dict[RefreshTrigger, int]] = {}
         self._looked_s: dict[str, float] = {}
         self._sent: dict[str, bytes] = {}
 
-    def due(self, seen: Mapping[Wake, int], now_s: float) -> list[Due]:
+    def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
         """Those that something woke, and that were not looked at just now; they count as looked at."""
         found = [each for each in self._fragments if self._woken(each, seen) and self._left_s(each, now_s) <= 0]
         for each in found:
@@ -250,7 +254,7 @@ class Pace:
             self._looked_s[each.name] = now_s
         return found
 
-    def news(self, fragment: Due, html: str, now_s: float) -> bool:
+    def news(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
         """Whether the page has something else; then it counts as sent."""
         digest = blake3_256(html.encode("utf-8", "replace"))
         self._looked_s[fragment.name] = now_s
@@ -259,16 +263,16 @@ class Pace:
         self._sent[fragment.name] = digest
         return True
 
-    def wait_s(self, seen: Mapping[Wake, int], now_s: float) -> float:
+    def wait_s(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> float:
         """Until the next may be looked at that was woken already; long where none was."""
         left = [self._left_s(each, now_s) for each in self._fragments if self._woken(each, seen)]
         return max(min(left, default=HEARTBEAT_S), 0.0)
 
-    def _woken(self, fragment: Due, seen: Mapping[Wake, int]) -> bool:
+    def _woken(self, fragment: LiveFragment, seen: Mapping[RefreshTrigger, int]) -> bool:
         before = self._seen.get(fragment.name)
         return before is None or any(seen[wake] != before[wake] for wake in fragment.wakes)
 
-    def _left_s(self, fragment: Due, now_s: float) -> float:
+    def _left_s(self, fragment: LiveFragment, now_s: float) -> float:
         looked_s = self._looked_s.get(fragment.name)
         return 0.0 if looked_s is None else looked_s + APART_S - now_s
 
@@ -279,7 +283,7 @@ def event_text(name: str, html: str) -> str:
     return f"event: {name}\n" + "".join(f"data: {line}\n" for line in lines) + "\n"
 
 
-async def _html(fragment: Due) -> str | None:
+async def _html(fragment: LiveFragment) -> str | None:
     try:
         return await fragment.html()
     except MeshError:

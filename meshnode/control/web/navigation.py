@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from meshnode.api.views.common import Status
-from meshnode.control.web.display.mesh_diagram import standing_of
+from meshnode.control.web.display.mesh_diagram import peer_state
 from meshnode.control.web.page_context import Context, Page
 
 
@@ -47,7 +47,7 @@ def state_of(status: Status) -> State:
     if linked == 0:
         return State("warn", f"none of {len(peers)} linked")
     linked_ones = f"{linked} of {len(peers)} linked"
-    uneven = [standing_of(peer) for peer in peers if peer.linked and standing_of(peer).kind != "good"]
+    uneven = [peer_state(peer) for peer in peers if peer.linked and peer_state(peer).kind != "good"]
     if uneven:
         return State("warn", f"{linked_ones}, {uneven[0].text}")
     if linked < len(peers):

@@ -15,10 +15,10 @@ from starlette.routing import BaseRoute
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.members import MemberView
-from meshnode.control.web.doctor_runner import Examination
-from meshnode.control.web.event_counter import Arrivals
+from meshnode.control.web.doctor_runner import DoctorRunner
+from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.invites import Invites
-from meshnode.control.web.live import Hub, Wake
+from meshnode.control.web.live import Hub, RefreshTrigger
 from meshnode.control.web.rendering import Renderer
 from meshnode.control.web.throughput import Throughput
 from meshnode.errors import UsageError
@@ -61,7 +61,7 @@ class Look(Generic[T]):
         self._kept = None
 
 
-class Looks:
+class SharedReads:
     """Reads that many pages want at the same moment are made once."""
 
     def __init__(self, operations: Operations, now_s: Callable[[], float]) -> None:
@@ -72,7 +72,7 @@ class Looks:
         self._tables = Look(operations.tables, now_s)
         self._members = Look(operations.members, now_s)
         self._throughput = Throughput()
-        self._arrivals = Arrivals()
+        self._arrivals = EventCounter()
 
     async def status(self) -> Status:
         """How the node is."""
@@ -109,11 +109,11 @@ class Web:
     """Handed to every page."""
 
     operations: Operations
-    looks: Looks
+    looks: SharedReads
     render: Renderer
     hub: Hub
     now_ms: Callable[[], int]
-    examination: Examination
+    examination: DoctorRunner
     invites: Invites = field(default_factory=Invites)
 
 
@@ -122,7 +122,7 @@ class Fragment:
     """A part of a page that stays true: `fragments/NAME.html`, drawn with what `context` gives."""
 
     name: str
-    wakes: frozenset[Wake]
+    wakes: frozenset[RefreshTrigger]
     context: Callable[[Web, Query], Awaitable[Context]]
 
 
@@ -147,7 +147,7 @@ class Page:
         return self.path or f"/{self.name}"
 
 
-async def form_of(request: Request) -> dict[str, str]:
+async def read_form(request: Request) -> dict[str, str]:
     """The fields of a form that was sent; of two of one name the last. UsageError where it is too large, or slow."""
     body = bytearray()
     try:
@@ -164,12 +164,12 @@ async def form_of(request: Request) -> dict[str, str]:
         raise UsageError(f"the form cannot be read: {error}") from error
 
 
-def by_htmx(request: Request) -> bool:
+def is_htmx_request(request: Request) -> bool:
     """Whether a part of a page is wanted, not a page."""
     return request.headers.get("hx-request") == "true"
 
 
-def said(
+def action_response(
     web: Web, request: Request, text: str, *, kind: str = "good", status: int = 200, back: str | None = None
 ) -> Response:
     """What came of an action: as a line where the page wants a line, else as a page with the way back.
@@ -177,5 +177,5 @@ def said(
     `kind` is good, bad, or info, which is for what somebody needs later: the line of a good one goes after a while.
     """
     context = {"text": text, "kind": kind, "back": back or "/"}
-    template = "fragments/said.html" if by_htmx(request) else "said.html"
+    template = "fragments/said.html" if is_htmx_request(request) else "said.html"
     return HTMLResponse(web.render(template, context), status)

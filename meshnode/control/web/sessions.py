@@ -17,7 +17,7 @@ SESSION_IDLE_S: Final = 12 * 3600.0  # seconds after which a browser that asked 
 SESSIONS: Final = 16  # browsers at once, the one that was idle longest goes first
 
 
-class Doors:
+class SessionStore:
     """`now` is a monotonic clock in seconds, `secret` gives text that nobody guesses."""
 
     def __init__(self, now: Callable[[], float], secret: Callable[[], str]) -> None:

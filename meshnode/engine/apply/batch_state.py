@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.log.watermarks import Group
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 
 @dataclass(slots=True)
@@ -33,6 +33,6 @@ class Target:
 
     entry: TableEntry
     oldest_ms: int  # HLC below which its events do not come in (scope, class and replay budget)
-    destination: Destination | None
+    destination: ReplicatedTable | None
     groups: dict[int, Group | None] = field(default_factory=dict)  # by site number; None: nothing stored
     whole: dict[int, bool] = field(default_factory=dict)  # by site number: whether nothing of the group is missing

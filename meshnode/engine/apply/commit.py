@@ -8,17 +8,29 @@ from itertools import groupby
 
 from meshnode.engine.apply.batch_state import Signer, Target
 from meshnode.engine.apply.materialize import Materializer
-from meshnode.engine.apply.validation import APPLIED, Judge
-from meshnode.engine.apply.watermark_tracker import Progress
-from meshnode.engine.core.completeness import Whole
+from meshnode.engine.apply.validation import APPLIED, EventValidator
+from meshnode.engine.apply.watermark_tracker import WatermarkTracker
+from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Checked, Refused, Verified, verify_untrusted
-from meshnode.features.conflicts.detection import Contest
+from meshnode.engine.core.signature_verification import (
+    InvalidEvent,
+    VerificationResult,
+    VerifiedEvent,
+    verify_untrusted,
+)
+from meshnode.features.conflicts.detection import ConflictDetector
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Hlc, beyond_skew, observe_all
 from meshnode.model.scope import Scope
-from meshnode.model.verdict import ADVANCING_DROPS, FORGOTTEN, UNRESOLVED_KEY, Judgement, Verdict, key_differs
+from meshnode.model.verdict import (
+    ADVANCING_DROPS,
+    FORGOTTEN,
+    UNRESOLVED_KEY,
+    ValidationResult,
+    Verdict,
+    key_mismatch_message,
+)
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite.database import Tx
 
@@ -26,13 +38,13 @@ from meshnode.store.sqlite.database import Tx
 def commit_events(
     context: Context,
     tx: Tx,
-    checked: Sequence[Checked],
+    checked: Sequence[VerificationResult],
     *,
     author_stream: bool,
     scope: Scope,
     peer: bytes | None = None,
-    whole: Whole | None = None,
-) -> list[Judgement]:
+    whole: StreamCompleteness | None = None,
+) -> list[ValidationResult]:
     """Judge and apply `checked` in order, inside the caller's transaction; one judgement each.
 
     `peer` is who delivered them, None for this node itself: unauthenticated bytes are put down to it, and where
@@ -53,65 +65,65 @@ class Batch:
         author_stream: bool,
         scope: Scope,
         peer: bytes | None,
-        whole: Whole | None = None,
+        whole: StreamCompleteness | None = None,
         seen: bool = False,
     ) -> None:
         author = (context.site if peer is None else peer) if author_stream else None
         self._context = context
         self._tx = tx
         self._peer = peer
-        self._progress = Progress(context, tx, whole or Whole())
-        self._judge = Judge(context, tx, scope, author, self._progress, local=peer is None)
+        self._progress = WatermarkTracker(context, tx, whole or StreamCompleteness())
+        self._judge = EventValidator(context, tx, scope, author, self._progress, local=peer is None)
         self._seen = seen
-        self.rows = Materializer(context, tx, seen=seen, contest=Contest(context, tx, local=peer is None))
+        self.rows = Materializer(context, tx, seen=seen, contest=ConflictDetector(context, tx, local=peer is None))
         self._log: list[event_log.LogRow] = []
         self._held: Counter[tuple[int, int]] = Counter()
         self._held_bytes: Counter[tuple[int, int]] = Counter()
         self._receipts: list[bytes] = []
         self._clock = context.clock
 
-    def run(self, checked: Sequence[Checked]) -> list[Judgement]:
+    def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
         """Judge all, then write all; what is unsigned of their rows comes first (features/adoption/capture.py)."""
         if self._context.adopted and not self._seen:
             self._context.settle(self._tx, self._keys(checked))
-        judgements: list[Judgement] = []
+        judgements: list[ValidationResult] = []
         for group, run in groupby(self._again(checked), _group):
             if group is None:
-                judgements += [self._drop(each) for each in run if isinstance(each, Refused)]
+                judgements += [self._drop(each) for each in run if isinstance(each, InvalidEvent)]
             else:
-                judgements += self._judge_group([each.event for each in run if isinstance(each, Verified)])
+                judgements += self._judge_group([each.event for each in run if isinstance(each, VerifiedEvent)])
         self._write()
         self._context.judging.update(judgements)
         return judgements
 
-    def _keys(self, checked: Sequence[Checked]) -> dict[int, list[bytes]]:
+    def _keys(self, checked: Sequence[VerificationResult]) -> dict[int, list[bytes]]:
         keys: dict[int, list[bytes]] = {}
         for each in checked:
-            if not isinstance(each, Refused) and each.event.key:
+            if not isinstance(each, InvalidEvent) and each.event.key:
                 entry = self._context.tables.entry(self._tx, each.event.schema, each.event.table)
                 if entry.no in self._context.adopted:
                     keys.setdefault(entry.no, []).append(each.event.key_bytes)
         return keys
 
-    def _again(self, checked: Sequence[Checked]) -> Sequence[Checked]:
+    def _again(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
         """What was verified under another generation of the keyring is verified again."""
         generation = self._context.generation
         if all(each.generation == generation for each in checked):
             return checked
-        data = [each.data if isinstance(each, Refused) else each.event.data for each in checked]
+        data = [each.data if isinstance(each, InvalidEvent) else each.event.data for each in checked]
         return verify_untrusted(
             data, mesh_id=self._context.mesh_id, keyring=self._context.membership, generation=generation
         )
 
-    def _drop(self, refused: Refused) -> Judgement:
+    def _drop(self, refused: InvalidEvent) -> ValidationResult:
         """Unauthenticated bytes name nobody: a forgery must cost the forger (SSP/1 §4)."""
-        self._surface(refused.reason, self._peer, "", refused.detail)
-        return Judgement(Verdict.DROPPED, refused.reason)
+        self._record_notice(refused.reason, self._peer, "", refused.detail)
+        return ValidationResult(Verdict.DROPPED, refused.reason)
 
-    def _judge_group(self, events: Sequence[Event]) -> list[Judgement]:
+    def _judge_group(self, events: Sequence[Event]) -> list[ValidationResult]:
         """Events of one group: each is judged by itself, and those that are applied in a row take effect together."""
         signer, target = self._judge.signer(events[0].site), self._judge.target(events[0])
-        judgements: list[Judgement] = []
+        judgements: list[ValidationResult] = []
         applied: list[Event] = []
         for event in events:
             judgement = self._judge.judge(event, signer, target)
@@ -136,7 +148,7 @@ class Batch:
         self.rows.add(target.entry, target.destination, *events)
         self._progress.settle(signer, target, clocks, advances=True)
 
-    def _set_aside(self, event: Event, judgement: Judgement, signer: Signer, target: Target) -> None:
+    def _set_aside(self, event: Event, judgement: ValidationResult, signer: Signer, target: Target) -> None:
         """What follows from every verdict but `applied`."""
         verdict = judgement.verdict
         if verdict is Verdict.HELD:
@@ -154,17 +166,17 @@ class Batch:
     def _retain(self, event: Event, signer: Signer, target: Target) -> None:
         """Let the next event be judged knowing of this one, and surface what is remarkable about keeping it."""
         if self._judge.retain(event, signer):
-            self._surface("hlc-reuse", event.site, target.entry.text, _describe(event))
+            self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
         if signer.retired:
-            self._surface("late-below-cutoff", event.site, target.entry.text, _describe(event))
+            self._record_notice("late-below-cutoff", event.site, target.entry.text, _describe(event))
         if signer.own and beyond_skew(event.hlc.physical, self._judge.now_ms):
             text = f"a write is dated {clock_text(event.hlc)}, ahead of the system clock; see `meshnode clock`"
-            self._surface("clock-behind", event.site, "", text)
+            self._record_notice("clock-behind", event.site, "", text)
 
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         table_no = self._context.tables.number(self._tx, target.entry)
         self._log += [
-            event_log.row(self._context.take_position(), signer.no, table_no, state, event) for event in events
+            event_log.row(self._context.allocate_position(), signer.no, table_no, state, event) for event in events
         ]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
@@ -183,7 +195,7 @@ class Batch:
             clocks = [each for each in clocks if each > self._clock]
         self._clock = observe_all(self._clock, clocks, self._judge.now_ms)
 
-    def _refuse(self, event: Event, judgement: Judgement) -> None:
+    def _refuse(self, event: Event, judgement: ValidationResult) -> None:
         """Surface what is not kept; of a forgotten row's event the id is kept."""
         assert judgement.reason is not None
         if judgement.reason == FORGOTTEN:
@@ -192,11 +204,11 @@ class Batch:
         table = event.table if event.schema == "main" else f"{event.schema}.{event.table}"
         told = _describe(event)
         if judgement.reason == UNRESOLVED_KEY:
-            told += f": {key_differs(table)}"
-        self._surface(judgement.reason, event.site, table, told)
+            told += f": {key_mismatch_message(table)}"
+        self._record_notice(judgement.reason, event.site, table, told)
 
-    def _surface(self, kind: str, site: bytes | None, table: str, sample: str) -> None:
-        self._context.surface(self._tx, kind, site, sample, table=table)
+    def _record_notice(self, kind: str, site: bytes | None, table: str, sample: str) -> None:
+        self._context.record_notice(self._tx, kind, site, sample, table=table)
 
     def _write(self) -> None:
         self._context.clock = self._clock
@@ -205,17 +217,17 @@ class Batch:
         if self._held:
             held.add_held(self._tx, {group: (n, self._held_bytes[group]) for group, n in self._held.items()})
         if self._receipts:
-            held.keep_receipts(self._tx, self._receipts)
+            held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
-            self._judge.note_own_returned()
+            self._judge.record_own_returned()
         self.rows.write(self._judge.now_ms)
         self._progress.write()
         self._judge.finish()
 
 
-def _group(checked: Checked) -> tuple[bytes, str, str] | None:
+def _group(checked: VerificationResult) -> tuple[bytes, str, str] | None:
     """Site, schema and table; what was refused is of none."""
-    if isinstance(checked, Verified):
+    if isinstance(checked, VerifiedEvent):
         event = checked.event
         return event.site, event.schema, event.table
     return None

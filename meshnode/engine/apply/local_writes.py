@@ -10,8 +10,8 @@ import msgspec
 from meshnode.codec import cbor
 from meshnode.engine.apply.commit import Batch
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Verified
-from meshnode.engine.schema.registry import required
+from meshnode.engine.core.signature_verification import VerifiedEvent
+from meshnode.engine.schema.registry import require_table
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
@@ -21,7 +21,7 @@ from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 UNSIGNED: Final = "unsigned"
 """The notice of rows that an application wrote and that this device may not sign."""
@@ -46,7 +46,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
-    tables = {name: required(context, tx, *name)[1] for name in dict.fromkeys(names)}
+    tables = {name: require_table(context, tx, *name)[1] for name in dict.fromkeys(names)}
     destinations = [tables[name] for name in names]
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
@@ -56,7 +56,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations, events)
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None)
-    judgements = batch.run([Verified(event, context.generation) for event in events])
+    judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.reason == "forgotten":
             raise UsageError(
@@ -73,7 +73,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     return events
 
 
-def author_seen(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:
+def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:
     """Author what somebody wrote to adopted tables: SQL shows it, and goes on where it cannot be signed."""
     key = context.key
     if key is None or not changes:
@@ -81,15 +81,15 @@ def author_seen(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> Non
     now_ms = context.env.wall_ms()
     events = [_author(context, key, change, now_ms) for change in changes]
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None, seen=True)
-    judgements = batch.run([Verified(event, context.generation) for event in events])
+    judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.verdict is not Verdict.APPLIED:
             sample = f"row {str(event.key)[:100]} was written here and could not be signed: {judgement.text()}"
             entry = context.tables.entry(tx, event.schema, event.table)
-            context.surface(tx, UNSIGNED, None, sample, table=entry.text)
+            context.record_notice(tx, UNSIGNED, None, sample, table=entry.text)
 
 
-def _settle(context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[Destination]) -> None:
+def _settle(context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]) -> None:
     if not context.adopted:
         return
     keys: dict[int, list[bytes]] = {}
@@ -110,7 +110,7 @@ def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) ->
     )
 
 
-def _check(change: LocalChange, destination: Destination) -> None:
+def _check(change: LocalChange, destination: ReplicatedTable) -> None:
     """A peer's unknown column is ignored; one's own is a mistake to be told about."""
     if not destination.resolves(change.key):
         named = ", ".join(f"{column.name} {column.declared}".rstrip() for column in destination.key)
@@ -135,7 +135,7 @@ def _check(change: LocalChange, destination: Destination) -> None:
 
 
 def _check_deleted(
-    tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[Destination], events: Sequence[Event]
+    tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable], events: Sequence[Event]
 ) -> None:
     """Deleting what is not there is a mistake of the caller, except right after writing it in the same call."""
     exists: dict[tuple[int, bytes], bool] = {}

@@ -11,7 +11,7 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
 from meshnode.engine.core.context import Context
-from meshnode.features.conflicts.detection import Contest
+from meshnode.features.conflicts.detection import ConflictDetector
 from meshnode.features.conflicts.row_detection import Applied
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowFold, RowState
@@ -21,12 +21,12 @@ from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
 from meshnode.store.log import changes, notices
 from meshnode.store.log import held as waiting
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import recall
+from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination
-from meshnode.store.tables.previous_values import clocked, old_values, shown_rows
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.previous_values import old_values, visible_rows, written_columns
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
@@ -40,19 +40,25 @@ class Materializer:
     """Collects the applied events of one batch and writes them all at once."""
 
     def __init__(
-        self, context: Context, tx: Tx, *, again: bool = False, seen: bool = False, contest: Contest | None = None
+        self,
+        context: Context,
+        tx: Tx,
+        *,
+        again: bool = False,
+        seen: bool = False,
+        contest: ConflictDetector | None = None,
     ) -> None:
         self._context = context
         self._tx = tx
         self._contest = contest
         self._again = again  # events that were applied before: what of them was ignored is metered already
         self._seen = seen  # SQL shows what these events say: somebody wrote it there
-        self._tables: dict[int, tuple[TableEntry, Destination, dict[bytes, Ranked]]] = {}
+        self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str]] = Counter()
         self._changes: list[changes.ChangeRow] = []
         self.withheld: list[tuple[TableEntry, RowWrite]] = []
 
-    def add(self, entry: TableEntry, destination: Destination, *events: Event) -> None:
+    def add(self, entry: TableEntry, destination: ReplicatedTable, *events: Event) -> None:
         """Events that were judged `applied`."""
         _, _, by_key = self._tables.setdefault(destination.no, (entry, destination, {}))
         for event in events:
@@ -66,10 +72,10 @@ class Materializer:
         if self._contest is not None:
             self._contest.finish()
         if self._ignored:
-            waiting.meter_ignored(self._tx, self._ignored, now_ms)
+            waiting.count_ignored(self._tx, self._ignored, now_ms)
             self._note_drift(now_ms)
 
-    def _write_table(self, entry: TableEntry, destination: Destination, events: Mapping[bytes, Ranked]) -> None:
+    def _write_table(self, entry: TableEntry, destination: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
         states = row_states.load(self._tx, destination.no, list(events))
         names = [column.name for column in destination.key]
         contest = self._contest
@@ -78,7 +84,7 @@ class Materializer:
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
             fold = self._fold(destination, before and before.copy(), ranked)
-            if before and contest and contest.is_at_stake(destination.no, key_bytes, before):
+            if before and contest and contest.may_conflict(destination.no, key_bytes, before):
                 contest.add(entry, key_bytes, before, _applied(destination, ranked))
             if fold.touched or reason is not None:
                 key = ranked[0][1].key or {}
@@ -90,24 +96,26 @@ class Materializer:
         self._write_rows(destination, writes)
         self._note_changes(entry, destination, writes, events, old)
 
-    def _old_of_sql(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
+    def _old_of_sql(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
         """What these rows hold before they are written; nothing of one that SQL does not have."""
-        found = shown_rows(self._tx, destination, [write.key for write, _ in changing])
+        found = visible_rows(self._tx, destination, [write.key for write, _ in changing])
         return {
-            write.key_bytes: old_values(zip(destination.columns, shown, strict=False), clocked(before, destination))
+            write.key_bytes: old_values(
+                zip(destination.columns, shown, strict=False), written_columns(before, destination)
+            )
             for (write, before), shown in zip(changing, found, strict=True)
         }
 
-    def _old_of_log(self, destination: Destination, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
+    def _old_of_log(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
         """The same where somebody wrote them in SQL already."""
         old = {}
         for write, before in changing:
             nulls = {name: None for name in destination.columns if name not in before.columns}
-            signed = {**nulls, **recall(self._tx, self._context.sites, before.columns)}
-            old[write.key_bytes] = old_values(signed.items(), clocked(before, destination))
+            signed = {**nulls, **lookup_values(self._tx, self._context.sites, before.columns)}
+            old[write.key_bytes] = old_values(signed.items(), written_columns(before, destination))
         return old
 
-    def retry(self, entry: TableEntry, destination: Destination, keys: Sequence[bytes]) -> None:
+    def retry(self, entry: TableEntry, destination: ReplicatedTable, keys: Sequence[bytes]) -> None:
         """Try rows again that the table did not allow: its schema is another now."""
         for start in range(0, len(keys), BATCH_EVENTS):
             writes = []
@@ -125,7 +133,7 @@ class Materializer:
             changes.append(self._tx, self._changes)  # whole rows, and there may be many: none of them waits in memory
             self._changes = []
 
-    def _write_rows(self, destination: Destination, writes: Sequence[RowWrite]) -> None:
+    def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
         context = self._context
         if not self._seen:
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.barred).write(writes)
@@ -135,13 +143,13 @@ class Materializer:
         allowed = False
         for each in writes:
             if each.reason is None and each.lost:
-                note_lost(context, self._tx, destination, each)
+                report_lost_row(context, self._tx, destination, each)
             if each.reason is None and each.reason_before:
                 allowed = True
         if allowed and not row_states.any_withheld(self._tx, destination.no):
             notices.end(self._tx, "withheld", table=destination.text)
 
-    def _fold(self, destination: Destination, state: RowState | None, ranked: Ranked) -> RowFold:
+    def _fold(self, destination: ReplicatedTable, state: RowState | None, ranked: Ranked) -> RowFold:
         fold = RowFold(state)
         for rank, event in ranked:
             columns = event.columns
@@ -169,12 +177,12 @@ class Materializer:
             drifting = waiting.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
             if drifting:
                 sample = f"events go on naming columns that the table does not have: {', '.join(drifting)[:300]}"
-                self._context.surface(self._tx, "schema-drift", None, sample, table=entry.text)
+                self._context.record_notice(self._tx, "schema-drift", None, sample, table=entry.text)
 
     def _note_changes(
         self,
         entry: TableEntry,
-        destination: Destination,
+        destination: ReplicatedTable,
         writes: Iterable[RowWrite],
         events: Mapping[bytes, Ranked],
         old: Old,
@@ -195,7 +203,7 @@ class Materializer:
         self,
         op: str,
         entry: TableEntry,
-        destination: Destination,
+        destination: ReplicatedTable,
         write: RowWrite,
         newest: Rank,
         old: dict[str, Any],
@@ -212,32 +220,34 @@ class Materializer:
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         physical, logical, site = split_clock(newest)
         change = RowChange(op, write.key_bytes, values, cleared, site, physical, logical, partial, old=old)
-        self._changes.append(changes.row(self._context.take_change(), destination.no, change))
+        self._changes.append(changes.row(self._context.allocate_change(), destination.no, change))
 
     def _note_withheld(self, entry: TableEntry, write: RowWrite) -> None:
         self.withheld.append((entry, write))
         sample = f"row {_key_text(write)} is withheld: {write.reason}"
-        self._context.surface(self._tx, "withheld", None, sample, table=entry.text)
+        self._context.record_notice(self._tx, "withheld", None, sample, table=entry.text)
 
     def _note_resurrected(self, entry: TableEntry, write: RowWrite) -> None:
         """SSP/1 §13.2, and §13.4 where the horizon may have taken what the row should get back."""
         row = f"row {_key_text(write)}"
-        self._context.surface(self._tx, "resurrected", None, f"{row} was deleted and exists again", table=entry.text)
+        self._context.record_notice(
+            self._tx, "resurrected", None, f"{row} was deleted and exists again", table=entry.text
+        )
         if _is_cut(entry, write.fold.state):
             sample = f"{row} exists again, possibly without values from below the horizon {clock_text(entry.horizon)}"
-            self._context.surface(self._tx, "partial", None, sample, table=entry.text)
+            self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
 
 
-def _applied(destination: Destination, ranked: Ranked) -> Applied:
+def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
     """What of the events the table takes."""
     return [(rank, None if event.columns is None else destination.accepted(event.columns)) for rank, event in ranked]
 
 
-def note_lost(context: Context, tx: Tx, destination: Destination, write: RowWrite) -> None:
+def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: RowWrite) -> None:
     """Surface a row that was out of SQL while the events of its values were evicted (profile §5)."""
     names = ", ".join(write.lost)[:100]
     sample = f"row {_key_text(write)} is shown again without its values of {names}: their events were evicted"
-    context.surface(tx, "partial", None, sample, table=destination.text)
+    context.record_notice(tx, "partial", None, sample, table=destination.text)
 
 
 def _key_text(write: RowWrite) -> str:
@@ -258,7 +268,7 @@ def _operation(write: RowWrite) -> str | None:
     return changes.UPSERT if fold.changed else None
 
 
-def _values(write: RowWrite, destination: Destination) -> dict[str, Scalar]:
+def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Scalar]:
     """The columns that got another value, of a row that was not in SQL all that it has."""
     values = write.fold.values
     if not write.recalled and not write.lost:
@@ -267,7 +277,7 @@ def _values(write: RowWrite, destination: Destination) -> dict[str, Scalar]:
     return {name: value for name, value in whole.items() if name in destination.columns}
 
 
-def _cleared(op: str, write: RowWrite, destination: Destination) -> list[str]:
+def _cleared(op: str, write: RowWrite, destination: ReplicatedTable) -> list[str]:
     """The columns that are cleared and were not: the first delete of a row clears what nobody ever wrote too."""
     fold = write.fold
     if op in _WHOLE:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Collection
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.rematerialize import Restated, Restater
+from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS, MIB
 from meshnode.merge.rows import RowFold, RowState
@@ -22,15 +22,15 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination
-from meshnode.store.tables.rebuild_buffer import Folds
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.rebuild_buffer import RebuildBuffer
 
 Choice: TypeAlias = Callable[[bytes, RowState], bool]
 """Whether the row with this key and these clocks is to be recomputed."""
 
 ROWS_LOOKED_AT: Final = 1024  # rows whose clocks one step looks at
-POSITIONS_A_STEP: Final = 1024  # positions of the log that one step reads
-BYTES_A_STEP: Final = 4 * MIB  # of events that one step reads, and of rows that one writes; one of each always fits
+POSITIONS_PER_STEP: Final = 1024  # positions of the log that one step reads
+BYTES_PER_STEP: Final = 4 * MIB  # of events that one step reads, and of rows that one writes; one of each always fits
 
 
 class Rebuild:
@@ -49,7 +49,7 @@ class Rebuild:
         context: Context,
         tx: Tx,
         entry: TableEntry,
-        destination: Destination,
+        destination: ReplicatedTable,
         choice: Choice | None = None,
         after: bytes = b"",
         *,
@@ -65,7 +65,7 @@ class Rebuild:
         self._choice = choice
         self._given_below = given_below  # a former horizon: the log may lack the events of cells below it
         self._all = choice is None and keys is None
-        self._folds = Folds("whole" if self._all else "chosen" if keys is None else "named")
+        self._folds = RebuildBuffer("whole" if self._all else "chosen" if keys is None else "named")
         self._folds.create(tx)
         self._looked: bytes | None = after  # rows up to here were looked at; None: all of them
         self._chosen = self._all  # whether there is any row to recompute
@@ -74,7 +74,7 @@ class Rebuild:
             self._looked, self._chosen = None, True
         self._read = 0  # positions of the log up to here are folded
 
-    def fits(self, entry: TableEntry, destination: Destination) -> bool:
+    def fits(self, entry: TableEntry, destination: ReplicatedTable) -> bool:
         """Whether what was folded so far still holds: the table, its horizon and the membership are the same."""
         now = (entry.no, destination, entry.horizon, self._context.generation)
         return now == (self._entry.no, self._destination, self._horizon, self._generation)
@@ -102,8 +102,8 @@ class Rebuild:
 
     def _feed(self, tx: Tx, newest: int) -> None:
         """Fold the next events of the log that the table takes: not held, not below the horizon."""
-        top = min(self._read + POSITIONS_A_STEP, newest)
-        found, self._read = event_log.read_table_up(tx, self._destination.no, self._read, top, BYTES_A_STEP)
+        top = min(self._read + POSITIONS_PER_STEP, newest)
+        found, self._read = event_log.read_table_up(tx, self._destination.no, self._read, top, BYTES_PER_STEP)
         events: dict[bytes, list[Event]] = {}
         for event in (event_log.parse(each.event) for each in found):
             if self._counts(event) and event.key_bytes > self.after:
@@ -123,7 +123,7 @@ class Rebuild:
         return self._context.membership.judge(event.site, event.hlc) is None
 
     def _restate(self, tx: Tx) -> bool:
-        page = self._folds.page(tx, self.after, BATCH_EVENTS, BYTES_A_STEP)
+        page = self._folds.page(tx, self.after, BATCH_EVENTS, BYTES_PER_STEP)
         if not page:
             return False
         before = row_states.load(tx, self._destination.no, [key_bytes for key_bytes, _ in page])
@@ -133,19 +133,19 @@ class Rebuild:
             if key is not None:
                 state, reason = before.get(key_bytes, (None, None))
                 fold = self._folded(tx, state, evidence)
-                restated.append(Restated(key_bytes, key, state, reason, fold.state, fold.values))
+                restated.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
                 _note_partial(self._context, tx, self._entry, self._destination, restated[-1])
         self.rewritten += self._restater(tx).write(restated)
         self.after = page[-1][0]
         return True
 
-    def _restater(self, tx: Tx) -> Restater:
+    def _restater(self, tx: Tx) -> Rematerializer:
         """Rows are recomputed because events of theirs were taken back, and here for no other reason."""
-        return Restater(self._context, tx, self._entry, self._destination, taken_back=True)
+        return Rematerializer(self._context, tx, self._entry, self._destination, taken_back=True)
 
     def _given(self, _tx: Tx, state: RowState) -> RowState:
         """What stays of a state that no event of the log explains."""
-        return given(state, max(self._entry.horizon, self._given_below), self._context.membership)
+        return frozen_state(state, max(self._entry.horizon, self._given_below), self._context.membership)
 
     def _folded(self, tx: Tx, state: RowState | None, evidence: RowFold) -> RowFold:
         """What the log says of a row, on top of what is given."""
@@ -164,10 +164,10 @@ def abandon(context: Context, tx: Tx) -> None:
     """The log lost events: what was read of it does not hold any more, and is begun again."""
     context.work.clear()
     for name in ("whole", "chosen", "named"):
-        Folds(name).drop(tx)
+        RebuildBuffer(name).drop(tx)
 
 
-def given(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
+def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
     """The part of a state that lies below the horizon: no event of the log may feed it again.
 
     Without what is no longer acceptable (profile §9): a rank names its signer, whether or not the event is still here.
@@ -177,10 +177,10 @@ def given(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
         hlc = hlc_of_rank(rank)
         return hlc < horizon and membership.judge(rank[16:32], hlc) is None
 
-    return part(state, stays)
+    return partial_state(state, stays)
 
 
-def part(state: RowState, stays: Callable[[Rank], bool]) -> RowState:
+def partial_state(state: RowState, stays: Callable[[Rank], bool]) -> RowState:
     """What some of its clocks make of a state."""
     tombstone, upsert = state.tombstone, state.upsert
     below = {name: rank for name, rank in state.columns.items() if stays(rank)}
@@ -190,14 +190,14 @@ def part(state: RowState, stays: Callable[[Rank], bool]) -> RowState:
     return RowState(tombstone if tombstone is not None and stays(tombstone) else None, upsert, below)
 
 
-def _fold(fold: RowFold, destination: Destination, event: Event) -> None:
+def _fold(fold: RowFold, destination: ReplicatedTable, event: Event) -> None:
     if event.columns is None:
         fold.delete(event.rank)
     else:
         fold.upsert(event.rank, destination.accepted(event.columns))
 
 
-def key_values(destination: Destination, key_bytes: bytes) -> tuple[Any, ...] | None:
+def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...] | None:
     """The key's values in the order of the primary key; None where the key is of an earlier primary key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     if not destination.resolves(key):
@@ -205,7 +205,7 @@ def key_values(destination: Destination, key_bytes: bytes) -> tuple[Any, ...] | 
     return tuple(key[column.name] for column in destination.key)
 
 
-def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: Destination, each: Restated) -> None:
+def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, each: RowUpdate) -> None:
     """A clock above the horizon that no event explains any more replaced something that the horizon discarded."""
     if each.before is None or entry.horizon == ZERO:
         return
@@ -214,7 +214,7 @@ def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: Dest
     moved = any(_lowered(rank, after.columns.get(name)) for name, rank in known)
     if moved or _lowered(each.before.upsert, after.upsert) or _lowered(each.before.tombstone, after.tombstone):
         sample = f"row {str(each.key)[:100]} was rebuilt, possibly without what lies below {tuple(entry.horizon)}"
-        context.surface(tx, "partial", None, sample, table=entry.text)
+        context.record_notice(tx, "partial", None, sample, table=entry.text)
         each.partial = True
 
 

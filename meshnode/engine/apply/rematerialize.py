@@ -12,7 +12,7 @@ from typing import Any, Final, TypeAlias
 
 import msgspec
 
-from meshnode.engine.apply.materialize import note_lost
+from meshnode.engine.apply.materialize import report_lost_row
 from meshnode.engine.core.context import Context
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Scalar
@@ -20,13 +20,13 @@ from meshnode.model.formatting import key_text
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import changes
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import recall
+from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.affinity import Affinity
-from meshnode.store.tables.definition import Column, Destination, quote
-from meshnode.store.tables.previous_values import NOTHING, clocked, old_values
+from meshnode.store.tables.definition import Column, ReplicatedTable, quote
+from meshnode.store.tables.previous_values import NOTHING, old_values, written_columns
 from meshnode.store.tables.table_writer import RowWrite, TableWriter, is_row_level
 
 Shown: TypeAlias = Mapping[str, tuple[Any, bool]]
@@ -39,7 +39,7 @@ _REBUILT: Final = "rebuilt"  # why a row is written whole; no table ever refused
 
 
 @dataclass(slots=True)
-class Restated:
+class RowUpdate:
     """One row: its clocks before, its clocks as they should be, and the values that are known already."""
 
     key_bytes: bytes
@@ -51,7 +51,7 @@ class Restated:
     partial: bool = False  # possibly without values from below the horizon
 
 
-class Restater:
+class Rematerializer:
     """Compares rows of one table with SQL and writes those that differ.
 
     `taken_back`: their clocks are others because events of theirs are not acceptable any more. `anew`: what SQL shows
@@ -63,7 +63,7 @@ class Restater:
         context: Context,
         tx: Tx,
         entry: TableEntry,
-        destination: Destination,
+        destination: ReplicatedTable,
         *,
         taken_back: bool = False,
         anew: bool = False,
@@ -115,9 +115,9 @@ class Restater:
             return False
         return True
 
-    def write(self, restated: Sequence[Restated]) -> int:
+    def write(self, restated: Sequence[RowUpdate]) -> int:
         """Write what differs, the changes with it; returns how many rows of SQL were rewritten."""
-        found: list[tuple[Restated, RowWrite, Shown | None]] = []
+        found: list[tuple[RowUpdate, RowWrite, Shown | None]] = []
         writes: list[RowWrite] = []
         for each in restated:
             shown = self.shown(each.key)
@@ -135,7 +135,7 @@ class Restater:
         changes.append(self._tx, noted)
         return len(writes)
 
-    def _save(self, restated: Sequence[Restated], reasons: Mapping[bytes, str | None]) -> None:
+    def _save(self, restated: Sequence[RowUpdate], reasons: Mapping[bytes, str | None]) -> None:
         no = self._table.no
         empty = [each for each in restated if not each.after.exists and each.after.tombstone is None]
         row_states.remove(self._tx, no, [each.key_bytes for each in empty if each.before is not None])
@@ -149,7 +149,7 @@ class Restater:
 
     # --- what differs
 
-    def _differs(self, each: Restated, shown: Shown | None) -> RowFold | None:
+    def _differs(self, each: RowUpdate, shown: Shown | None) -> RowFold | None:
         """The whole row to write, None where SQL shows it already."""
         after = each.after
         if not after.exists:
@@ -169,23 +169,23 @@ class Restater:
                 values[name] = bytes(value) if unreadable else value
                 if (unreadable or self._is_suspect(shown, name)) and hlc_of_rank(rank) >= self._entry.horizon:
                     lost[name] = rank
-        values.update(recall(self._tx, self._context.sites, lost))
+        values.update(lookup_values(self._tx, self._context.sites, lost))
         return self._fold(each, values)
 
-    def _fold(self, each: Restated, values: dict[str, Scalar]) -> RowFold:
+    def _fold(self, each: RowUpdate, values: dict[str, Scalar]) -> RowFold:
         fold = RowFold(each.after)
         fold.existed = each.before is not None and each.before.exists
         fold.tombstone_moved = True
         fold.values = values
         return fold
 
-    def _fill(self, each: Restated, fold: RowFold) -> tuple[str, ...]:
+    def _fill(self, each: RowUpdate, fold: RowFold) -> tuple[str, ...]:
         """Null for the columns whose winning event is nowhere any more; which ones those are."""
         lost = tuple(name for name in each.after.columns if name in self._table.columns and name not in fold.values)
         fold.values = {**dict.fromkeys(each.after.columns), **fold.values}
         return lost
 
-    def _agrees(self, each: Restated, shown: Shown) -> bool:
+    def _agrees(self, each: RowUpdate, shown: Shown) -> bool:
         """Whether SQL shows this row; a value is compared with the log where it may be a new column's default."""
         if self._anew:
             return False
@@ -211,7 +211,7 @@ class Restater:
         return all(_alike(columns[name], value, shown[name][0]) for name, value in recalled.items())
 
     def _recalled(self, suspects: Mapping[str, Rank]) -> Mapping[str, Scalar]:
-        return recall(self._tx, self._context.sites, suspects)
+        return lookup_values(self._tx, self._context.sites, suspects)
 
     def _is_suspect(self, shown: Shown, name: str) -> bool:
         """Whether a column of this name that was added anew would show the same."""
@@ -220,11 +220,11 @@ class Restater:
 
     # --- what a reader saw
 
-    def _change(self, each: Restated, write: RowWrite, shown: Shown | None) -> changes.ChangeRow | None:
+    def _change(self, each: RowUpdate, write: RowWrite, shown: Shown | None) -> changes.ChangeRow | None:
         existed = write.fold.existed and each.reason is None
         if write.reason is not None:
             sample = f"row {key_text(each.key)} is withheld: {write.reason}"
-            self._context.surface(self._tx, "withheld", None, sample, table=self._entry.text)
+            self._context.record_notice(self._tx, "withheld", None, sample, table=self._entry.text)
         op = self._operation(each, write)
         exists = write.reason is None and each.after.exists
         if not exists and not existed:
@@ -236,24 +236,24 @@ class Restater:
         )
         if exists:
             if write.lost:
-                note_lost(self._context, self._tx, self._table, write)
+                report_lost_row(self._context, self._tx, self._table, write)
             before = each.before if existed and each.before is not None else RowState()
             change = self._seen(change, each, write, before, (existed and shown) or {})
             told = change.values or change.cleared or change.unmaterialized
             if existed and shown is not None and not told:
                 return None  # a default gave way to what nobody wrote: no reader of the table is shown either
-        return changes.row(self._context.take_change(), self._table.no, change)
+        return changes.row(self._context.allocate_change(), self._table.no, change)
 
-    def _operation(self, each: Restated, write: RowWrite) -> str:
+    def _operation(self, each: RowUpdate, write: RowWrite) -> str:
         if write.reason is not None and each.after.exists:
             return changes.WITHHOLD
         if self._taken_back and each.after != each.before:
-            return changes.TAKEN_BACK
+            return changes.PURGED
         if not each.after.exists:
             return changes.DELETE
         return changes.SHOW if each.reason is not None and write.fold.existed else changes.UPSERT
 
-    def _seen(self, change: RowChange, each: Restated, write: RowWrite, before: RowState, shown: Shown) -> RowChange:
+    def _seen(self, change: RowChange, each: RowUpdate, write: RowWrite, before: RowState, shown: Shown) -> RowChange:
         """The change with the columns that have another value than `shown`, and those that have none any more."""
         known = self._table.columns
         values = {
@@ -274,9 +274,9 @@ class Restater:
         )
 
 
-def _old(each: Restated, shown: Shown, table: Destination) -> dict[str, Any]:
+def _old(each: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
     """What the row held, as SQL showed it."""
-    held = NOTHING if each.before is None else clocked(each.before, table)
+    held = NOTHING if each.before is None else written_columns(each.before, table)
     return old_values(((name, value) for name, (value, _) in shown.items()), held)
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import Final
 
 from meshnode.engine.apply.batch_state import Signer, Target
-from meshnode.engine.apply.watermark_tracker import Progress
+from meshnode.engine.apply.watermark_tracker import WatermarkTracker
 from meshnode.engine.core.context import Context
 from meshnode.limits import HELD_BYTES_PER_SITE
 from meshnode.model import verdict as reasons
@@ -17,29 +17,29 @@ from meshnode.model.event import Event
 from meshnode.model.hlc import beyond_skew
 from meshnode.model.policy import NEVER
 from meshnode.model.scope import Scope
-from meshnode.model.verdict import Judgement, Verdict
+from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.log import event_log, held, replay_bounds, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
-APPLIED: Final = Judgement(Verdict.APPLIED)
-DUPLICATE: Final = Judgement(Verdict.DUPLICATE)
-BELOW_HORIZON: Final = Judgement(Verdict.BELOW_HORIZON)
-HELD: Final = Judgement(Verdict.HELD)
-REJECTED_SKEW: Final = Judgement(Verdict.REJECTED, reasons.SKEW)
-REJECTED_QUOTA: Final = Judgement(Verdict.REJECTED, reasons.QUOTA)
-SCOPE: Final = Judgement(Verdict.DROPPED, reasons.SCOPE)
-RESERVED_NAME: Final = Judgement(Verdict.DROPPED, reasons.RESERVED_NAME)
-EMPTY_KEY: Final = Judgement(Verdict.DROPPED, reasons.EMPTY_KEY)
-FORGOTTEN: Final = Judgement(Verdict.DROPPED, reasons.FORGOTTEN)
-UNRESOLVED_KEY: Final = Judgement(Verdict.DROPPED, reasons.UNRESOLVED_KEY)
+APPLIED: Final = ValidationResult(Verdict.APPLIED)
+DUPLICATE: Final = ValidationResult(Verdict.DUPLICATE)
+BELOW_HORIZON: Final = ValidationResult(Verdict.BELOW_HORIZON)
+HELD: Final = ValidationResult(Verdict.HELD)
+REJECTED_SKEW: Final = ValidationResult(Verdict.REJECTED, reasons.SKEW)
+REJECTED_QUOTA: Final = ValidationResult(Verdict.REJECTED, reasons.QUOTA)
+SCOPE: Final = ValidationResult(Verdict.DROPPED, reasons.SCOPE)
+RESERVED_NAME: Final = ValidationResult(Verdict.DROPPED, reasons.RESERVED_NAME)
+EMPTY_KEY: Final = ValidationResult(Verdict.DROPPED, reasons.EMPTY_KEY)
+FORGOTTEN: Final = ValidationResult(Verdict.DROPPED, reasons.FORGOTTEN)
+UNRESOLVED_KEY: Final = ValidationResult(Verdict.DROPPED, reasons.UNRESOLVED_KEY)
 
 
-class Judge:
+class EventValidator:
     """Judges the events of one batch, in order, inside its transaction."""
 
     def __init__(
-        self, context: Context, tx: Tx, scope: Scope, author: bytes | None, progress: Progress, *, local: bool
+        self, context: Context, tx: Tx, scope: Scope, author: bytes | None, progress: WatermarkTracker, *, local: bool
     ) -> None:
         self._context = context
         self._progress = progress
@@ -64,7 +64,7 @@ class Judge:
                 streams=site == self._author,
                 retired=self._membership.retired(site) is not None,
                 newest=self._context.newest(self._tx, number),
-                unkept=watermarks.load(self._tx, number, watermarks.UNKEPT),
+                unkept=watermarks.load(self._tx, number, watermarks.UNTRACKED),
             )
         return signer
 
@@ -83,11 +83,11 @@ class Judge:
             return NEVER
         return 0 if self._local else self._context.policy.oldest_ms(entry.table_class, self.now_ms)
 
-    def judge(self, event: Event, signer: Signer, target: Target) -> Judgement:
+    def judge(self, event: Event, signer: Signer, target: Target) -> ValidationResult:
         """The verdict on one verified event."""
         reason = self._membership.judge(event.site, event.hlc)
         if reason is not None:
-            return Judgement(Verdict.DROPPED, reason)
+            return ValidationResult(Verdict.DROPPED, reason)
         if not signer.own and beyond_skew(event.hlc.physical, self.now_ms):
             return REJECTED_SKEW
         if event.hlc.physical < target.oldest_ms:
@@ -129,11 +129,11 @@ class Judge:
             if signer.newest is not None and signer.pending:
                 self._context.saw(signer.no, signer.newest)
 
-    def note_own_returned(self) -> None:
+    def record_own_returned(self) -> None:
         """What this node had seen when it wrote what a peer now brings is not known here any more."""
         own = self._signers.get(self._context.site)
         if own is not None and own.pending:
-            replay_bounds.note(self._tx, own.no, max(own.pending))
+            replay_bounds.record(self._tx, own.no, max(own.pending))
 
     def is_known(self, event: Event, signer: Signer) -> bool:
         """Idempotency by event id: equal clocks are looked up and the bytes compared (SSP/1 §12, step 4)."""

@@ -5,19 +5,19 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from meshnode.engine.apply.batch_state import Signer, Target
-from meshnode.engine.core.completeness import Whole
+from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.store.log import watermarks
-from meshnode.store.log.watermarks import UNKEPT, Group
+from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite.database import Tx
 
 
-class Progress:
+class WatermarkTracker:
     """Collects what settled and what was rejected, per group, and writes each group once."""
 
-    def __init__(self, context: Context, tx: Tx, whole: Whole) -> None:
+    def __init__(self, context: Context, tx: Tx, whole: StreamCompleteness) -> None:
         self._context = context
         self._tx = tx
         self._whole = whole
@@ -43,7 +43,7 @@ class Progress:
         whole = target.whole.get(signer.no)
         if whole is None:
             entry = target.entry
-            takes = signer.own or self._context.policy.takes_whole(entry.schema, entry.name, entry.table_class)
+            takes = signer.own or self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
             whole = target.whole[signer.no] = takes and self._whole.shows(signer.site, entry.schema, entry.name)
         return whole
 
@@ -51,7 +51,7 @@ class Progress:
         """An event will be offered again: the watermark stays below it."""
         group = self.open(signer, target)
         if group is None:
-            signer.unkept = self._unkept[signer.no] = signer.unkept or Group(signer.no, UNKEPT)
+            signer.unkept = self._unkept[signer.no] = signer.unkept or Group(signer.no, UNTRACKED)
             signer.unkept.reject(hlc)
             return
         if group.reached < hlc:  # what came before it in order may still be claimed
@@ -89,7 +89,7 @@ class Progress:
         changed = []
         for group in self._groups:
             if group.reached > group.applied:
-                group.advance(held=watermarks.stands(self._tx, group))
+                group.advance(held=watermarks.is_stalled(self._tx, group))
             if group.changed:
                 changed.append(group)
         if changed:

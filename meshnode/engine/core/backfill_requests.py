@@ -18,7 +18,7 @@ if TYPE_CHECKING:  # of no use to who only reads
     from meshnode.engine.core.context import Context
 
 
-def ask_anew(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
+def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
     """Request these tables from every unretired peer that ever sent anything. Return the number of peers asked.
 
     `covering`: what the rows' states need is enough, their history is not wanted; what was rejected before comes only
@@ -31,9 +31,9 @@ def ask_anew(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, cov
     if len(tables) > REQUESTS_PER_PEER // 2:
         tables = [(WILDCARD, WILDCARD)]
     for schema, table in tables:
-        withdraw(tx, schema, table)
+        cancel_table_request(tx, schema, table)
         if covering:
-            watermarks.begin_anew(tx, schema, table)
+            watermarks.reset_groups(tx, schema, table)
         for peer_no in peers:
             request = table_request(context, schema, table, covering=covering)
             history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
@@ -56,17 +56,17 @@ def site_request(context: Context, site: bytes) -> Request:
     return Request(id=context.env.random_bytes(REQUEST_ID_BYTES), what=WHAT_SITE, site=site)
 
 
-def ask_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
+def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
     """Ask one peer for a site's events, unless it is asked for them already."""
     _ask_once(tx, peer_no, site_request(context, site))
 
 
-def ask_everything(context: Context, tx: Tx, peer_no: int) -> None:
+def request_everything(context: Context, tx: Tx, peer_no: int) -> None:
     """This copy was restored: ask one peer for all that it holds, unless it is asked for that already."""
     _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False), restored=True)
 
 
-def ask_history(context: Context, tx: Tx, peer_no: int) -> None:
+def request_history(context: Context, tx: Tx, peer_no: int) -> None:
     """A stream goes on from what is not here: ask its peer for all that it holds, its own events included."""
     _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False))
 
@@ -77,18 +77,18 @@ def _ask_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) 
         request = read_request(body) if number == peer_no else None
         if request is not None and replace(request, id=wanted.id) == wanted:
             if not restored:
-                history_requests.doubt_peer(tx, request_id)
+                history_requests.mark_peer_incomplete(tx, request_id)
             return
     history_requests.add_request(tx, wanted.id, peer_no, encode_frame(wanted), restored=restored)
 
 
-def withdraw(tx: Tx, schema: str, table: str) -> None:
+def cancel_table_request(tx: Tx, schema: str, table: str) -> None:
     """Ask nobody for exactly this table any more."""
     for request_id, _, _ in _table_requests(tx, schema, table):
         history_requests.remove_request(tx, request_id)
 
 
-def withdraw_from(tx: Tx, peer_no: int, schema: str, table: str) -> None:
+def cancel_peer_request(tx: Tx, peer_no: int, schema: str, table: str) -> None:
     """Withdraw a covering request to one peer. A request for the full history stays, because it asks for more."""
     for request_id, number, request in _table_requests(tx, schema, table):
         if number == peer_no and request.covering:

@@ -16,7 +16,7 @@ from meshnode.wire.frames import Request
 
 
 @dataclass(frozen=True, slots=True)
-class Whole:
+class StreamCompleteness:
     """What is known of one stream within one transaction; this node's own writes are whole by themselves."""
 
     peer: bytes = b""
@@ -30,12 +30,12 @@ class Whole:
         return self.epoch and not any(covers(each, site, schema, table) for each in doubts)
 
 
-def read_whole(tx: Tx, stream: Stream) -> Whole:
+def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:
     """As it is now: an `answered` that is committed changes it."""
-    doubts = inbound.doubts(tx, stream)
-    return Whole(
+    doubts = inbound.incomplete_requests(tx, stream)
+    return StreamCompleteness(
         stream.peer,
-        inbound.is_whole(tx, stream),
+        inbound.is_complete(tx, stream),
         tuple(request for request, restored in doubts if not restored),
         tuple(request for request, restored in doubts if restored),
     )

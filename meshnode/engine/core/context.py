@@ -13,22 +13,22 @@ from dataclasses import dataclass
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.delivery.batch_cache import SharedBatches
-from meshnode.engine.delivery.peer_cache import Known
+from meshnode.engine.delivery.batch_cache import BatchCache
+from meshnode.engine.delivery.peer_cache import PeerCache
 from meshnode.features.conflicts import conflict_store
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
-from meshnode.model.verdict import Judgement
+from meshnode.model.verdict import ValidationResult
 from meshnode.store.delivery import policies
 from meshnode.store.log import clock_bounds, event_log, notices, pending_purges
-from meshnode.store.log.notices import Notice, NoticeBook
+from meshnode.store.log.notices import Notice, NoticeBuffer
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import capture_triggers
-from meshnode.store.tables.definition import Destination
-from meshnode.store.tables.eligibility import open_destination
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.table_writer import TransactionLostError
 
 if TYPE_CHECKING:
@@ -61,8 +61,8 @@ class Context:
         self.key = key
         self.barred: Counter[tuple[int, bytes | None]] = Counter()
         self.surfaced: deque[Notice] = deque(maxlen=_SURFACED_KEPT)
-        self.judged: Counter[Judgement] = Counter()  # events since somebody took the numbers
-        self.judging: Counter[Judgement] = Counter()  # those of the open transaction
+        self.judged: Counter[ValidationResult] = Counter()  # events since somebody took the numbers
+        self.judging: Counter[ValidationResult] = Counter()  # those of the open transaction
         self.snapshot: Snapshot | None = None
         self.untried = False  # rows wait because others of their table undid their job too often
         self.behind_schema = False  # rows are still to be brought up to a changed schema
@@ -70,7 +70,7 @@ class Context:
         self.on_schema_change: Callable[[Tx], None] = lambda _tx: None
         self.settle: Callable[[Tx, Mapping[int, Collection[bytes]]], None] = lambda _tx, _keys: None
         self.silent: Callable[[], bool] = lambda: False  # whether nothing may be authored for the time being
-        self.shared = SharedBatches()
+        self.shared = BatchCache()
         self.coverages: dict[tuple[str, str], Coverage] = {}  # by (schema, table), what backfills walk through
         self.commits = 0
         self.after_commit: Callable[[Tx], None] = lambda _tx: None
@@ -173,10 +173,10 @@ class Context:
         self.incarnation: bytes = meta.read(tx, meta.INCARNATION) or b""
         self.sites = SiteNumbers()
         self.tables = TableNumbers()
-        self.notices = NoticeBook()
-        self._known: dict[tuple[int, str], Known] = {}
+        self.notices = NoticeBuffer()
+        self._known: dict[tuple[int, str], PeerCache] = {}
         self._newest: dict[int, Hlc] = {}
-        self._destinations: dict[int, Destination | None] = {}
+        self._destinations: dict[int, ReplicatedTable | None] = {}
         self._contested: set[tuple[int, int]] | None = None
         self.schema_version = self._followed_version  # what a failed transaction looked at is looked at again
         self.work.clear()
@@ -264,21 +264,21 @@ class Context:
 
     # --- names, counters, notices
 
-    def destination(self, tx: Tx, entry: TableEntry) -> Destination | None:
+    def destination(self, tx: Tx, entry: TableEntry) -> ReplicatedTable | None:
         """The SQL table behind a registered name, None where it is missing or cannot be one any more."""
         if entry.no is None or not entry.registered:
             return None
         if entry.no not in self._destinations:
-            opened = open_destination(tx, entry)
+            opened = open_replicated_table(tx, entry)
             if isinstance(opened, str):
-                self.surface(tx, "table-unusable", None, opened, table=entry.text)
+                self.record_notice(tx, "table-unusable", None, opened, table=entry.text)
                 self._destinations[entry.no] = None
             else:
                 notices.end(tx, "table-unusable", table=entry.text)
                 self._destinations[entry.no] = opened
         return self._destinations[entry.no]
 
-    def forget_destinations(self) -> None:
+    def invalidate_tables(self) -> None:
         """Look at every destination again before its next use."""
         self._destinations.clear()
 
@@ -321,40 +321,40 @@ class Context:
             self._contested = {(table_no, hash(key)) for table_no, key in conflict_store.watched_rows(tx)}
         return self._contested
 
-    def known(self, stream: tuple[int, str]) -> Known:
+    def known(self, stream: tuple[int, str]) -> PeerCache:
         """What is remembered of the peer of a stream beside what is stored."""
         known = self._known.get(stream)
         if known is None:
-            known = self._known[stream] = Known()
+            known = self._known[stream] = PeerCache()
         return known
 
-    def forget_known(self, stream: tuple[int, str]) -> None:
+    def clear_peer_cache(self, stream: tuple[int, str]) -> None:
         """The peer may be another one by now, or the stream begins anew."""
         self._known.pop(stream, None)
 
-    def take_position(self) -> int:
+    def allocate_position(self) -> int:
         """The next position of the log; never given out again (profile §1)."""
         position = self.next_position
         self.next_position = position + 1
         return position
 
-    def take_change(self) -> int:
+    def allocate_change(self) -> int:
         """The next number of the change sequence."""
         change = self.next_change
         self.next_change = change + 1
         return change
 
-    def surface(self, tx: Tx, kind: str, site: bytes | None, sample: str, *, table: str = "") -> None:
+    def record_notice(self, tx: Tx, kind: str, site: bytes | None, sample: str, *, table: str = "") -> None:
         """Note a condition; it is stored with this transaction (profile §6)."""
         self.notices.add(kind, site or b"", table, sample)
 
-    def take_surfaced(self) -> list[Notice]:
+    def drain_notices(self) -> list[Notice]:
         """What was surfaced since the last call, for the log and the application."""
         surfaced = list(self.surfaced)
         self.surfaced.clear()
         return surfaced
 
-    def take_judged(self) -> Counter[Judgement]:
+    def drain_verdict_counts(self) -> Counter[ValidationResult]:
         """How many events came to which verdict since the last call."""
         judged, self.judged = self.judged, Counter()
         return judged

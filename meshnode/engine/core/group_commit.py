@@ -18,7 +18,7 @@ class _SpoiledError(Exception):
     """A job failed in another one's transaction, which must not take that error for its own."""
 
 
-def commit_together(context: Context, first: Job, waiting: Iterable[Job]) -> None:
+def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
     """Do and answer `first`, and every job that is taken from `waiting`."""
     joined: list[Job] = []
     results: list[Any] = []

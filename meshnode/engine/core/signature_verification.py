@@ -11,14 +11,14 @@ from meshnode.engine.core.keyring import Keyring
 from meshnode.model.event import Event, open_events_untrusted
 
 
-class Verified(msgspec.Struct, frozen=True, gc=False):
+class VerifiedEvent(msgspec.Struct, frozen=True, gc=False):
     """An event whose signature holds under a key of the keyring of `generation`."""
 
     event: Event
     generation: int
 
 
-class Refused(msgspec.Struct, frozen=True, gc=False):
+class InvalidEvent(msgspec.Struct, frozen=True, gc=False):
     """Bytes that are dropped before anything of their payload counts; `reason` is the verdict's."""
 
     data: bytes
@@ -27,26 +27,30 @@ class Refused(msgspec.Struct, frozen=True, gc=False):
     generation: int
 
 
-Checked: TypeAlias = Verified | Refused
+VerificationResult: TypeAlias = VerifiedEvent | InvalidEvent
 
 
-def verify_untrusted(events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int) -> list[Checked]:
+def verify_untrusted(
+    events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int
+) -> list[VerificationResult]:
     """Check every event by itself; never raises for what is in one. Any thread may run it."""
     return [
-        Verified(each, generation) if isinstance(each, Event) else Refused(data, each.reason, str(each), generation)
+        VerifiedEvent(each, generation)
+        if isinstance(each, Event)
+        else InvalidEvent(data, each.reason, str(each), generation)
         for data, each in zip(
             events, open_events_untrusted(events, mesh_id=mesh_id, key_of=keyring.key_of), strict=True
         )
     ]
 
 
-def accept_opened(
+def accept_worker_results(
     events: Sequence[bytes], opened: Sequence[Event | None], *, mesh_id: bytes, keyring: Keyring, generation: int
-) -> list[Checked]:
+) -> list[VerificationResult]:
     """What `verify_untrusted` finds, where another process opened the events that pass every check of it.
 
     Whatever did not pass there is checked here, which gives the reason: nothing is refused on another's word.
     """
     others = [data for data, event in zip(events, opened, strict=True) if event is None]
     checked = iter(verify_untrusted(others, mesh_id=mesh_id, keyring=keyring, generation=generation))
-    return [next(checked) if event is None else Verified(event, generation) for event in opened]
+    return [next(checked) if event is None else VerifiedEvent(event, generation) for event in opened]

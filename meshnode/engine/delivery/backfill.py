@@ -14,14 +14,14 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS
-from meshnode.merge.covering_set import Needed
+from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import backfills, offers, resend_queue
 from meshnode.store.delivery.backfills import Backfill
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, gaps
-from meshnode.store.log.row_index import FIRST, Gathered, Placed
+from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import acceptance
 
@@ -57,7 +57,7 @@ class Coverage:
     def __init__(self, context: Context) -> None:
         self.scanned = 0
         self._walks: dict[int, _Walk] = {}
-        self._gathered = Gathered(context.env.random_bytes(_NAME_BYTES).hex())
+        self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
 
     def gather(self, tx: Tx, tables: _Tables, up_to: int) -> None:
@@ -90,7 +90,7 @@ class Coverage:
             walk = self._walks[backfill.no] = _Walk(backfill.place)
         return walk
 
-    def after(self, tx: Tx, place: Placed) -> list[Placed]:
+    def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
         """The next events in the order by row."""
         return self._gathered.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
@@ -110,7 +110,7 @@ class _Walk:
     def __init__(self, stored: bytes) -> None:
         self.stored = stored
         self.place = _unpack(stored)
-        self.needed: dict[tuple[int, bytes], Needed] = {}  # of the rows at `place`
+        self.needed: dict[tuple[int, bytes], CoveringSet] = {}  # of the rows at `place`
         self.thinned: set[int] = set()  # tables of which an event was left out
 
 
@@ -174,7 +174,7 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
 
 
 def _is_needed(
-    context: Context, tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: Placed, own_no: int
+    context: Context, tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: RowIndexEntry, own_no: int
 ) -> bool:
     if place.row != walk.place.row:
         walk.needed.clear()
@@ -189,7 +189,7 @@ def _is_needed(
         return False  # revoked and about to be purged, so it supersedes nothing
     key = (table_no, event.key_bytes)
     if key not in walk.needed:
-        walk.needed[key] = Needed(acceptance)
+        walk.needed[key] = CoveringSet(acceptance)
     if not walk.needed[key].needs(event.columns):
         if table_no not in walk.thinned:
             walk.thinned.add(table_no)
@@ -205,12 +205,12 @@ def _comes_again(backfill: Backfill, stream: Stream, own_no: int, position: int,
     return position <= (backfill.passed if site_no == own_no else backfill.passed_others)
 
 
-def _pack(place: Placed) -> bytes:
+def _pack(place: RowIndexEntry) -> bytes:
     return place.row + place.rank + _POSITION.pack(place.position)
 
 
-def _unpack(packed: bytes) -> Placed:
+def _unpack(packed: bytes) -> RowIndexEntry:
     if not packed:
         return FIRST
     row, rank, position = packed[:16], packed[16:-8], packed[-8:]
-    return Placed(row, rank, _POSITION.unpack(position)[0])
+    return RowIndexEntry(row, rank, _POSITION.unpack(position)[0])

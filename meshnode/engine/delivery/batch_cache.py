@@ -32,7 +32,7 @@ class Place(NamedTuple):
 
 
 @dataclass(slots=True)
-class Content:
+class BatchContent:
     """The events of one frame to be, and how they look deflated once somebody asked."""
 
     offer: Offer
@@ -48,10 +48,10 @@ class Content:
 
 
 @dataclass(slots=True)
-class SharedBatches:
+class BatchCache:
     """The last of them, oldest first. Used on the writer thread alone."""
 
-    _contents: dict[Place, Content] = field(default_factory=dict)
+    _contents: dict[Place, BatchContent] = field(default_factory=dict)
 
     def clear(self) -> None:
         """Rows of the log are others by now."""
@@ -59,7 +59,7 @@ class SharedBatches:
 
     def events_after(
         self, tx: Tx, position: int, peer_no: int, allowed: TableFilter, last: int, most: int, author_no: int | None
-    ) -> Content:
+    ) -> BatchContent:
         """As `store.delivery.offers.events_after`, perhaps read before; nobody may change what it holds."""
         version = tx.execute("PRAGMA data_version").fetchone()[0]
         place = Place(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
@@ -69,18 +69,18 @@ class SharedBatches:
         if content is not None and (content.last == last or not content.offer.exhausted):
             return content
         offer = offers.events_after(tx, position, peer_no, allowed, last, most, author_no=author_no)
-        content = Content(offer, last)
+        content = BatchContent(offer, last)
         if offer.positions and not allowed.expires and not tx.log_touched:
             self._keep(place, content)
         return content
 
-    def _keep(self, place: Place, content: Content) -> None:
+    def _keep(self, place: Place, content: BatchContent) -> None:
         self._contents.pop(place, None)
         self._contents[place] = content
         if len(self._contents) > KEPT:
             del self._contents[next(iter(self._contents))]
 
 
-def plain(offer: Offer) -> Content:
+def uncached_batch(offer: Offer) -> BatchContent:
     """What one peer alone gets."""
-    return Content(offer, 0)
+    return BatchContent(offer, 0)

@@ -11,29 +11,29 @@ from dataclasses import dataclass, field
 from itertools import groupby
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.core.completeness import read_whole
+from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Checked, verify_untrusted
-from meshnode.engine.delivery.offer_reply import wanted
+from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.delivery.offer_reply import wanted_indexes
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.relay_watermarks import own_ahead_untrusted, own_newest, take_claims_untrusted
+from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted, own_newest
 from meshnode.engine.members.membership import add_records
 from meshnode.model.hlc import ZERO
 from meshnode.model.scope import Scope
-from meshnode.model.verdict import Judgement, Verdict
+from meshnode.model.verdict import ValidationResult, Verdict
 from meshnode.store.delivery import frontier, inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Ack, Answered, Batch, Live, Offer, Records, WatermarkEntry, encode_frame
-from meshnode.wire.stream_state import Adopt, Committed, Received, StoredAck
+from meshnode.wire.stream_state import AdoptEpoch, CommitResult, ReceivedFrame, StoredAck
 
 
 @dataclass(slots=True)
 class _Outcome:
     """What an ack says of one frame."""
 
-    frame: Received
+    frame: ReceivedFrame
     rejected: tuple[int, ...] = ()
     held: int = 0
     dropped: int = 0
@@ -48,7 +48,7 @@ class _Work:
     tx: Tx
     stream: Stream
     scope: Scope
-    checked: Mapping[int, Sequence[Checked]]
+    checked: Mapping[int, Sequence[VerificationResult]]
     outcomes: list[_Outcome] = field(default_factory=list)
     added: bool = False
     membership_changed: bool = False
@@ -60,13 +60,13 @@ def receive(
     peer: bytes,
     path: str,
     *,
-    adopt: Adopt | None,
+    adopt: AdoptEpoch | None,
     epoch: bytes,
-    frames: Sequence[Received],
+    frames: Sequence[ReceivedFrame],
     scope: Scope,
-    checked: Mapping[int, Sequence[Checked]] | None = None,
+    checked: Mapping[int, Sequence[VerificationResult]] | None = None,
     claims: Sequence[WatermarkEntry] = (),
-) -> Committed | None:
+) -> CommitResult | None:
     """Commit frames in order, then take the watermarks that the peer told after them.
 
     None, with nothing written, where the stored stream stands elsewhere. Frames that are committed already are answered
@@ -74,7 +74,7 @@ def receive(
     is checked again by the door's second step.
     """
 
-    def work(tx: Tx) -> Committed | None:
+    def work(tx: Tx) -> CommitResult | None:
         return _receive(context, tx, peer, path, adopt, epoch, frames, scope, checked or {}, claims)
 
     return context.transact(work)
@@ -85,13 +85,13 @@ def _receive(
     tx: Tx,
     peer: bytes,
     path: str,
-    adopt: Adopt | None,
+    adopt: AdoptEpoch | None,
     epoch: bytes,
-    frames: Sequence[Received],
+    frames: Sequence[ReceivedFrame],
     scope: Scope,
-    checked: Mapping[int, Sequence[Checked]],
+    checked: Mapping[int, Sequence[VerificationResult]],
     claims: Sequence[WatermarkEntry],
-) -> Committed | None:
+) -> CommitResult | None:
     stream = stream_of(context, tx, peer, path)
     held = inbound.read_inbound(tx, stream)
     if adopt is None and (held is None or held.epoch != epoch):
@@ -99,7 +99,7 @@ def _receive(
     if adopt is not None and (held is None or held.epoch != adopt.epoch):
         if held is not None and adopt.link < held.link:
             return None
-        inbound.adopt(tx, stream, adopt)
+        inbound.adopt_epoch(tx, stream, adopt)
         next_no, stored = adopt.next, {}
     else:
         assert held is not None
@@ -115,8 +115,8 @@ def _receive(
         else:
             for frame in run:
                 _commit_other(work, frame)
-    claimed = bool(claims) and take_claims_untrusted(context, tx, stream, claims, scope)
-    return Committed(
+    claimed = bool(claims) and apply_relay_watermarks_untrusted(context, tx, stream, claims, scope)
+    return CommitResult(
         epoch,
         next_no + len(fresh),
         (*repeats, *_store_acks(work, epoch)),
@@ -131,11 +131,11 @@ def _receive(
 
 
 def _part(
-    frames: Sequence[Received], next_no: int, stored: dict[int, StoredAck]
-) -> tuple[list[StoredAck], list[Received]] | None:
+    frames: Sequence[ReceivedFrame], next_no: int, stored: dict[int, StoredAck]
+) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
     """The stored acks of repeats, and the frames that continue the stream; None where these do not."""
     repeats: list[StoredAck] = []
-    fresh: list[Received] = []
+    fresh: list[ReceivedFrame] = []
     for frame in frames:
         ack = stored.get(frame.no)
         if frame.no == next_no + len(fresh):
@@ -147,13 +147,13 @@ def _part(
     return repeats, fresh
 
 
-def _commit_batches(work: _Work, frames: Sequence[Received], *, author_stream: bool) -> None:
+def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stream: bool) -> None:
     """Consecutive batches go through the door as one, so that a row written by many of them is stored once.
 
     Live events came out of order: like a relay's they claim nothing of what is before them (profile §6).
     """
     context, batches = work.context, [frame.content for frame in frames if isinstance(frame.content, Batch | Live)]
-    checked: list[Checked] = []
+    checked: list[VerificationResult] = []
     for frame, batch in zip(frames, batches, strict=True):
         known = work.checked.get(frame.no)
         if known is None:
@@ -169,11 +169,11 @@ def _commit_batches(work: _Work, frames: Sequence[Received], *, author_stream: b
         author_stream=author_stream,
         scope=work.scope,
         peer=work.stream.peer,
-        whole=read_whole(work.tx, work.stream),
+        whole=read_completeness(work.tx, work.stream),
     )
     if context.next_position > first:
         context.known(work.stream.key).holds.add(first, context.next_position - 1)
-        relay_positions.note(work.tx, first, stream_of=work.stream.no)
+        relay_positions.record(work.tx, first, stream_of=work.stream.no)
     judgements = iter(judged)
     clock: dict[bytes, int] = {}
     for frame, batch in zip(frames, batches, strict=True):
@@ -183,7 +183,7 @@ def _commit_batches(work: _Work, frames: Sequence[Received], *, author_stream: b
     frontier.merge(work.tx, context.site, clock)
 
 
-def _tally(work: _Work, frame: Received, judgements: Iterator[Judgement], count: int) -> _Outcome:
+def _tally(work: _Work, frame: ReceivedFrame, judgements: Iterator[ValidationResult], count: int) -> _Outcome:
     rejected: list[int] = []
     held = dropped = 0
     for index in range(count):
@@ -199,7 +199,7 @@ def _tally(work: _Work, frame: Received, judgements: Iterator[Judgement], count:
     return _Outcome(frame, tuple(rejected), held, dropped)
 
 
-def _commit_other(work: _Work, frame: Received) -> None:
+def _commit_other(work: _Work, frame: ReceivedFrame) -> None:
     if isinstance(frame.content, Records):
         outcome = add_records(work.context, work.tx, frame.content.records, peer=work.stream.peer)
         work.added = work.added or bool(outcome.added)
@@ -210,7 +210,7 @@ def _commit_other(work: _Work, frame: Received) -> None:
             work.answered.append(frame.content.id)
         work.outcomes.append(_Outcome(frame))
     elif isinstance(frame.content, Offer):
-        indexes = wanted(work.context, work.tx, work.stream, frame.content)
+        indexes = wanted_indexes(work.context, work.tx, work.stream, frame.content)
         work.outcomes.append(_Outcome(frame, wanted=indexes))
 
 

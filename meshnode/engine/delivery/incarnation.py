@@ -9,8 +9,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import TYPE_CHECKING, Final
 
-from meshnode.engine.core.backfill_requests import ask_site
-from meshnode.engine.core.publish_guard import TWIN
+from meshnode.engine.core.backfill_requests import request_site
+from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records
 from meshnode.engine.members.transitions import OWN_RETIREMENT
 from meshnode.errors import PairingError
@@ -26,10 +26,10 @@ if TYPE_CHECKING:  # of no use to who only reads
 RESUMED: Final = "resumed"  # the owner chose: peers met from then on are asked for this site's events as well
 
 
-def twin_seen(context: Context) -> None:
+def record_duplicate_identity(context: Context) -> None:
     """Somebody saw this site live twice: that holds until the owner chose, over restarts too."""
     with context.transaction() as tx:
-        meta.write(tx, TWIN, context.env.wall_ms())
+        meta.write(tx, DUPLICATE_IDENTITY, context.env.wall_ms())
 
 
 def resume(context: Context, incarnation: bytes) -> int:
@@ -43,17 +43,17 @@ def resume(context: Context, incarnation: bytes) -> int:
             for stream in outbound_stream.streams(tx, f"meshnode_{table}")
         }
         for peer in sorted(peers):
-            ask_site(context, tx, context.sites.number(tx, peer), context.site)
+            request_site(context, tx, context.sites.number(tx, peer), context.site)
         return len(peers)
 
 
-def ask_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
+def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
     """A peer that was never met may hold events of this site that a copy of it wrote."""
     if not met and meta.read(tx, RESUMED) is not None:
-        ask_site(context, tx, peer_no, context.site)
+        request_site(context, tx, peer_no, context.site)
 
 
-def become(context: Context, key: SiteKey, inviter: bytes, records: Sequence[bytes], incarnation: bytes) -> None:
+def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequence[bytes], incarnation: bytes) -> None:
     """Go on as another site, which `records` make a member. The context is of no further use.
 
     Streams, requests, invites and what was claimed of the site's own groups belonged to the site before.
@@ -75,5 +75,5 @@ def become(context: Context, key: SiteKey, inviter: bytes, records: Sequence[byt
 
 def _begin(context: Context, tx: Tx, incarnation: bytes) -> None:
     meta.write(tx, meta.INCARNATION, incarnation)
-    meta.remove(tx, TWIN)
+    meta.remove(tx, DUPLICATE_IDENTITY)
     context.incarnation = incarnation

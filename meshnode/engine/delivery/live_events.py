@@ -15,14 +15,14 @@ from meshnode.store.sqlite.database import Tx
 
 
 @dataclass(slots=True)
-class Ahead:
+class LiveCursor:
     """How far one link has come with them: `room` is for so many frames."""
 
     after: int = 0  # log position up to which they went, or are left to the backlog
     room: int = 0
 
 
-def waiting(context: Context, tx: Tx, after: int) -> list[int]:
+def pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
     """Own positions beyond `after`, in the order of the log; of a flood the newest alone."""
     number = context.sites.find(tx, context.site)
     if number is None:

@@ -23,10 +23,10 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import OFFERED_ID_BYTES
-from meshnode.wire.offer_encoding import Named
+from meshnode.wire.offer_encoding import OfferedEvent
 
 
-class Offering:
+class OfferPlanner:
     """Lives within one transaction; `cursor` is the position up to which everything was offered."""
 
     def __init__(
@@ -49,7 +49,7 @@ class Offering:
         self._known = context.known(stream.key)
         self._known.holds.forget_up_to(cursor)
         if cursor < self._known.cursor:  # it was passed with frames in flight, so that it was not stored
-            self._known.look_again(cursor)
+            self._known.rescan(cursor)
         self._known.cursor = cursor
         self._allowed = allowed
         self._linked = linked
@@ -75,7 +75,7 @@ class Offering:
         known = self._known
         changed = known.filter != self._allowed.text or not _covers(self._linked, known.linked)
         if known.looked_to < self.cursor or changed:
-            known.look_again(self.cursor)
+            known.rescan(self.cursor)
         known.linked, known.filter = self._linked, self._allowed.text
         count = self._look_past()
         if count is None:
@@ -111,11 +111,11 @@ class Offering:
         return count
 
     def _pass(self, position: int, *, held: bool) -> None:
-        offers.pass_over(self._tx, self.cursor + 1, position - 1)
+        offers.skip_removed(self._tx, self.cursor + 1, position - 1)
         self.cursor = self._known.cursor = position
         self.passed_held = self.passed_held or held
 
-    def take(self) -> tuple[Sequence[int], Sequence[Named]]:
+    def take(self) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
         """The content of the next offer, perhaps none, with the positions in the same order; moves the cursor."""
         due_to = max(self._due_to, self._known.urgent_to)
         found: list[_Found] = []
@@ -128,15 +128,15 @@ class Offering:
                 short_id = blake3_256(event.data)[:OFFERED_ID_BYTES]
                 if not self._known.has(short_id):
                     site = self._context.sites.site_of(self._tx, event.site_no)
-                    found.append(_Found(Named(site, event.hlc, short_id), position))
+                    found.append(_Found(OfferedEvent(site, event.hlc, short_id), position))
             if len(found) >= OFFER_EVENTS or passed_bytes > offers.SCAN_BYTES:
                 break
         else:
             if next(offers.foreign_after(self._tx, self.cursor, due_to, self._but, self._allowed), None) is None:
-                offers.pass_over(self._tx, self.cursor + 1, due_to)
+                offers.skip_removed(self._tx, self.cursor + 1, due_to)
                 self.cursor = self._known.cursor = max(self.cursor, due_to)
         if not self.more:
-            self._known.look_again(self.cursor)
+            self._known.rescan(self.cursor)
             self.looked = False
         found.sort()
         return [each.position for each in found], [each.named for each in found]
@@ -159,7 +159,7 @@ class Offering:
 
 
 class _Found(NamedTuple):
-    named: Named
+    named: OfferedEvent
     position: int
 
 

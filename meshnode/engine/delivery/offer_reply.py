@@ -14,7 +14,7 @@ from meshnode.wire.frames import Offer
 from meshnode.wire.offer_encoding import unpack
 
 
-def wanted(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
+def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
     """The indexes of the wanted events; what the peer thereby shows that it has is remembered."""
     known = context.known(stream.key)
     indexes: list[int] = []

@@ -12,24 +12,24 @@ from math import inf
 from typing import Final, NamedTuple
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.live_events import Ahead
-from meshnode.engine.delivery.peer_cache import Known
-from meshnode.engine.delivery.peer_filter import Filter, TableFilter
-from meshnode.engine.delivery.staging import Staging
+from meshnode.engine.delivery.live_events import LiveCursor
+from meshnode.engine.delivery.peer_cache import PeerCache
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.engine.delivery.staging import FrameStager
 from meshnode.errors import CorruptStateError
 from meshnode.features.bundles.bundle_format import BUNDLE_PATH
-from meshnode.features.conflicts.ack_tracking import note_acks
-from meshnode.features.conflicts.confirmation import settle_possible
+from meshnode.features.conflicts.ack_tracking import record_acks
+from meshnode.features.conflicts.confirmation import confirm_possible
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import ack_history, backfills, bundles, inbound, outbound_stream, resend_queue
-from meshnode.store.delivery.backfills import Wanted
+from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
-from meshnode.wire.stream_state import Advanced, OutboundStream, Replaced, Settlement, StagedFrame
+from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
 
 REPLACED_KEPT: Final = 64  # frames of earlier epochs that a peer may stand at
 GENESIS: Final = "genesis"
@@ -53,13 +53,13 @@ def advance(
     room: int,
     retry: bool,
     watermarks: bool,
-    offered: Filter,
+    offered: PeerFilter,
     batch: int = BATCH_EVENTS,
     live_after: int = 0,
     live_room: int = 0,
     linked: frozenset[bytes] | None = None,
     offer_to: int = 0,
-) -> Advanced | None:
+) -> AdvanceResult | None:
     """Settle acks in order, then stage at most `room` frames of `batch` events; returns every frame above `known_no`.
 
     At most `live_room` more go ahead of a backlog, own events beyond `live_after` (`live_events`). `linked` is whom the
@@ -78,20 +78,20 @@ def advance(
         if known and offered.offers is (outbound.offer_cursor is None):
             room = live_room = 0  # first settles what was staged the other way
         outbound = outbound if known else _in_mode(outbound, offers=offered.offers)
-        staging = Staging(context, tx, stream, outbound, offered, batch=batch, linked=linked, offer_to=offer_to)
+        staging = FrameStager(context, tx, stream, outbound, offered, batch=batch, linked=linked, offer_to=offer_to)
         staging.follow(known)
-        ahead = Ahead(live_after, live_room)
+        ahead = LiveCursor(live_after, live_room)
         more, fault = _fill(context, tx, stream, staging, frames, room, ahead)
         if not known and not staging.frames and fault is None:
             outbound = staging.passed(outbound)
         if _is_worth_writing(before, outbound, at_once=more or staging.passed_held):
             outbound_stream.write_outbound(tx, stream, outbound)
         waits, seen_to = staging.waiting, staging.seen_to  # before other jobs join this transaction
-        told = claimable(context, tx, offered, waits) if watermarks and staging.tells and fault is None else None
+        told = claimable(context, tx, offered, waits) if watermarks and staging.may_report and fault is None else None
     if fault is not None:
         raise fault
     all_frames = (*frames, *staging.frames)
-    return Advanced(outbound.settled_no, all_frames, more, told, ahead.after, seen_to, bool(waits))
+    return AdvanceResult(outbound.settled_no, all_frames, more, told, ahead.after, seen_to, bool(waits))
 
 
 def _settled(
@@ -110,10 +110,10 @@ def _fill(
     context: Context,
     tx: Tx,
     stream: Stream,
-    staging: Staging,
+    staging: FrameStager,
     frames: Sequence[StagedFrame],
     room: int,
-    ahead: Ahead,
+    ahead: LiveCursor,
 ) -> tuple[bool, CorruptStateError | None]:
     """Stage, within the room that `frames` leave; where something cannot be read, nothing of this staging is kept."""
     live = sum(each.staged.live for each in frames)
@@ -123,12 +123,12 @@ def _fill(
             return staging.fill(max(room - len(frames) + live, 0), ahead), None
     except CorruptStateError as error:
         context.drop_coverages(tx)
-        context.forget_known(stream.key)
+        context.clear_peer_cache(stream.key)
         return False, error
 
 
 def resend(
-    context: Context, peer: bytes, path: str, *, epoch: bytes, from_no: int, offered: Filter
+    context: Context, peer: bytes, path: str, *, epoch: bytes, from_no: int, offered: PeerFilter
 ) -> tuple[StagedFrame, ...] | None:
     """The staged frames from `from_no` on, byte for byte; None where any holds what may not go out any more."""
     with context.transaction() as tx:
@@ -178,20 +178,20 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
             return False
         last = context.next_position - 1
         names = request.schema or WILDCARD, request.table or WILDCARD
-        wanted = Wanted(*names, request.site or b"", covering=bool(request.covering), own=True)
+        wanted = BackfillSelector(*names, request.site or b"", covering=bool(request.covering), own=True)
         others = last if offers else passed.others
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
         if request.site is None:
-            ack_history.begin_again(
+            ack_history.start_epoch(
                 tx, stream, last, forget=True
             )  # what it asks for it may lack, though a frame passed it
         resend_queue.add_answer(tx, stream, request.id)
         return True
 
 
-def offer_again(context: Context, tx: Tx, schema: str, table: str) -> bool:
+def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
     """Offer every peer what its stream passed over of a table that goes out from now on; whether there was any peer."""
-    last, begun = context.next_position - 1, bundles.begin_all_anew(tx, context.env.wall_ms())
+    last, begun = context.next_position - 1, bundles.reset_all(tx, context.env.wall_ms())
     for stream in outbound_stream.streams(tx):
         if stream.path == BUNDLE_PATH:
             continue
@@ -200,9 +200,9 @@ def offer_again(context: Context, tx: Tx, schema: str, table: str) -> bool:
         except CorruptStateError:
             passed = _Passed(last, last)  # it stands still for now; what it will carry as well then goes out twice
         if any(passed):
-            wanted = Wanted(schema, table, covering=True)
+            wanted = BackfillSelector(schema, table, covering=True)
             backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
-            ack_history.begin_again(tx, stream, last, forget=True)  # frames passed these events over
+            ack_history.start_epoch(tx, stream, last, forget=True)  # frames passed these events over
             begun = True
     return begun
 
@@ -226,7 +226,7 @@ def _passed(tx: Tx, stream: Stream) -> tuple[_Passed, list[StagedRow]]:
 
 
 def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
-    context.forget_known(stream.key)
+    context.clear_peer_cache(stream.key)
     outbound = Outbound(context.env.random_bytes(EPOCH_BYTES))
     if before is None:
         return outbound
@@ -238,7 +238,7 @@ def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | 
         _rewind(context, tx, stream, before)
     sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_live_positions(staged), 0)
     if staged or at == GENESIS:
-        ack_history.begin_again(tx, stream, sent_to, forget=at == GENESIS)
+        ack_history.start_epoch(tx, stream, sent_to, forget=at == GENESIS)
     outbound_stream.remove_staged(tx, stream)
     outbound_stream.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
     return _start(outbound, before, at, context.env.wall_ms(), staged)
@@ -250,7 +250,7 @@ def _rewind(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
     backfills.rewind(tx, stream)
     settled = before.settled_no or before.replaces
     if settled and resend_queue.answers(tx, stream, 1) and context.newest(tx, stream.no) is not None:
-        its_own = Wanted(WILDCARD, WILDCARD, stream.peer, own=True)
+        its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
         backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
 
 
@@ -284,13 +284,13 @@ def _settle(
             continue  # the cursor comes by these positions and offers them again
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _chosen(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _chosen(row, ack.wanted), waiting=False)
-        if row.items.kind == outbound_stream.EVENTS_AGAIN:
+        if row.items.kind == outbound_stream.EVENTS_RESENT:
             _note_taken(context.known(stream.key), row, ack)
     if not matched:
         return outbound
-    told = note_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
+    told = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
     if told:
-        settle_possible(context, tx, stream, told)
+        confirm_possible(context, tx, stream, told)
     last = matched[-1][0]
     outbound_stream.remove_staged(tx, stream, last.no)
     return replace(
@@ -309,7 +309,7 @@ def _chosen(row: StagedRow, indexes: Sequence[int]) -> list[int]:
     return [row.items.positions[index] for index in indexes if index < len(row.items.positions)]
 
 
-def _note_taken(known: Known, row: StagedRow, ack: Settlement) -> None:
+def _note_taken(known: PeerCache, row: StagedRow, ack: Settlement) -> None:
     """What was sent whole before its turn needs no offer when that comes."""
     if row.offer_cursor_after is None:
         return
@@ -345,8 +345,8 @@ def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: S
     One that starts at the settled cursor serves every peer that holds what is settled, whichever epoch it knows.
     """
     if at == SETTLED:
-        stands = [Replaced(before.epoch, before.settled_no, before.settled_digest)]
-        stands += [Replaced(before.epoch, each.no, each.digest) for each in staged]
+        stands = [ReplacedEpoch(before.epoch, before.settled_no, before.settled_digest)]
+        stands += [ReplacedEpoch(before.epoch, each.no, each.digest) for each in staged]
         return replace(
             outbound,
             cursor=before.cursor,
@@ -359,7 +359,7 @@ def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: S
     return replace(outbound, rewound_ms=now_ms if passed else before.rewound_ms)
 
 
-def claimable(context: Context, tx: Tx, offered: Filter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
+def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
     """What this node has applied of the groups that the peer is offered, its own included.
 
     Not of groups that it does not take whole, nor of its own while it asks for them: what was passed over, or lost with

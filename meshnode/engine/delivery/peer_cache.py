@@ -45,7 +45,7 @@ class Positions:
         del self._ranges[:gone]
 
 
-class Known:
+class PeerCache:
     """One peer's part of it."""
 
     __slots__ = ("_ids", "_slots", "cursor", "filter", "holds", "linked", "looked_to", "urgent_to", "waiting")
@@ -77,7 +77,7 @@ class Known:
         """Whether the peer offered this event, which is here by now."""
         return short_id in self._ids
 
-    def look_again(self, cursor: int) -> None:
+    def rescan(self, cursor: int) -> None:
         """What lies behind the offer cursor has to be looked at anew."""
         self.looked_to = cursor
         self.waiting.clear()

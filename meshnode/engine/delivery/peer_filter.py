@@ -22,7 +22,7 @@ _FOR_EVER: Final = 0
 
 
 @dataclass(frozen=True, slots=True)
-class Filter:
+class PeerFilter:
     """What a peer asked for on one link; the node's own policy is read anew for every staging and resend."""
 
     scope: Scope = field(default_factory=Scope)
@@ -39,7 +39,7 @@ class TableFilter:
 
     __slots__ = ("_budget_ms", "_expires_ms", "_now_ms", "_offered", "_oldest", "_policy", "_tx", "text")
 
-    def __init__(self, tx: Tx, offered: Filter, policy: Policy, generation: int, now_ms: int) -> None:
+    def __init__(self, tx: Tx, offered: PeerFilter, policy: Policy, generation: int, now_ms: int) -> None:
         self.text = f"{generation}{list(offered.scope.patterns)!r}{sorted(offered.features)!r}"
         self._tx = tx
         self._offered = offered
@@ -50,12 +50,12 @@ class TableFilter:
         self._expires_ms = _FOR_EVER
 
     @classmethod
-    def now(cls, context: Context, tx: Tx, offered: Filter) -> TableFilter:
+    def now(cls, context: Context, tx: Tx, offered: PeerFilter) -> TableFilter:
         """Under what is in force in the writer's transaction."""
         return cls(tx, offered, context.policy, context.policy_generation, context.env.wall_ms())
 
     @classmethod
-    def read(cls, tx: Tx, offered: Filter, now_ms: int) -> TableFilter:
+    def read(cls, tx: Tx, offered: PeerFilter, now_ms: int) -> TableFilter:
         """The same from any snapshot."""
         return cls(tx, offered, policies.read(tx), policies.generation(tx), now_ms)
 

@@ -10,17 +10,17 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.engine.core.backfill_requests import ask_anew, withdraw
+from meshnode.engine.core.backfill_requests import cancel_table_request, request_tables_again
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import offer_again, reopen
+from meshnode.engine.delivery.outbox import reopen, resend_table
 from meshnode.errors import CorruptStateError, NotFoundError
 from meshnode.model.policy import Policy, TableClass
-from meshnode.model.scope import gained
+from meshnode.model.scope import added_patterns
 from meshnode.store.delivery import outbound_stream, policies
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
-NOBODY: Final[frozenset[bytes]] = frozenset()
+NO_PEERS: Final[frozenset[bytes]] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +37,7 @@ class PolicyChange:
         return self.narrowed or self.widened or self.scope
 
 
-def take_policy(context: Context, policy: Policy, *, linked: Collection[bytes] = NOBODY) -> PolicyChange:
+def apply_policy(context: Context, policy: Policy, *, linked: Collection[bytes] = NO_PEERS) -> PolicyChange:
     """Put a policy in force; `linked` are the peers whose sessions are told, and stage again themselves."""
     with context.transaction() as tx:
         before = context.policy
@@ -47,11 +47,11 @@ def take_policy(context: Context, policy: Policy, *, linked: Collection[bytes] =
         context.policy = policy
         known = context.tables.known(tx)
         spans = [(each, before.days(each.table_class), policy.days(each.table_class)) for each in known]
-        return _take_effect(context, tx, spans, gained(before.scope, policy.scope), linked, before)
+        return _take_effect(context, tx, spans, added_patterns(before.scope, policy.scope), linked, before)
 
 
 def classify(
-    context: Context, schema: str, name: str, table_class: TableClass, *, linked: Collection[bytes] = NOBODY
+    context: Context, schema: str, name: str, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
     """Say what a table is to the mesh; NotFoundError for one that nobody ever named."""
     with context.transaction() as tx:
@@ -62,7 +62,7 @@ def classify(
 
 
 def set_class(
-    context: Context, tx: Tx, entry: TableEntry, table_class: TableClass, *, linked: Collection[bytes] = NOBODY
+    context: Context, tx: Tx, entry: TableEntry, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
     """The same within a transaction."""
     before = entry.table_class
@@ -82,20 +82,20 @@ def _take_effect(
     before: Policy,
 ) -> PolicyChange:
     """`spans` says of each table how many days of it crossed until now, and from now on."""
-    context.policy_generation = policies.changed(tx)
+    context.policy_generation = policies.bump_generation(tx)
     narrower = [entry for entry, old, new in spans if new < old]
     wider = [entry for entry, old, new in spans if new > old]
     for entry in narrower:
         if not context.policy.days(entry.table_class):
-            withdraw(tx, entry.schema, entry.name)  # nor does its name leave any more
+            cancel_table_request(tx, entry.schema, entry.name)  # nor does its name leave any more
     if narrower:
         _discard_staged(context, tx, linked)
-    offered = [entry for entry in wider if offer_again(context, tx, entry.schema, entry.name)]
+    offered = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
     takes = context.policy.takes
     tables = [(each.schema, each.name) for each in wider if takes(each.schema, each.name, each.table_class)]
     classes = policies.classes(tx)
     tables += [pair for pair in scope_gains if context.policy.days(classes.get(pair, TableClass.SHARED))]
-    asked = ask_anew(context, tx, list(dict.fromkeys(tables)), covering=True)
+    asked = request_tables_again(context, tx, list(dict.fromkeys(tables)), covering=True)
     return PolicyChange(
         bool(narrower), bool(offered) or asked > 0, before.scope.patterns != context.policy.scope.patterns
     )

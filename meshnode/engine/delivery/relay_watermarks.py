@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from math import inf
 
-from meshnode.engine.core.completeness import read_whole
+from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
@@ -19,7 +19,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import WatermarkEntry
 
 
-def take_claims_untrusted(
+def apply_relay_watermarks_untrusted(
     context: Context, tx: Tx, stream: Stream, claims: Sequence[WatermarkEntry], scope: Scope
 ) -> bool:
     """Let groups advance to what the peer has applied; all its frames before are committed. Whether any advanced.
@@ -27,7 +27,7 @@ def take_claims_untrusted(
     Not taken: of an epoch that was opened in the middle, of sites that are no members, of this very site, and of what
     the peer was asked to send once more and has not: something of it was dropped here before.
     """
-    whole = read_whole(tx, stream)
+    whole = read_completeness(tx, stream)
     groups, advanced = [], False
     for claim in claims:
         if not whole.shows(*claim[:3]):
@@ -37,7 +37,7 @@ def take_claims_untrusted(
         if group is not None and hlc > group.reached and not context.membership.is_void(claim.site, hlc):
             before = group.applied
             group.reach(hlc)
-            group.advance(held=watermarks.stands(tx, group))
+            group.advance(held=watermarks.is_stalled(tx, group))
             groups.append(group)
             advanced = advanced or group.applied > before
     if groups:

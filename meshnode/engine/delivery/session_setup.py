@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from meshnode.engine.core.backfill_requests import ask_everything, ask_site
+from meshnode.engine.core.backfill_requests import request_everything, request_site
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.incarnation import ask_if_resumed
+from meshnode.engine.delivery.incarnation import request_if_resumed
 from meshnode.engine.delivery.outbox import reopen, stream_of
 from meshnode.engine.delivery.relay_watermarks import own_newest
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
@@ -33,20 +33,22 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        context.forget_known(stream.key)
+        context.clear_peer_cache(stream.key)
         link = meta.read_counter(tx, _LINKS)
         meta.write(tx, _LINKS, link + 1)
         admitted = frontier.admit(tx, context.site, peer)
         if not admitted:
-            context.surface(tx, "frontier-full", peer, f"a mesh has at most {FRONTIER_SITES} nodes that ever linked")
+            context.record_notice(
+                tx, "frontier-full", peer, f"a mesh has at most {FRONTIER_SITES} nodes that ever linked"
+            )
         fault: CorruptStateError | None = None
         state: LinkState | None = None
         try:
-            ask_if_resumed(context, tx, stream.no, met=inbound.is_met(tx, stream))
+            request_if_resumed(context, tx, stream.no, met=inbound.has_stream(tx, stream))
             state = _read(context, tx, stream, link)
         except CorruptStateError as error:
             fault = error
-            context.surface(tx, "unreadable-state", peer, str(error))
+            context.record_notice(tx, "unreadable-state", peer, str(error))
     if not admitted:
         raise ProtocolError("the causal frontier is full", CloseCode.LIMIT)
     if fault is not None:
@@ -55,10 +57,10 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
     return state
 
 
-def keep_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
+def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
     """Keep what a hello said that the session accepted; before anything is staged on its link."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
-    peers.heard(tx, row, Scope(tuple(hello.scope)))
+    peers.save_hello(tx, row, Scope(tuple(hello.scope)))
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # one of the two was set right
     if context.membership.void_ids and FEATURE_VOID in hello.features:
@@ -68,7 +70,7 @@ def keep_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     try:
         Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # what cannot be read of the ledger's evidence ends no link
-        context.surface(tx, "unreadable-state", hello.site, str(error))
+        context.record_notice(tx, "unreadable-state", hello.site, str(error))
 
 
 def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[bytes, ...]:
@@ -77,18 +79,20 @@ def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[byte
         return inbound.requests(tx, stream_of(context, tx, peer, path))
 
 
-def ask_own_history(context: Context, peer: bytes, path: str, *, everything: bool = False) -> tuple[bytes, ...]:
+def request_own_history(context: Context, peer: bytes, path: str, *, everything: bool = False) -> tuple[bytes, ...]:
     """This node was restored from an old copy: ask the peer for our own events; returns all that is asked of it.
 
     For `everything` where the peer does not offer what our lost stream told it that we had (profile §14).
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        ask_site(context, tx, stream.no, context.site)
+        request_site(context, tx, stream.no, context.site)
         if everything:
-            ask_everything(context, tx, stream.no)
-        bundles.may_be_out(tx, context.next_position - 1)
-        context.surface(tx, "rolled-back", peer, "it knows later events of this device than are here: asked for them")
+            request_everything(context, tx, stream.no)
+        bundles.mark_exported(tx, context.next_position - 1)
+        context.record_notice(
+            tx, "rolled-back", peer, "it knows later events of this device than are here: asked for them"
+        )
         return inbound.requests(tx, stream)
 
 

@@ -11,10 +11,10 @@ from dataclasses import replace
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import backfill
-from meshnode.engine.delivery.batch_cache import Content, plain
-from meshnode.engine.delivery.live_events import Ahead, waiting
-from meshnode.engine.delivery.offer_planner import Offering
-from meshnode.engine.delivery.peer_filter import Filter, TableFilter
+from meshnode.engine.delivery.batch_cache import BatchContent, uncached_batch
+from meshnode.engine.delivery.live_events import LiveCursor, pending_live_positions
+from meshnode.engine.delivery.offer_planner import OfferPlanner
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.store.delivery import frontier, offers, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Items, Outbound, StagedRow, Stream
@@ -35,7 +35,7 @@ from meshnode.wire.offer_encoding import pack
 from meshnode.wire.stream_state import StagedFrame
 
 
-class Staging:
+class FrameStager:
     """Lives within one transaction. `last` is the frame that the next one follows."""
 
     def __init__(
@@ -44,7 +44,7 @@ class Staging:
         tx: Tx,
         stream: Stream,
         outbound: Outbound,
-        offered: Filter,
+        offered: PeerFilter,
         *,
         batch: int = BATCH_EVENTS,
         linked: frozenset[bytes] | None = None,
@@ -76,7 +76,7 @@ class Staging:
         )
         self._linked = linked
         self._offer_to = offer_to
-        self._offering: Offering | None = None
+        self._offering: OfferPlanner | None = None
         self._slots: dict[bytes, int] | None = None
 
     def follow(self, staged: Sequence[StagedRow]) -> None:
@@ -88,7 +88,7 @@ class Staging:
             self._in_flight = True
             self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
 
-    def fill(self, room: int, ahead: Ahead) -> bool:
+    def fill(self, room: int, ahead: LiveCursor) -> bool:
         """Stage up to `room` frames, and besides what goes ahead; whether there is more of the former.
 
         Without frames it moves `cursor` past what is filtered.
@@ -123,16 +123,18 @@ class Staging:
         after = offers.records_after(self._tx, self.record_cursor)
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
-    def _go_ahead(self, ahead: Ahead) -> None:
+    def _go_ahead(self, ahead: LiveCursor) -> None:
         """Stage own new events, unless the cursor will come by them soon enough."""
         end = self._context.next_position - 1
-        positions = waiting(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
+        positions = (
+            pending_live_positions(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
+        )
         if positions and not self._is_behind(end):
             return
         for _ in range(ahead.room):
             offer, done = offers.events_at(self._tx, positions, self._allowed, LIVE_EVENTS)
             if offer.positions:
-                self._stage_events(outbound_stream.LIVE, plain(offer))
+                self._stage_events(outbound_stream.LIVE, uncached_batch(offer))
             ahead.after, positions = (done or [ahead.after])[-1], positions[len(done) :]
         if not positions:
             ahead.after = end
@@ -179,7 +181,7 @@ class Staging:
         return self._context.next_position - 1 if self._offering is not None and self._offering.looked else 0
 
     @property
-    def tells(self) -> bool:
+    def may_report(self) -> bool:
         """Whether watermarks may be told: what the peer still wants of an offer comes before them (profile §14)."""
         return self.caught_up and not self._offer_in_flight
 
@@ -199,7 +201,7 @@ class Staging:
         offer, done = offers.records_at(self._tx, due, self._unsendable)
         resend_queue.remove(self._tx, self._stream, resend_queue.RECORD, done)
         if offer.positions:
-            self._stage_records(outbound_stream.RECORDS_AGAIN, offer)
+            self._stage_records(outbound_stream.RECORDS_RESENT, offer)
         return True
 
     def _events_again(self) -> bool:
@@ -209,7 +211,7 @@ class Staging:
         offer, done = offers.events_at(self._tx, due, self._allowed, self._batch)
         resend_queue.remove(self._tx, self._stream, resend_queue.EVENT, done)
         if offer.positions:
-            self._stage_events(outbound_stream.EVENTS_AGAIN, plain(offer))
+            self._stage_events(outbound_stream.EVENTS_RESENT, uncached_batch(offer))
         return True
 
     def _backfill(self) -> bool:
@@ -249,12 +251,12 @@ class Staging:
         self._waits = not positions and offering.more
         return not self._waits
 
-    def _look(self, offering: Offering) -> None:
+    def _look(self, offering: OfferPlanner) -> None:
         self._looks = not offering.look()
         self.offer_cursor = offering.cursor
 
-    def _begin_offering(self, cursor: int) -> Offering:
-        self._offering = Offering(
+    def _begin_offering(self, cursor: int) -> OfferPlanner:
+        self._offering = OfferPlanner(
             self._context,
             self._tx,
             self._stream,
@@ -280,7 +282,7 @@ class Staging:
         frame = Records(epoch=self._epoch, no=self._no + 1, records=offer.data)
         self._add(Items(kind, tuple(offer.positions)), encode_frame(frame))
 
-    def _stage_events(self, kind: int, content: Content) -> None:
+    def _stage_events(self, kind: int, content: BatchContent) -> None:
         offer = content.offer
         if self._slots is None:
             self._slots = frontier.read(self._tx)
@@ -294,7 +296,7 @@ class Staging:
             frame = encode_frame(self._batch_of(clock, content))
         self._add(Items(kind, tuple(offer.positions)), frame)
 
-    def _batch_of(self, clock: dict[bytes, int], content: Content) -> Batch | DeflatedBatch:
+    def _batch_of(self, clock: dict[bytes, int], content: BatchContent) -> Batch | DeflatedBatch:
         deflated = content.deflated() if FEATURE_DEFLATE in self._features else None
         if deflated is None:
             return Batch(epoch=self._epoch, no=self._no + 1, clock=clock, events=content.offer.data)

@@ -10,11 +10,11 @@ from collections.abc import Callable, Collection, Sequence
 from dataclasses import dataclass, field
 from typing import TypeVar
 
-from meshnode.engine.delivery.peer_filter import Filter, TableFilter
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.errors import CorruptStateError
 from meshnode.limits import BATCH_EVENTS
 from meshnode.store.delivery import backfills, inbound, offers, outbound_stream, resend_queue
-from meshnode.store.delivery.backfills import Wanted
+from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.backlog import events_open, oldest_after, own_number, records_after
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.sqlite import meta
@@ -49,14 +49,14 @@ class SyncState:
     oldest_ms: int | None = None  # HLC of the first event that the peer should get and has not acknowledged
     reoffers: int = 0
     rejected: int = 0  # of them, those that wait for the next cycle
-    backfills: Sequence[Wanted] = ()
+    backfills: Sequence[BackfillSelector] = ()
     asked: Sequence[Request] = ()  # of ours, not answered
     unanswered: Sequence[bytes] = ()  # ids of the peer's
     faults: list[str] = field(default_factory=list)
 
 
 def sync_state(
-    tx: Tx, peer: bytes, path: str, offered: Filter, now_ms: int, linked: Collection[bytes] = ()
+    tx: Tx, peer: bytes, path: str, offered: PeerFilter, now_ms: int, linked: Collection[bytes] = ()
 ) -> SyncState:
     """Everything that can be read of the two streams.
 
@@ -82,7 +82,7 @@ def sync_state(
     return state
 
 
-def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: Filter, now_ms: int) -> int | None:
+def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: PeerFilter, now_ms: int) -> int | None:
     """The HLC in milliseconds of the first event that the peer should get and has not acknowledged.
 
     None where there is none, or where what is stored of its stream cannot be read.

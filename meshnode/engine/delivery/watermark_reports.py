@@ -11,16 +11,18 @@ from collections.abc import Mapping
 from meshnode.engine.core.context import Context
 from meshnode.limits import UNKNOWN_GROUPS_PER_SITE
 from meshnode.store.delivery import peer_watermarks
-from meshnode.store.delivery.peer_watermarks import ToldRow
+from meshnode.store.delivery.peer_watermarks import PeerWatermarkRow
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
-def keep_told_untrusted(context: Context, tx: Tx, peer: bytes, told: Mapping[GroupName, Told], *, anew: bool) -> None:
+def save_peer_watermarks_untrusted(
+    context: Context, tx: Tx, peer: bytes, told: Mapping[GroupName, PeerWatermark], *, anew: bool
+) -> None:
     """Keep what rose; with `anew` nothing that the peer told on an earlier link counts any more."""
     peer_no = context.sites.number(tx, peer)
     if anew:
-        peer_watermarks.forget(tx, peer_no)
+        peer_watermarks.clear(tx, peer_no)
     unknown: dict[int, int] = {}  # groups of unknown tables so far, by author
     kept = []
     for (site, schema, table), word in told.items():
@@ -35,5 +37,5 @@ def keep_told_untrusted(context: Context, tx: Tx, peer: bytes, told: Mapping[Gro
             if count >= UNKNOWN_GROUPS_PER_SITE:
                 continue
             unknown[site_no] = count + 1
-        kept.append(ToldRow(site_no, schema, table, word))
-    peer_watermarks.keep(tx, peer_no, kept)
+        kept.append(PeerWatermarkRow(site_no, schema, table, word))
+    peer_watermarks.save(tx, peer_no, kept)

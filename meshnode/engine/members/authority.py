@@ -10,10 +10,17 @@ from meshnode.engine.members.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR
 from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
-from meshnode.model.authorization import COMPANY_ENDS, RETIRED_HERE, Issued, named, objection, who_could
+from meshnode.model.authorization import (
+    CASCADE_HINT,
+    RETIRED_HERE,
+    RecordBody,
+    cannot_issue_reason,
+    eligible_signers,
+    site_label,
+)
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.member import Member
-from meshnode.model.membership import walk
+from meshnode.model.membership import evaluate_membership
 from meshnode.model.record import (
     AUTHORITY,
     Retirement,
@@ -30,10 +37,10 @@ from meshnode.store.sqlite.database import Tx
 if TYPE_CHECKING:  # of no use to who only reads
     from meshnode.engine.core.context import Context
 
-NAMED_AT_MOST: Final = 5  # authorities that one message names
+MAX_NAMED: Final = 5  # authorities that one message names
 
 
-def found_mesh(context: Context, tx: Tx, recovery: SiteKey, name: str) -> None:
+def issue_initial_records(context: Context, tx: Tx, recovery: SiteKey, name: str) -> None:
     """The recovery key admits this device as the first one and makes it an authority; then it is not needed here."""
     device = own_key(context)
     issue_vouch(context, tx, device.public_key, name, signer=recovery)
@@ -78,11 +85,13 @@ def issue_retirement(
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
     """Members that are none any more once this record counts, as far as they are not retired (profile §9)."""
-    after = walk([*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder)
+    after = evaluate_membership(
+        [*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder
+    )
     return [each for each in context.membership.members() if each.cutoff is None and each.site not in after.by_site]
 
 
-def refuse_leaving(context: Context) -> None:
+def check_can_leave(context: Context) -> None:
     """Raise MembershipError where this device may not retire itself: it is retired, or a senior has to do it."""
     with context.transaction():
         site = own_key(context).site
@@ -121,7 +130,7 @@ def _issue(
     tx: Tx,
     signer: SiteKey | None,
     subject: bytes,
-    body_at: Callable[[Hlc], Issued],
+    body_at: Callable[[Hlc], RecordBody],
     *,
     alone: bool = False,
 ) -> bytes:
@@ -131,19 +140,21 @@ def _issue(
         raise MembershipError(f"nothing was signed, since nobody would hear of it: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
     _refuse(context, key.site, body)
-    if body.issued > future_limit(context.env.wall_ms()) and notices.stands(tx, CLOCK_AHEAD):
+    if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
     data = seal_record(key, context.mesh_id, body)
     if alone:
         _refuse_company(context, tx, data)
     add_records(context, tx, [data], peer=None)
     if blake3_256(data) not in context.membership.counted:
-        raise MembershipError(f"nothing was kept: a record by {named(context.membership, key.site)} would not count")
+        raise MembershipError(
+            f"nothing was kept: a record by {site_label(context.membership, key.site)} would not count"
+        )
     return data
 
 
-def _refuse(context: Context, signer: bytes, body: Issued) -> None:
-    why = objection(context.membership, signer, body)
+def _refuse(context: Context, signer: bytes, body: RecordBody) -> None:
+    why = cannot_issue_reason(context.membership, signer, body)
     if why is not None:
         raise MembershipError(f"nothing was signed: {why}{_instead(context, body)}")
 
@@ -151,19 +162,19 @@ def _refuse(context: Context, signer: bytes, body: Issued) -> None:
 def _refuse_company(context: Context, tx: Tx, data: bytes) -> None:
     ended = ended_with(context, tx, data)
     if ended:
-        who = ", ".join(named(context.membership, each.site) for each in ended[:NAMED_AT_MOST])
-        more = f" and {len(ended) - NAMED_AT_MOST} others" if len(ended) > NAMED_AT_MOST else ""
+        who = ", ".join(site_label(context.membership, each.site) for each in ended[:MAX_NAMED])
+        more = f" and {len(ended) - MAX_NAMED} others" if len(ended) > MAX_NAMED else ""
         raise MembershipError(
             f"nothing was signed: with it {who}{more} would be out too, having been let in by it alone and after that "
             "time, and what they wrote would be removed on every device. `meshnode vouch SITE`, by another authority "
-            f"or with --recovery FILE, keeps one in; {COMPANY_ENDS}"
+            f"or with --recovery FILE, keeps one in; {CASCADE_HINT}"
         )
 
 
-def _instead(context: Context, body: Issued) -> str:
+def _instead(context: Context, body: RecordBody) -> str:
     """Who could sign it; the last word of an error."""
     membership = context.membership
-    able = [named(membership, each.site) for each in who_could(membership, body)][:NAMED_AT_MOST]
-    if objection(membership, membership.founder, body) is None:
+    able = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
+    if cannot_issue_reason(membership, membership.founder, body) is None:
         able.append("the recovery key (--recovery FILE)")
     return f"; it can be done by {', '.join(able)}" if able else ""

@@ -6,9 +6,9 @@ from collections.abc import Iterator
 from functools import cached_property
 from typing import Final
 
-from meshnode.engine.delivery.peer_filter import Filter, TableFilter
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import stored_records
-from meshnode.model.authorization import named
+from meshnode.model.authorization import site_label
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.membership import Membership
 from meshnode.model.record import Record, Void
@@ -55,7 +55,7 @@ class FutureData:
         """Return the names of the other signers of future data, which only they can reissue."""
         sites = {record.signer for record in self.records if record.record_id in self._membership.counted}
         sites.update(site for site in self._membership.by_site if any(self.events(site)))
-        return [named(self._membership, site) for site in sorted(sites - {self.site})]
+        return [site_label(self._membership, site) for site in sorted(sites - {self.site})]
 
     def obstacle(self, peer: bytes, peer_holds: Hlc) -> str:
         """Return why recovery needs the user's decision, or "" if it does not.
@@ -66,7 +66,7 @@ class FutureData:
         if peer_holds > self.limit and not self._membership.is_void(self.site, peer_holds):
             holders.append(peer)
         if holders:
-            return f"{named(self._membership, holders[0])} has accepted this device's future-dated changes"
+            return f"{site_label(self._membership, holders[0])} has accepted this device's future-dated changes"
         if others := self.other_authors():
             return f"{others[0]} also signed future-dated changes"
         for entry in TableNumbers().registered(self._tx):
@@ -84,13 +84,13 @@ class FutureData:
         in_flight = {(resend_queue.kind_of(row.items), position) for row in staged for position in row.items.positions}
 
         def settled(kind: int, position: int, cursor: int) -> bool:
-            resent = (kind, position) in in_flight or resend_queue.holds(tx, stream, position, kind)
+            resent = (kind, position) in in_flight or resend_queue.contains(tx, stream, position, kind)
             return position <= cursor and not resent
 
         own_records = record_rows.positions(tx, (each.record_id for each in self.records if each.signer == self.site))
         if any(settled(resend_queue.RECORD, position, outbound.record_cursor) for position in own_records):
             return True
-        is_sent = TableFilter.read(tx, Filter(peers.scope_of(tx, stream.peer)), self._now_ms)
+        is_sent = TableFilter.read(tx, PeerFilter(peers.scope_of(tx, stream.peer)), self._now_ms)
         # A peer accepts the earliest event first.
         first = next((each for each in self.events(self.site) if is_sent(each.table_no, each.hlc.physical)), None)
         return first is not None and settled(resend_queue.EVENT, first.position, outbound.cursor)

@@ -15,8 +15,8 @@ from meshnode.codec.cose import Envelope, check_signature
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError, EnvelopeError, MalformedError
 from meshnode.model.hlc import beyond_skew
-from meshnode.model.introduction import introduction, proof_of_end, walk_untrusted
-from meshnode.model.membership import Membership, walk
+from meshnode.model.introduction import evaluate_records_untrusted, introduction, retirement_proof
+from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import Record, Retirement, Void, parse_record_untrusted, split_record_untrusted
 from meshnode.store.log import records as rows
 from meshnode.store.sqlite.database import Tx
@@ -37,7 +37,7 @@ class RecordsOutcome:
 
 def load_membership(tx: Tx, founder_key: bytes) -> Membership:
     """The walk over everything that is stored and verified."""
-    return walk(stored_records(tx), founder_key)
+    return evaluate_membership(stored_records(tx), founder_key)
 
 
 def all_records(tx: Tx) -> list[bytes]:
@@ -45,7 +45,7 @@ def all_records(tx: Tx) -> list[bytes]:
     return rows.counting_first(tx)
 
 
-def introduction_of(context: Context, tx: Tx, site: bytes) -> list[bytes]:
+def load_introduction(context: Context, tx: Tx, site: bytes) -> list[bytes]:
     """The records that make `site` a member, for somebody who never heard of it (profile §7)."""
     stored = {record.record_id: record for record in stored_records(tx)}
     return [record.data for record in introduction(context.membership, stored, site)]
@@ -56,23 +56,23 @@ def accept_introduction_untrusted(
 ) -> bool:
     """Whether these records, with those stored, make an authenticated stranger a peer; kept only if they do."""
     stored = [each.data for each in rows.verified(tx)]
-    seen = walk_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
+    seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
     if seen.is_peer(site, public_key):
         add_records(context, tx, records, peer=site)
     return context.membership.is_peer(site, public_key)
 
 
-def proof_of_end_of(context: Context, tx: Tx, site: bytes) -> list[bytes]:
+def load_retirement_proof(context: Context, tx: Tx, site: bytes) -> list[bytes]:
     """The records by which a retired site can see that it is (profile §13)."""
     stored = {record.record_id: record for record in stored_records(tx)}
-    return [record.data for record in proof_of_end(context.membership, stored, site)]
+    return [record.data for record in retirement_proof(context.membership, stored, site)]
 
 
-def accept_own_end_untrusted(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes) -> bool:
+def accept_own_retirement_untrusted(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes) -> bool:
     """Whether these records, with those stored, retire this very device; kept only if they do."""
     if context.membership.retired(context.site) is None:
         stored = [each.data for each in rows.verified(tx)]
-        seen = walk_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
+        seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
         if seen.retired(context.site) is None:
             return False
         add_records(context, tx, records, peer=peer)
@@ -165,9 +165,9 @@ class _Batch:
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
             self._context.set_membership(self._membership)
         if changed:
-            from meshnode.engine.members.transitions import take_effect  # of no use to who only reads
+            from meshnode.engine.members.transitions import apply_membership_change  # of no use to who only reads
 
-            take_effect(self._context, self._tx, self._before, self._membership)
+            apply_membership_change(self._context, self._tx, self._before, self._membership)
         return RecordsOutcome(len(self._new), self._dropped, tuple(sorted(self._rejected)), changed)
 
     def _may_count(self, candidate: _Candidate) -> bool:
@@ -186,7 +186,7 @@ class _Batch:
         waiting.update(each.record.signer for each in self._new.values() if not each.verified)
         while True:
             fresh = [each.record for each in self._new.values() if each.verified]
-            self._membership = walk([*stored, *fresh], self._context.founder)
+            self._membership = evaluate_membership([*stored, *fresh], self._context.founder)
             appeared = [site for site in waiting if self._membership.key_of(site) is not None]
             if not appeared:
                 return
@@ -216,7 +216,7 @@ class _Batch:
         try:
             check_signature(envelope, self._context.mesh_id, public_key)
         except EnvelopeError as error:
-            self._surface(error.reason, str(error))
+            self._record_notice(error.reason, str(error))
             return False
         return True
 
@@ -257,12 +257,12 @@ class _Batch:
 
     def _drop(self, error: EnvelopeError) -> None:
         self._dropped += 1
-        self._surface(error.reason, str(error))
+        self._record_notice(error.reason, str(error))
 
     def _reject(self, index: int, reason: str, site: bytes | None) -> None:
         self._rejected.append(index)
-        self._surface(reason, f"record {index} of a batch was rejected ({reason})", site)
+        self._record_notice(reason, f"record {index} of a batch was rejected ({reason})", site)
 
-    def _surface(self, kind: str, sample: str, site: bytes | None = None) -> None:
+    def _record_notice(self, kind: str, sample: str, site: bytes | None = None) -> None:
         """Put down to `site` only where a signature says so: other bytes name nobody but the peer that sent them."""
-        self._context.surface(self._tx, kind, site if site is not None else self._peer, sample)
+        self._context.record_notice(self._tx, kind, site if site is not None else self._peer, sample)

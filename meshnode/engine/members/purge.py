@@ -20,10 +20,10 @@ from typing import Final
 from meshnode.engine.apply.rebuild import Rebuild, abandon
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
-from meshnode.features.conflicts.confirmation import withdraw_taken_back
+from meshnode.features.conflicts.confirmation import withdraw_purged
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.store.log import (
     clock_ranges,
@@ -42,7 +42,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 
 STEPS_AT_ONCE: Final = 12  # steps made in the transaction that decides; the rest has transactions of its own
-EVENTS_A_STEP: Final = BATCH_EVENTS  # events that one step takes out of the log
+EVENTS_PER_STEP: Final = BATCH_EVENTS  # events that one step takes out of the log
 TAKING_BACK: Final = "taking-back"  # a notice that stands while it lasts
 _WORK: Final = "take back"
 
@@ -56,9 +56,9 @@ def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
         if not step(context, tx):
             return
     for site in sites:
-        if not notices.stands(tx, TAKING_BACK, site):
+        if not notices.is_active(tx, TAKING_BACK, site):
             sample = "events that are no longer acceptable are being taken back: until then rows may still show them"
-            context.surface(tx, TAKING_BACK, site, sample)
+            context.record_notice(tx, TAKING_BACK, site, sample)
 
 
 def step(context: Context, tx: Tx) -> bool:
@@ -110,13 +110,13 @@ class _TakeBack:
                 continue  # nothing is stored about it
             for void in self._context.membership.voids.get(site, ()):
                 span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
-                if found := history_requests.events_within(tx, number, span, EVENTS_A_STEP, max_logical=void.logical):
+                if found := history_requests.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
                     _remove(tx, number, found)  # not counted: their author reissued them
                     self._context.forget_newest()
                     return True
             member = self._context.membership.by_site.get(site)
             for outside in history_requests.complement(member.spans() if member else []):
-                found = history_requests.events_within(tx, number, outside, EVENTS_A_STEP)
+                found = history_requests.events_within(tx, number, outside, EVENTS_PER_STEP)
                 if found:
                     _remove(tx, number, found)
                     pending_purges.count(tx, site, len(found))
@@ -159,7 +159,7 @@ class _TakeBack:
         if hlc < evicted_below:
             return False  # stays as given
         number = self._context.sites.find(tx, site)
-        return number is None or not event_log.holds(tx, number, hlc, rank[32:])
+        return number is None or not event_log.contains(tx, number, hlc, rank[32:])
 
     # --- the end
 
@@ -170,12 +170,12 @@ class _TakeBack:
             if number is not None:
                 self._release(tx, site, number)
                 if taken or site not in self._context.membership.voids:
-                    replay_bounds.note(tx, number, self._context.clock)  # they may come again, and were seen
+                    replay_bounds.record(tx, number, self._context.clock)  # they may come again, and were seen
             if taken:
-                sample = f"taken back, since no longer acceptable: {counted_text(taken, 'event')}"
-                self._context.surface(tx, "taken-back", site, sample)
+                sample = f"taken back, since no longer acceptable: {pluralize(taken, 'event')}"
+                self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
-        withdraw_taken_back(self._context, tx, list(pending_purges.pending(tx)))
+        withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
         pending_purges.finish(tx)
         refetch.after_purge(self._context, tx)
 
@@ -184,12 +184,12 @@ class _TakeBack:
         judge = self._context.membership.judge
         groups = watermarks.of_site(tx, site_no)
         for group in groups:
-            group.forgive(lambda hlc: judge(site, hlc) is not None)
+            group.clear_rejected(lambda hlc: judge(site, hlc) is not None)
         watermarks.save(tx, [each for each in groups if each.changed])
         watermarks.advance_site(tx, site_no)
 
 
-def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.Found]) -> None:
+def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.FoundEvent]) -> None:
     held_sizes: defaultdict[int, list[int]] = defaultdict(list)
     for _, table_no, state, size in found:
         if state == event_log.HELD:
@@ -200,7 +200,7 @@ def _remove(tx: Tx, site_no: int, found: Sequence[history_requests.Found]) -> No
     for table_no, position in {each[1]: each[0] for each in reversed(found)}.items():  # the earliest of each table
         gaps.note_purged(tx, table_no, clock_ranges.time_at(tx, position))
     event_log.remove(tx, positions)
-    removed_ranges.record(tx, positions, removed_ranges.TAKEN_BACK)
+    removed_ranges.record(tx, positions, removed_ranges.PURGED)
 
 
 def _ranks(state: RowState) -> Iterable[Rank]:

@@ -11,9 +11,9 @@ from __future__ import annotations
 from typing import Final
 
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import offer_again
+from meshnode.engine.delivery.outbox import resend_table
 from meshnode.features.retention import eviction
-from meshnode.model.formatting import clock_text, counted_text
+from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.hlc import ZERO
 from meshnode.store.log import gaps
 from meshnode.store.sqlite.database import Tx
@@ -30,7 +30,7 @@ def after_purge(context: Context, tx: Tx) -> None:
         if entry.no is None or entry.no not in purged:
             continue
         if gaps.has_sent_covering(tx, entry.no):
-            offer_again(context, tx, entry.schema, entry.name)
+            resend_table(context, tx, entry.schema, entry.name)
         if cause := gaps.cause(tx, context.membership, context.site, purged[entry.no]):
             incomplete.append((entry, cause))
     _request(context, tx, incomplete)
@@ -56,11 +56,11 @@ def rehydrate_partial_tables(context: Context) -> bool:
 
 
 def _request(context: Context, tx: Tx, tables: list[tuple[TableEntry, str]]) -> None:
-    asked = eviction.ask_again(context, tx, *(entry for entry, _ in tables))
-    action = f"Requested the history from {counted_text(asked, 'peer')}" if asked else "There is no peer to ask"
+    asked = eviction.request_table_history(context, tx, *(entry for entry, _ in tables))
+    action = f"Requested the history from {pluralize(asked, 'peer')}" if asked else "There is no peer to ask"
     for entry, cause in tables:
         text = (
             f"revoked writes were reverted, and this device may lack the values they replaced ({cause}). "
             f"{action}; values that no member has kept stay missing"
         )
-        context.surface(tx, HISTORY_INCOMPLETE, None, text, table=entry.text)
+        context.record_notice(tx, HISTORY_INCOMPLETE, None, text, table=entry.text)

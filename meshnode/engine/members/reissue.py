@@ -10,7 +10,7 @@ from collections.abc import Iterator
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Verified
+from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import StoreError
 from meshnode.limits import BATCH_BYTES
 from meshnode.model.event import Event, author_event
@@ -24,10 +24,10 @@ from meshnode.store.sqlite.database import Tx
 
 def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:
     """Reissue the own events that are void now and were acceptable `before`. Call this before they are purged."""
-    batch: list[Verified] = []
+    batch: list[VerifiedEvent] = []
     size = 0
     for event in _reissued(context, tx, before):
-        batch.append(Verified(event, context.generation))
+        batch.append(VerifiedEvent(event, context.generation))
         size += len(event.data)
         if size >= BATCH_BYTES:
             _commit(context, tx, batch)
@@ -36,7 +36,7 @@ def reissue_voided(context: Context, tx: Tx, before: Membership) -> None:
         _commit(context, tx, batch)
 
 
-def _commit(context: Context, tx: Tx, batch: list[Verified]) -> None:
+def _commit(context: Context, tx: Tx, batch: list[VerifiedEvent]) -> None:
     for judgement in commit_events(context, tx, batch, author_stream=True, scope=Scope()):
         if judgement.verdict is Verdict.REJECTED:
             raise StoreError(f"a future-dated write could not be reissued ({judgement.text()}); nothing was changed")

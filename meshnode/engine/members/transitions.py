@@ -26,7 +26,7 @@ if TYPE_CHECKING:  # of no use to who only reads
 OWN_RETIREMENT: Final = "own-retirement"  # a notice
 
 
-def take_effect(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
+def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
     """Rewrite the keyring, ask for what was dropped until now, take back what should not have been applied."""
     _write_keyring(tx, after)
     _request_history(context, tx, _gained(before, after))
@@ -38,7 +38,7 @@ def take_effect(context: Context, tx: Tx, before: Membership, after: Membership)
     if lost:
         purge.begin(context, tx, lost)
     if after.retired(context.site) is not None and before.retired(context.site) is None:
-        context.surface(tx, OWN_RETIREMENT, context.site, RETIRED_HERE)
+        context.record_notice(tx, OWN_RETIREMENT, context.site, RETIRED_HERE)
 
 
 def _gained(old: Membership, new: Membership) -> list[bytes]:

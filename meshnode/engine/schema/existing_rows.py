@@ -9,12 +9,12 @@ from typing import Any
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context
-from meshnode.engine.schema.registry import required
+from meshnode.engine.schema.registry import require_table
 from meshnode.limits import BATCH_EVENTS, PAYLOAD_COLUMNS
 from meshnode.store.log import held
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 
 
 def adopt_rows(context: Context, schema: str, name: str) -> int:
@@ -37,7 +37,7 @@ def _adopt_batch(
     """Adopt the next rows behind the key `after`; returns the last key looked at, None at the end."""
     if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
         return 0, None
-    entry, destination = required(context, tx, schema, name)
+    entry, destination = require_table(context, tx, schema, name)
     found = read_page(tx, destination, after, BATCH_EVENTS)
     keyed = [(key, row) for row in found if (key := _key(destination, row)) is not None]
     known = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key, _ in keyed])
@@ -54,7 +54,7 @@ def _adopt_batch(
     return len(changes), None if end else tuple(found[-1][: len(destination.key)])
 
 
-def read_page(tx: Tx, destination: Destination, after: Sequence[Any] | None, limit: int) -> list[Sequence[Any]]:
+def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None, limit: int) -> list[Sequence[Any]]:
     """The next rows behind the key `after`, the values of the key first."""
     key = [quote(column.name) for column in destination.key]
     names = ", ".join([*key, *map(quote, destination.columns)])
@@ -66,13 +66,13 @@ def read_page(tx: Tx, destination: Destination, after: Sequence[Any] | None, lim
     return list(tx.execute(sql, (*(after or ()), limit)).fetchall())
 
 
-def _key(destination: Destination, row: Sequence[Any]) -> Mapping[str, Any] | None:
+def _key(destination: ReplicatedTable, row: Sequence[Any]) -> Mapping[str, Any] | None:
     """The row key, None where it holds a value that no event's key has (profile §4)."""
     key = {column.name: value for column, value in zip(destination.key, row, strict=False)}
     return key if all(type(value) in (int, str, bytes) for value in key.values()) else None
 
 
-def _columns(destination: Destination, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
+def _columns(destination: ReplicatedTable, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
     """The values that an event can carry, in as many payloads as their number takes; null is simply not written."""
     values = row[len(destination.key) :]
     carried = {

@@ -9,19 +9,19 @@ from typing import Final
 
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.policy import NOBODY, set_class
+from meshnode.engine.delivery.policy import NO_PEERS, set_class
 from meshnode.engine.schema import schema_changes
 from meshnode.errors import NotFoundError, RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
-from meshnode.model.verdict import key_differs
+from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import inspect, table_exists
 
 _TYPE: Final = re.compile(r"[A-Za-z][A-Za-z0-9_ ]{0,63}(?:\([0-9]{1,9}(?:, ?[0-9]{1,9})?\))?\Z")
@@ -52,9 +52,9 @@ def register(
     tx: Tx,
     spec: TableSpec,
     *,
-    linked: Collection[bytes] = NOBODY,
-    adopt: Callable[[Destination], None] = lambda _destination: None,
-) -> Destination:
+    linked: Collection[bytes] = NO_PEERS,
+    adopt: Callable[[ReplicatedTable], None] = lambda _destination: None,
+) -> ReplicatedTable:
     """Make a table a destination and apply what was held for it; RegistrationError where it cannot be one.
 
     `linked` is for the case that its class becomes another (`engine.delivery.policy`). What `adopt` does comes before
@@ -72,12 +72,12 @@ def register(
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     if spec.table_class is not None:
         set_class(context, tx, entry, spec.table_class, linked=linked)
-    context.forget_destinations()
+    context.invalidate_tables()
     ready = context.destination(tx, entry)
     assert ready is not None
     if not was_registered:
-        schema_changes.come_back(context, tx, entry, ready)
-    schema_changes.settle(tx, ready)
+        schema_changes.reregister_table(context, tx, entry, ready)
+    schema_changes.record_new_table(tx, ready)
     adopt(ready)
     bring_up(context, tx, entry, ready)
     return ready
@@ -85,14 +85,14 @@ def register(
 
 def refresh(context: Context, tx: Tx) -> None:
     """Look at every destination again, at start and after the schema changed (profile §5)."""
-    schema_changes.look(context, tx)
+    schema_changes.detect_schema_changes(context, tx)
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
         if destination is not None:
             bring_up(context, tx, entry, destination)
 
 
-def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: Destination) -> None:
+def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """Judge what was held again, from `unresolved-key` on, and try withheld rows again (profile §5, §6)."""
     _release(context, tx, entry, destination)
     withheld = row_states.withheld(tx, destination.no)
@@ -102,7 +102,7 @@ def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: Destinati
         materializer.write(context.env.wall_ms())
 
 
-def required(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, Destination]:
+def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
     """The registered table of this name; NotFoundError says what to do."""
     entry = context.tables.entry(tx, schema, name)
     destination = context.destination(tx, entry)
@@ -112,7 +112,7 @@ def required(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEnt
     return entry, destination
 
 
-def _release(context: Context, tx: Tx, entry: TableEntry, destination: Destination) -> None:
+def _release(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     position, released = 0, False
     while batch := event_log.read_table_after(tx, destination.no, event_log.HELD, position, BATCH_EVENTS):
         position, released = batch[-1].position, True
@@ -126,8 +126,8 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Destinati
                 applied.append(at)
             else:
                 unresolved.append(at)
-                sample = f"the held event {event.event_id.hex()[:16]} names no row: {key_differs(entry.text)}"
-                context.surface(tx, "unresolved-key", event.site, sample, table=entry.text)
+                sample = f"the held event {event.event_id.hex()[:16]} names no row: {key_mismatch_message(entry.text)}"
+                context.record_notice(tx, "unresolved-key", event.site, sample, table=entry.text)
         event_log.set_states(tx, event_log.APPLIED, applied)
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)
         materializer.write(context.env.wall_ms())
@@ -167,7 +167,7 @@ def _create_sql(spec: TableSpec) -> str:
     return f"CREATE TABLE main.{quote(spec.text)} ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID"
 
 
-def _check_same(spec: TableSpec, destination: Destination) -> None:
+def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
     """Adding a table again changes nothing, so it must be the same table."""
     found = _shape((column.name, column.declared) for column in destination.key)
     others = _shape((column.name, column.declared) for column in destination.columns.values())

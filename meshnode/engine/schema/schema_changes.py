@@ -14,10 +14,10 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.engine.apply.materialize import Materializer
-from meshnode.engine.apply.rebuild import BYTES_A_STEP, POSITIONS_A_STEP, Rebuild, given, key_values
-from meshnode.engine.apply.rematerialize import Restated, Restater
+from meshnode.engine.apply.rebuild import BYTES_PER_STEP, POSITIONS_PER_STEP, Rebuild, frozen_state, key_values
+from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import offer_again
+from meshnode.engine.delivery.outbox import resend_table
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import clock_text, key_text
@@ -26,14 +26,14 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import catalog, row_states, shapes
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.shapes import Progress
 
 STEPS_AT_ONCE: Final = 8  # steps made in the transaction that notices a change; the rest has transactions of its own
 _WHOLE: Final = "whole table"
 
 
-def look(context: Context, tx: Tx) -> None:
+def detect_schema_changes(context: Context, tx: Tx) -> None:
     """Compare every destination with its stored shape, begin what follows, and finish it where that is short."""
     seen = catalog.read_seen(tx)
     now = seen if seen is not None and seen.version == catalog.version_now(tx) else catalog.read_now(tx)
@@ -55,7 +55,7 @@ def look(context: Context, tx: Tx) -> None:
             break
 
 
-def settle(tx: Tx, destination: Destination) -> None:
+def record_new_table(tx: Tx, destination: ReplicatedTable) -> None:
     """A table was made or registered in this transaction: its shape is known, and no other table changed."""
     stored, _ = shapes.read(tx, destination.no)
     if stored is None:
@@ -63,7 +63,7 @@ def settle(tx: Tx, destination: Destination) -> None:
         catalog.write_seen(tx, catalog.read_now(tx))
 
 
-def come_back(context: Context, tx: Tx, entry: TableEntry, destination: Destination) -> None:
+def reregister_table(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     """A table is registered that was not; where it was one before, nobody saw what was done to it in between."""
     if shapes.read(tx, destination.no)[0] is not None:
         _compare(context, tx, entry, destination, changed=True)
@@ -89,7 +89,7 @@ def step(context: Context, tx: Tx) -> bool:
     return False
 
 
-def _unfinished(context: Context, tx: Tx) -> list[tuple[TableEntry, Destination]]:
+def _unfinished(context: Context, tx: Tx) -> list[tuple[TableEntry, ReplicatedTable]]:
     numbers = shapes.unfinished(tx)
     if not numbers:
         return []
@@ -97,18 +97,18 @@ def _unfinished(context: Context, tx: Tx) -> list[tuple[TableEntry, Destination]
     return [(entry, destination) for entry, destination in found if destination is not None]
 
 
-def _is_emptied(tx: Tx, destination: Destination) -> bool:
+def _is_emptied(tx: Tx, destination: ReplicatedTable) -> bool:
     """Whether the application took out every row: that is no wish about each of them."""
     found = tx.execute(f"SELECT EXISTS (SELECT 1 FROM {destination.quoted} NOT INDEXED)").fetchone()  # noqa: S608
     return not found[0] and bool(row_states.keys_after(tx, destination.no, b"", 1))
 
 
-def _compare(context: Context, tx: Tx, entry: TableEntry, destination: Destination, *, changed: bool) -> None:
+def _compare(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, *, changed: bool) -> None:
     stored, progress = shapes.read(tx, destination.no)
     shape = shapes.shape_of(destination)
     if stored == shape and not changed:
         return
-    names = [] if stored is None else shapes.renewed(stored, shape)
+    names = [] if stored is None else shapes.changed_columns(stored, shape)
     shapes.forget_ignored(tx, destination.no, names)
     whole, refold = (progress.whole, progress.refold) if progress is not None else (False, False)
     if progress is not None and names is not None:  # what was under way goes on with the columns that are still there
@@ -118,7 +118,9 @@ def _compare(context: Context, tx: Tx, entry: TableEntry, destination: Destinati
     shapes.write_progress(tx, destination.no, Progress(names, b"", context.next_position, whole, refold))
 
 
-def _step_whole(context: Context, tx: Tx, entry: TableEntry, destination: Destination, progress: Progress) -> Progress:
+def _step_whole(
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, progress: Progress
+) -> Progress:
     """The rows up to `progress.after` are recomputed: after a restart it goes on behind them."""
     done = progress.after or b""
     rebuild = context.work.get(_WHOLE)
@@ -134,11 +136,11 @@ def _step_whole(context: Context, tx: Tx, entry: TableEntry, destination: Destin
 
 
 def _step_rows(
-    context: Context, tx: Tx, entry: TableEntry, destination: Destination, progress: Progress
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, progress: Progress
 ) -> Progress | None:
     assert progress.after is not None
     page = row_states.page(tx, destination.no, progress.after, BATCH_EVENTS)
-    restater = Restater(context, tx, entry, destination)
+    restater = Rematerializer(context, tx, entry, destination)
     restated, strange = [], []
     for key_bytes, state, reason in page:
         key = key_values(destination, key_bytes)
@@ -150,9 +152,9 @@ def _step_rows(
         partial = lost and after != state and entry.horizon > ZERO
         if partial:
             sample = f"row {key_text(key)} came back without what lies below the horizon {clock_text(entry.horizon)}"
-            context.surface(tx, "partial", None, sample, table=entry.text)
+            context.record_notice(tx, "partial", None, sample, table=entry.text)
         if reason is None or after != state:  # what is withheld was tried again when the change was noticed
-            restated.append(Restated(key_bytes, key, state, reason, after, partial=partial))
+            restated.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))
     restater.write(restated)
     row_states.remove(tx, destination.no, strange)  # of an earlier primary key: another destination (profile §5)
     if len(page) == BATCH_EVENTS:
@@ -165,7 +167,7 @@ def _step_rows(
 def _kept(
     context: Context,
     entry: TableEntry,
-    destination: Destination,
+    destination: ReplicatedTable,
     state: RowState,
     names: Sequence[str] | None,
     *,
@@ -174,7 +176,7 @@ def _kept(
     """The clocks that still hold: not those of columns that were dropped or are declared otherwise, which the log gives
     again, nor what the horizon cut from a row that is lost."""
     if names is None:  # another key: all of it is fed from the log again
-        return RowState() if lost else given(state, entry.horizon, context.membership)
+        return RowState() if lost else frozen_state(state, entry.horizon, context.membership)
     if not state.exists:
         return state
     columns = {
@@ -192,10 +194,10 @@ def _kept(
 
 
 def _step_log(
-    context: Context, tx: Tx, entry: TableEntry, destination: Destination, progress: Progress
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, progress: Progress
 ) -> Progress | None:
-    bottom = max(progress.top - POSITIONS_A_STEP, 0)
-    found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_A_STEP)
+    bottom = max(progress.top - POSITIONS_PER_STEP, 0)
+    found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
     names = None if progress.names is None or progress.refold else frozenset(progress.names)
     materializer = Materializer(context, tx, again=True)
     resolved = []
@@ -208,5 +210,5 @@ def _step_log(
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())
     if names is None and event_log.set_states(tx, event_log.APPLIED, resolved) > 0:
-        offer_again(context, tx, entry.schema, entry.name)  # the streams have passed what named no row
+        resend_table(context, tx, entry.schema, entry.name)  # the streams have passed what named no row
     return progress._replace(top=bottom) if bottom else None

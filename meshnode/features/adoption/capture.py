@@ -17,16 +17,16 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import UNSIGNED, LocalChange, author_seen
+from meshnode.engine.apply.local_writes import UNSIGNED, LocalChange, author_captured
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema.existing_rows import read_page
-from meshnode.features.adoption.unsigned_changes import Unsigned, key_of
+from meshnode.features.adoption.unsigned_changes import UnsignedChanges, key_of
 from meshnode.store.log import held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import capture_triggers, catalog, row_states
-from meshnode.store.tables.capture_triggers import BEGINNING, Captured
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.capture_triggers import BEGINNING, CapturedWrite
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import table_exists
 
 ROWS_A_STEP: Final = 128  # signed in one transaction, which keeps the application from writing for as long
@@ -34,7 +34,7 @@ UNWATCHED: Final = "unwatched"
 """The notice of a table whose triggers were gone."""
 
 
-def begin(context: Context, tx: Tx, destination: Destination) -> None:
+def begin(context: Context, tx: Tx, destination: ReplicatedTable) -> None:
     """Adopt a table: it is watched from this transaction on, and the rows that it has will be looked at."""
     if not capture_triggers.is_watched(tx, destination):
         capture_triggers.watch(tx, destination)
@@ -44,7 +44,7 @@ def begin(context: Context, tx: Tx, destination: Destination) -> None:
         _look_again(context, tx, destination.no)
 
 
-def watch_again(context: Context, tx: Tx) -> None:
+def restore_triggers(context: Context, tx: Tx) -> None:
     """Make triggers again that a schema change took along, and look at what was written meanwhile."""
     for entry in context.tables.registered(tx):
         if entry.no in context.adopted and not table_exists(tx, entry.text):
@@ -54,7 +54,7 @@ def watch_again(context: Context, tx: Tx) -> None:
             capture_triggers.watch(tx, destination)
             _look_again(context, tx, destination.no)
             sample = "its triggers were gone and are there again: its rows are compared with what was signed"
-            context.surface(tx, UNWATCHED, None, sample, table=entry.text)
+            context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
 
 
 def step(context: Context, tx: Tx) -> bool:
@@ -70,7 +70,7 @@ def _look_again(context: Context, tx: Tx, table_no: int, place: bytes | None = B
     tx.adopted = True
 
 
-def _usable(context: Context, tx: Tx) -> list[tuple[TableEntry, Destination]]:
+def _usable(context: Context, tx: Tx) -> list[tuple[TableEntry, ReplicatedTable]]:
     """The adopted tables that are there; what was captured of others waits for them."""
     found = [(entry, context.destination(tx, entry)) for entry in context.tables.registered(tx)]
     return [
@@ -101,10 +101,10 @@ def drain(context: Context, tx: Tx) -> int:
             notes = [each for each in found if each.table_no == table_no]
             changes.extend(_drained(context, tx, *usable[table_no], notes))
         changes.sort(key=lambda change: change[0])
-        author_seen(context, tx, [change for _, change in changes])
+        author_captured(context, tx, [change for _, change in changes])
     else:
         _leave(context, tx, {usable[each.table_no][0].text: each.table_no for each in found})
-    capture_triggers.signed(tx, [each.seq for each in found])
+    capture_triggers.mark_signed(tx, [each.seq for each in found])
     return len(found)
 
 
@@ -113,13 +113,13 @@ def _leave(context: Context, tx: Tx, tables: Mapping[str, int]) -> None:
     for text, table_no in tables.items():
         _look_again(context, tx, table_no)
         sample = "this device may not write to the mesh: what is written here stays here until it may"
-        context.surface(tx, UNSIGNED, None, sample, table=text)
+        context.record_notice(tx, UNSIGNED, None, sample, table=text)
 
 
 def _drained(
-    context: Context, tx: Tx, entry: TableEntry, destination: Destination, notes: Sequence[Captured]
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, notes: Sequence[CapturedWrite]
 ) -> Iterator[tuple[int, LocalChange]]:
-    unsigned = Unsigned(context, tx, entry, destination)
+    unsigned = UnsignedChanges(context, tx, entry, destination)
     keyed = [
         (key, cbor.encode(dict(key)), gone, written)
         for values, gone, written in _turns(notes, len(destination.key))
@@ -129,9 +129,9 @@ def _drained(
     for key, key_bytes, gone, written in keyed:
         state, reason = states.get(key_bytes, (None, None))
         if _is_forgotten(tx, entry, destination, key_bytes):
-            unsigned.surface_forgotten()  # which one is told nowhere
+            unsigned.report_forgotten_row()  # which one is told nowhere
             continue
-        if gone is not None and (written is not None or not unsigned.is_there(key)):
+        if gone is not None and (written is not None or not unsigned.row_exists(key)):
             if state is not None and state.exists:
                 yield gone, LocalChange(entry.schema, entry.name, key, None)
             state = reason = None
@@ -140,7 +140,7 @@ def _drained(
                 yield written, LocalChange(entry.schema, entry.name, key, columns)
 
 
-def _turns(notes: Iterable[Captured], width: int) -> list[tuple[tuple[Any, ...], int | None, int | None]]:
+def _turns(notes: Iterable[CapturedWrite], width: int) -> list[tuple[tuple[Any, ...], int | None, int | None]]:
     """Of each row the last time that it went, and the first time that it was written after that."""
     turns: dict[tuple[tuple[type, Any], ...], tuple[int | None, int | None]] = {}
     for note in notes:
@@ -156,7 +156,7 @@ def _turns(notes: Iterable[Captured], width: int) -> list[tuple[tuple[Any, ...],
 # --- before an event touches a row
 
 
-def settle(context: Context, tx: Tx, keys: Mapping[int, Collection[bytes]]) -> None:
+def sign_pending_rows(context: Context, tx: Tx, keys: Mapping[int, Collection[bytes]]) -> None:
     """Sign what is unsigned of these rows, by the numbers of their tables.
 
     Nothing has to be found in the notes for it, however many there are: of a watched table a row that says something
@@ -171,20 +171,20 @@ def settle(context: Context, tx: Tx, keys: Mapping[int, Collection[bytes]]) -> N
         if destination.no in keys and (pending or looking):
             rows_of = dict.fromkeys(keys[destination.no])
             changes.extend(_unsettled(context, tx, entry, destination, list(rows_of), watched=not looking))
-    author_seen(context, tx, changes)
+    author_captured(context, tx, changes)
 
 
 def _unsettled(
-    context: Context, tx: Tx, entry: TableEntry, destination: Destination, keys: Sequence[bytes], *, watched: bool
+    context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, keys: Sequence[bytes], *, watched: bool
 ) -> Iterator[LocalChange]:
-    unsigned = Unsigned(context, tx, entry, destination)
+    unsigned = UnsignedChanges(context, tx, entry, destination)
     states = row_states.load(tx, destination.no, keys)
     for key_bytes in keys:
         key = key_of(destination, key_bytes)
         state, reason = states.get(key_bytes, (None, None))
         if key is None or _is_forgotten(tx, entry, destination, key_bytes):
             continue
-        there = unsigned.is_there(key)
+        there = unsigned.row_exists(key)
         certain = watched and not unsigned.follows and reason is None
         if not certain and there == (reason is not None):  # what SQL shows may be nobody's doing: did somebody do it?
             last = capture_triggers.last_of(tx, destination.no, [key[column.name] for column in destination.key])
@@ -212,13 +212,13 @@ def look(context: Context, tx: Tx) -> bool:
     return False
 
 
-def _look_at(context: Context, tx: Tx, entry: TableEntry, destination: Destination, place: bytes) -> None:
-    after = None if place == BEGINNING else capture_triggers.unpack_place(place)
+def _look_at(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, place: bytes) -> None:
+    after = None if place == BEGINNING else capture_triggers.unpack_cursor(place)
     page = read_page(tx, destination, after, ROWS_A_STEP)
     width = len(destination.key)
-    unsigned = Unsigned(context, tx, entry, destination)
+    unsigned = UnsignedChanges(context, tx, entry, destination)
     if after is None and capture_triggers.has_keyless(tx, destination):
-        unsigned.surface_row({}, "a value of its key is null")
+        unsigned.report_unsignable_row({}, "a value of its key is null")
     keys = [key for row in page if (key := unsigned.key(row[:width])) is not None]
     states = row_states.load(tx, destination.no, [cbor.encode(dict(key)) for key in keys])
     changes = []
@@ -228,10 +228,10 @@ def _look_at(context: Context, tx: Tx, entry: TableEntry, destination: Destinati
         if reason is None and not _is_forgotten(tx, entry, destination, key_bytes):
             payloads = unsigned.payloads(key, state, sure=False) or ()
             changes += [LocalChange(entry.schema, entry.name, key, columns) for columns in payloads]
-    author_seen(context, tx, changes)
-    behind = capture_triggers.pack_place(page[-1][:width]) if len(page) == ROWS_A_STEP else None
+    author_captured(context, tx, changes)
+    behind = capture_triggers.pack_cursor(page[-1][:width]) if len(page) == ROWS_A_STEP else None
     _look_again(context, tx, destination.no, behind)
 
 
-def _is_forgotten(tx: Tx, entry: TableEntry, destination: Destination, key_bytes: bytes) -> bool:
+def _is_forgotten(tx: Tx, entry: TableEntry, destination: ReplicatedTable, key_bytes: bytes) -> bool:
     return entry.forgotten and held.is_forgotten(tx, destination.no, key_bytes)

@@ -13,8 +13,8 @@ from typing import Final
 
 from meshnode.api.views.common import parse_table
 from meshnode.errors import MeshError, RegistrationError, UsageError
-from meshnode.features.adoption.preflight import all_faults, ordinary
-from meshnode.limits import CAPTURE_AGAIN_S, CAPTURE_LOOK_S
+from meshnode.features.adoption.preflight import application_tables, find_all_problems
+from meshnode.limits import CAPTURE_POLL_S, CAPTURE_RETRY_S
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
@@ -24,10 +24,10 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
 
-_LOOKS_S: Final = (0.005, 0.01, 0.02, 0.04, 0.08, 0.16, CAPTURE_AGAIN_S)
+_LOOKS_S: Final = (0.005, 0.01, 0.02, 0.04, 0.08, 0.16, CAPTURE_RETRY_S)
 
 
-async def fit_tables(storage: Storage, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
+async def adoptable_tables(storage: Storage, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
     """The names of tables of the node's database that can be adopted, of all that are there where none is named.
 
     Raises RegistrationError with all that is wrong with any of them.
@@ -36,8 +36,8 @@ async def fit_tables(storage: Storage, tables: Sequence[str], *, own_numbers: bo
         raise UsageError("the tables of an encrypted database are written through the node alone")
 
     def read(tx: Tx) -> list[tuple[str, str]]:
-        named = [parse_table(table) for table in tables or ordinary(tx)]
-        found = all_faults(tx, named, own_numbers=own_numbers)
+        named = [parse_table(table) for table in tables or application_tables(tx)]
+        found = find_all_problems(tx, named, own_numbers=own_numbers)
         if found:
             raise RegistrationError("nothing was adopted; " + "; ".join(found))
         return named
@@ -59,7 +59,7 @@ async def sign_captured(storage: Storage, grew: Callable[[], None]) -> None:
             await _sign(storage, grew)
             if await watch.written(_LOOKS_S[looks]):
                 looks = 0
-                await asyncio.sleep(CAPTURE_LOOK_S / 4)  # one commit writes the WAL many times
+                await asyncio.sleep(CAPTURE_POLL_S / 4)  # one commit writes the WAL many times
             else:
                 looks = min(looks + 1, len(_LOOKS_S) - 1)
 

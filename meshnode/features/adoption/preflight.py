@@ -10,10 +10,10 @@ from collections.abc import Iterable
 from meshnode.errors import RegistrationError
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables.eligibility import faults
+from meshnode.store.tables.eligibility import find_problems
 
 
-def ordinary(tx: Tx) -> list[str]:
+def application_tables(tx: Tx) -> list[str]:
     """The tables of the application: no views or virtual tables, none of SQLite's or the node's.
 
     RegistrationError where no event can say the name of one.
@@ -28,7 +28,7 @@ def ordinary(tx: Tx) -> list[str]:
     return [name for name in names if not name.lower().startswith(("sqlite_", "meshnode_"))]
 
 
-def all_faults(tx: Tx, tables: Iterable[tuple[str, str]], *, own_numbers: bool) -> list[str]:
+def find_all_problems(tx: Tx, tables: Iterable[tuple[str, str]], *, own_numbers: bool) -> list[str]:
     """Return every reason why one of these tables cannot be replicated."""
     entries = (TableEntry(schema, name, None) for schema, name in tables)
-    return [fault for entry in entries for fault in faults(tx, entry, own_numbers=own_numbers)]
+    return [fault for entry in entries for fault in find_problems(tx, entry, own_numbers=own_numbers)]

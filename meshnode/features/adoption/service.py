@@ -22,11 +22,11 @@ from meshnode.api.views.common import parse_class, parse_table, table_text
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
 from meshnode.features.adoption import table_transfer
-from meshnode.features.adoption.preflight import all_faults, ordinary
+from meshnode.features.adoption.preflight import application_tables, find_all_problems
 from meshnode.home.database_file import DatabaseFile, create_private, database_of, is_encrypted
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
-from meshnode.home.move_marker import refuse_moved
+from meshnode.home.move_marker import check_not_moved
 from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import environment
 from meshnode.store.sqlite import meta, migrations
@@ -111,7 +111,7 @@ def _refuse_strange(home: Home, path: Path) -> None:
             "a node whose own database is encrypted cannot adopt tables: whoever writes them by plain SQL has no key; "
             "register them with `meshnode table add` and write through the node"
         )
-    refuse_moved(home)
+    check_not_moved(home)
 
 
 def _is_same(path: Path, other: Path) -> bool:
@@ -124,8 +124,8 @@ def _is_same(path: Path, other: Path) -> bool:
 def _fit_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
     """The names of those to adopt; UnfitError with all that is wrong with any of them."""
     with closing(DatabaseFile(path).reader()) as reader, reader.snapshot() as tx:
-        named = [parse_table(table) for table in tables] or [parse_table(name) for name in ordinary(tx)]
-        problems = all_faults(tx, named, own_numbers=own_numbers)
+        named = [parse_table(table) for table in tables] or [parse_table(name) for name in application_tables(tx)]
+        problems = find_all_problems(tx, named, own_numbers=own_numbers)
     if problems:
         raise UnfitError(path, problems)
     if not named:
@@ -156,7 +156,7 @@ def _move_in(home: Home, path: Path) -> None:
     journal = _journal_of(path)
     with closing(DatabaseFile(path).writer()) as database, database.beside(old), database.transaction() as tx:
         _clear(tx, path, site)
-        table_transfer.bring(tx, tables)
+        table_transfer.copy_tables(tx, tables)
         meta.write(tx, table_transfer.JOURNAL, journal)
     home.change_setting("database", str(path))  # from here on the file that it had is a leftover
 
@@ -170,7 +170,7 @@ def _clear(tx: Tx, path: Path, site: bytes) -> None:
             )
         return
     _refuse_copy(tx, path)
-    found = table_transfer.site_in(tx)
+    found = table_transfer.read_site(tx)
     if found not in (None, site):
         raise StoreError(f"the database {path} belongs to another node: release it there first")
     table_transfer.clear(tx)
@@ -215,7 +215,7 @@ def _release(home: Home, path: Path | None) -> ReleasedView:
         site, tables = _move_out(home, path)
     else:
         with closing(database_of(home).reader()) as reader, reader.snapshot() as tx:
-            site = table_transfer.site_in(tx) or b""
+            site = table_transfer.read_site(tx) or b""
     with closing(DatabaseFile(path).writer()) as database:
         _take_out(database, site)
     return ReleasedView(database=str(path), tables=tables)
@@ -232,7 +232,7 @@ def _move_out(home: Home, path: Path) -> tuple[bytes, list[str]]:
     _unlink(own)
     create_private(own)
     with closing(DatabaseFile(own).writer()) as database, database.beside(path), database.transaction() as tx:
-        table_transfer.bring(tx, ())
+        table_transfer.copy_tables(tx, ())
         table_transfer.unregister(tx, tables)
     home.change_setting("database", "")
     return site, tables
@@ -242,10 +242,10 @@ def _take_out(database: Database, site: bytes) -> None:
     database.overwrite_deleted()
     with database.transaction() as tx:
         _refuse_copy(tx, database.path)
-        if table_transfer.site_in(tx) not in (None, site):
+        if table_transfer.read_site(tx) not in (None, site):
             raise StoreError(f"the database {database.path} belongs to another node: release it there")
-        journal = meta.read(tx, table_transfer.JOURNAL) if table_transfer.site_in(tx) is not None else None
-        table_transfer.take_out(tx)
+        journal = meta.read(tx, table_transfer.JOURNAL) if table_transfer.read_site(tx) is not None else None
+        table_transfer.drop_node_tables(tx)
     with suppress(StoreError):  # another program reads on: what was deleted is in the WAL until its next checkpoint
         database.empty_wal(0)
     if journal is not None:

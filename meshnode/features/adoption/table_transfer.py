@@ -22,7 +22,7 @@ JOURNAL: Final = "adopted_journal"
 """In `meshnode_meta`: how the application's file kept its journal before."""
 
 
-def site_in(tx: Tx) -> bytes | None:
+def read_site(tx: Tx) -> bytes | None:
     """The site whose tables the file holds."""
     if not migrations.is_present(tx):
         return None
@@ -30,7 +30,7 @@ def site_in(tx: Tx) -> bytes | None:
     return site if isinstance(site, bytes) else None
 
 
-def bring(tx: Tx, tables: Collection[str]) -> None:
+def copy_tables(tx: Tx, tables: Collection[str]) -> None:
     """Copy the node's tables, and these that the mesh has, from `source`; StoreError where one is there already."""
     for name in tables:
         if tx.execute("SELECT 1 FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (name,)).fetchone():
@@ -64,10 +64,10 @@ def clear(tx: Tx) -> None:
     if migrations.is_present(tx):
         for name in json.loads(meta.read(tx, _BROUGHT) or "[]"):
             tx.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
-    take_out(tx)
+    drop_node_tables(tx)
 
 
-def take_out(tx: Tx) -> None:
+def drop_node_tables(tx: Tx) -> None:
     """Drop the node's tables and the triggers that capture; everything else stays."""
     for (name,) in tx.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
         if is_trigger(name):

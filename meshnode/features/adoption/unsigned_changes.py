@@ -11,17 +11,17 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.codec import cbor
-from meshnode.engine.apply.rematerialize import Restater
+from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.limits import EVENT_BYTES, KIB, PAYLOAD_COLUMNS
 from meshnode.merge.rows import RowState
 from meshnode.model.event import KeyValue, Scalar
-from meshnode.store.log.value_lookup import recall
+from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 from meshnode.store.tables.affinity import Affinity, reads_as_number
-from meshnode.store.tables.definition import Column, Destination
+from meshnode.store.tables.definition import Column, ReplicatedTable
 
 _FRAME_BYTES: Final = 4 * KIB  # of an event besides its key and its values, with names of columns
 VALUES_BYTES: Final = EVENT_BYTES - _FRAME_BYTES
@@ -31,15 +31,15 @@ KIND: Final = "unsyncable"
 Payload = dict[str, Scalar]
 
 
-class Unsigned:
+class UnsignedChanges:
     """Looks at rows of one adopted table."""
 
-    def __init__(self, context: Context, tx: Tx, entry: TableEntry, destination: Destination) -> None:
+    def __init__(self, context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
         self._context = context
         self._tx = tx
         self._entry = entry
         self._table = destination
-        self._restater = Restater(context, tx, entry, destination)
+        self._restater = Rematerializer(context, tx, entry, destination)
         self._new = _new_columns(tx, destination)
         self.follows = self._new != frozenset() or shapes.read(tx, destination.no)[1] is not None
         """Whether its rows are to be brought up to a changed schema: what they show may be nobody's wish."""
@@ -51,18 +51,18 @@ class Unsigned:
         if plain and sum(map(_size, key.values())) <= VALUES_BYTES // 2 and self._table.resolves(key):
             return key
         if surface:
-            self.surface_row(key, "a key is an integer, text or a byte string, of at most 512 KiB")
+            self.report_unsignable_row(key, "a key is an integer, text or a byte string, of at most 512 KiB")
         return None
 
-    def surface_row(self, key: Mapping[str, Any], why: str) -> None:
+    def report_unsignable_row(self, key: Mapping[str, Any], why: str) -> None:
         """A row that no event can carry stays on this device."""
-        self._surface(f"row {str(dict(key))[:100]} stays on this device: {why}")
+        self._record_notice(f"row {str(dict(key))[:100]} stays on this device: {why}")
 
-    def surface_forgotten(self) -> None:
+    def report_forgotten_row(self) -> None:
         """Nothing of such a row is kept, nor sent."""
-        self._surface("a row that was forgotten here was written again: it stays on this device")
+        self._record_notice("a row that was forgotten here was written again: it stays on this device")
 
-    def is_there(self, key: Mapping[str, KeyValue]) -> bool:
+    def row_exists(self, key: Mapping[str, KeyValue]) -> bool:
         """Whether SQL has the row."""
         return self._restater.shown(self._ordered(key)) is not None
 
@@ -79,7 +79,7 @@ class Unsigned:
             return None
         existed = state is not None and state.exists
         ranks = state.columns if existed and state is not None else {}
-        signed = recall(self._tx, self._context.sites, {name: ranks[name] for name in ranks if name in shown})
+        signed = lookup_values(self._tx, self._context.sites, {name: ranks[name] for name in ranks if name in shown})
         changed: Payload = {}
         for name, column in self._table.columns.items():
             value, is_default = shown[name]
@@ -104,20 +104,20 @@ class Unsigned:
     def _carries(self, key: Mapping[str, KeyValue], name: str, value: Any) -> bool:
         fault = _fault(name, value, sum(map(_size, key.values())))
         if fault:
-            self._surface(f"column {name!r} of row {str(dict(key))[:100]}: {fault}, so it stays on this device")
+            self._record_notice(f"column {name!r} of row {str(dict(key))[:100]}: {fault}, so it stays on this device")
         return not fault
 
-    def _surface(self, sample: str) -> None:
-        self._context.surface(self._tx, KIND, None, sample, table=self._entry.text)
+    def _record_notice(self, sample: str) -> None:
+        self._context.record_notice(self._tx, KIND, None, sample, table=self._entry.text)
 
     def _ordered(self, key: Mapping[str, KeyValue]) -> tuple[KeyValue, ...]:
         return tuple(key[column.name] for column in self._table.key)
 
 
-def _new_columns(tx: Tx, destination: Destination) -> frozenset[str]:
+def _new_columns(tx: Tx, destination: ReplicatedTable) -> frozenset[str]:
     """The columns that the rows do not follow yet."""
     shape, progress = shapes.read(tx, destination.no)
-    names = None if shape is None else shapes.renewed(shape, shapes.shape_of(destination))
+    names = None if shape is None else shapes.changed_columns(shape, shapes.shape_of(destination))
     if names is None or (progress is not None and progress.names is None):
         return frozenset(destination.columns)
     return frozenset(names).union((progress and progress.names) or ())
@@ -152,7 +152,7 @@ def _size(value: Any) -> int:
     return len(value) if isinstance(value, bytes) else 9
 
 
-def key_of(destination: Destination, key_bytes: bytes) -> Mapping[str, KeyValue] | None:
+def key_of(destination: ReplicatedTable, key_bytes: bytes) -> Mapping[str, KeyValue] | None:
     """The row key behind its bytes, None where it is of an earlier primary key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     return key if destination.resolves(key) else None

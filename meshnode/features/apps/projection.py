@@ -17,7 +17,7 @@ import msgspec
 from meshnode.api.views.apps import ProjectionPage, TableShape
 from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
 from meshnode.features.apps import projection_tables
-from meshnode.features.apps.projection_rows import Feed, Rows, Sweep, Told
+from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, Sweep
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
@@ -106,7 +106,7 @@ class Projection:
         now, known = self.at, {each.name: each for each in self.at.shapes}
         again = now.site not in ("", page.site) or (self._sweep is None and page.rows in ("more", "last"))
         if page.tables is not None:
-            again = projection_tables.follow(tx, known, page.tables) or again
+            again = projection_tables.sync_tables(tx, known, page.tables) or again
             known.update({each.name: each for each in page.tables})
         now = msgspec.structs.replace(now, mesh=page.mesh, site=page.site, shapes=list(known.values()))
         if again and not begins:
@@ -129,7 +129,7 @@ class Projection:
             tx.execute("DELETE FROM meshnode_changes")  # they have what the row held
         sweeping = feed.silent() if now.erasing else feed
         for name, group in groupby(page.changes, lambda each: each.change.table):
-            rows, told = Rows(tx, name), [Told.of(each) for each in group]
+            rows, told = Rows(tx, name), [IncomingChange.of(each) for each in group]
             sweep.rows(tx, sweeping, name, rows, told)
             rows.compare(feed, told)
         if page.rows in ("first", "more"):
@@ -148,13 +148,13 @@ class Projection:
 
 def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> bool:
     """Each with its row as it is now; whether a row was forgotten."""
-    tables: dict[str, tuple[Rows, list[Told]]] = {}
+    tables: dict[str, tuple[Rows, list[IncomingChange]]] = {}
     for each in page.changes:
         name = each.change.table
         if name not in tables:
             tables[name] = Rows(tx, name), []
         rows, told = tables[name]
-        told.append(change := Told.of(each))
+        told.append(change := IncomingChange.of(each))
         feed.told(rows.number, change)
     for rows, told in tables.values():
         rows.write([each for each in told if each.change.op != changes.FORGET])
@@ -180,5 +180,5 @@ def _opened(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], 
         )
     if found.schema != schema_name:
         raise ConfigError(f"{file.path} is a copy of schema {found.schema!r}: attach another file for {schema_name!r}")
-    there = [each for each in found.shapes if projection_tables.is_there(tx, each.name)]
+    there = [each for each in found.shapes if projection_tables.is_intact(tx, each.name)]
     return found if len(there) == len(found.shapes) else msgspec.structs.replace(found.lost(), shapes=there)

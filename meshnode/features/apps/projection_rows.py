@@ -21,7 +21,7 @@ _SOME: Final = b"\0"  # a clock: here it only says that there is one
 _AT_ONCE: Final = 256  # keys that are looked at together
 
 
-class Told(NamedTuple):
+class IncomingChange(NamedTuple):
     """One change, or one row, as the node tells it."""
 
     key_bytes: bytes
@@ -29,7 +29,7 @@ class Told(NamedTuple):
     row: RowView | None
 
     @classmethod
-    def of(cls, told: ProjectedChange) -> Told:
+    def of(cls, told: ProjectedChange) -> IncomingChange:
         """With the key as it is kept."""
         return cls(cbor.encode(told.change.key), told.change, told.row)
 
@@ -47,7 +47,7 @@ class Feed:
         """One that keeps nothing."""
         return Feed(self._tx, keeps=False)
 
-    def told(self, table_no: int, told: Told) -> None:
+    def told(self, table_no: int, told: IncomingChange) -> None:
         """A change as the node has it."""
         change = told.change
         physical, logical = change.hlc or (0, 0)
@@ -103,7 +103,7 @@ class Rows:
         """The number of the table here."""
         return self._table.destination.no
 
-    def write(self, told: Sequence[Told]) -> None:
+    def write(self, told: Sequence[IncomingChange]) -> None:
         """Let these rows be as given, or not be there; of several of one row, as the last one says."""
         saved = []
         for key_bytes, change, row in {each.key_bytes: each for each in told}.values():
@@ -119,7 +119,7 @@ class Rows:
             saved.append((self.number, key_bytes, state.pack(), None))
         row_states.save(self._tx, saved)
 
-    def compare(self, feed: Feed, told: Sequence[Told]) -> None:
+    def compare(self, feed: Feed, told: Sequence[IncomingChange]) -> None:
         """Let these rows be as given, and what that changes be changes."""
         told = [each for each in told if self._table.destination.resolves(each.change.key)]
         known = row_states.load(self._tx, self.number, [each.key_bytes for each in told])
@@ -154,7 +154,7 @@ class Sweep:
         self._after = b""
         self._done: set[str] = set()
 
-    def rows(self, tx: Tx, feed: Feed, name: str, rows: Rows, told: Sequence[Told]) -> None:
+    def rows(self, tx: Tx, feed: Feed, name: str, rows: Rows, told: Sequence[IncomingChange]) -> None:
         """The next rows of one table."""
         if name != self._table:
             self._finish(tx, feed)
@@ -205,7 +205,7 @@ def _held(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
     return {name: (type(value), value) for name, value in columns.items()}
 
 
-def _difference(told: Told, was: queries.Row | None, row: RowView) -> RowChange:
+def _difference(told: IncomingChange, was: queries.Row | None, row: RowView) -> RowChange:
     old = {} if was is None else was.columns
     here, there = _held(row.columns), _held(old)
     news = {name for name in here if here[name] != there.get(name)}

@@ -9,8 +9,8 @@ from meshnode.api.views.apps import ColumnShape, TableShape
 from meshnode.errors import RegistrationError
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
-from meshnode.store.tables.definition import Destination, quote
-from meshnode.store.tables.eligibility import open_destination, table_exists
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.eligibility import open_replicated_table, table_exists
 
 SCHEMA: Final = "main"  # of all of them here, whatever it is at the node
 
@@ -20,13 +20,13 @@ def entry_of(tx: Tx, name: str) -> TableEntry:
     return TableNumbers().entry(tx, SCHEMA, name)
 
 
-def is_there(tx: Tx, name: str) -> bool:
+def is_intact(tx: Tx, name: str) -> bool:
     """Whether it is still as it was made: the file is the app's, too."""
     entry = entry_of(tx, name)
-    return entry.registered and isinstance(open_destination(tx, entry), Destination)
+    return entry.registered and isinstance(open_replicated_table(tx, entry), ReplicatedTable)
 
 
-def follow(tx: Tx, known: Mapping[str, TableShape], told: Iterable[TableShape]) -> bool:
+def sync_tables(tx: Tx, known: Mapping[str, TableShape], told: Iterable[TableShape]) -> bool:
     """Make what is new, and anew what is another; whether rows of what was there already are to be told again.
 
     RegistrationError where the app has a table of its own under such a name.

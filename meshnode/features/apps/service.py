@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from meshnode.api.json_values import checked_values
+from meshnode.api.json_values import validate_values
 from meshnode.api.views.apps import (
     WRITES_PER_CALL,
     ColumnShape,
@@ -30,18 +30,18 @@ from meshnode.features.tables.row_writes import Intent, Write, receipt_of, write
 from meshnode.limits import NAME_BYTES
 from meshnode.model.event import is_reserved
 from meshnode.runtime import row_queries
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.engine import Engine
 from meshnode.store.log import epochs
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.definition import Column, Destination
+from meshnode.store.tables.definition import Column, ReplicatedTable
 
 _PARTS: Final = {(True, True): "all", (True, False): "first", (False, False): "more", (False, True): "last"}
 
 
-class Projecting(Stored):
+class ProjectionOperations(NodeBase):
     """The operations of attached apps."""
 
     async def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
@@ -106,20 +106,20 @@ class _Schema(NamedTuple):
         """What is asked for, in this schema whatever it names; UsageError for values that there cannot be."""
         if "." in row.table:
             raise UsageError(f"{row.table[:40]!r} names a table with a schema: an app names its own ones without")
-        key = None if row.key is None else checked_values(row.key)
-        return Write(self.name, row.table, Intent(row.intent), checked_values(row.columns), key)
+        key = None if row.key is None else validate_values(row.key)
+        return Write(self.name, row.table, Intent(row.intent), validate_values(row.columns), key)
 
 
 class _Reached(NamedTuple):
     """How far one app was told, and as of which schema version the tables were."""
 
-    place: change_cursor.Place
+    place: change_cursor.ChangeCursor
     version: int = -1
     shapes: list[TableShape] | None = None
 
 
-def _begin(tx: Tx, epoch: bytes, since: int) -> change_cursor.Place:
-    return change_cursor.Place(since) if epochs.has_passed(tx, epoch, since) else change_cursor.every_row()
+def _begin(tx: Tx, epoch: bytes, since: int) -> change_cursor.ChangeCursor:
+    return change_cursor.ChangeCursor(since) if epochs.has_passed(tx, epoch, since) else change_cursor.snapshot_cursor()
 
 
 def _epoch(text: str) -> bytes:
@@ -131,8 +131,8 @@ def _epoch(text: str) -> bytes:
 
 def _next_page(tx: Tx, schema: _Schema, at: _Reached) -> tuple[ProjectionPage | None, _Reached]:
     """What comes next, over one snapshot; None where there is nothing."""
-    place, told_rows = at.place, at.place.rows is not None or not change_cursor.is_kept(tx, at.place.seq)
-    found, then = change_cursor.read_on(tx, place, schema.has, CHANGE_PAGE)
+    place, told_rows = at.place, at.place.rows is not None or not change_cursor.is_retained(tx, at.place.seq)
+    found, then = change_cursor.read_next_page(tx, place, schema.has, CHANGE_PAGE)
     rows = [None] * len(found) if told_rows else row_queries.rows_of(tx, found)
     version = tx.execute("PRAGMA schema_version").fetchone()[0]
     shapes = at.shapes if version == at.version else _shapes(tx, schema)
@@ -166,11 +166,11 @@ def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
     return [
         _shape(entry.name, found)
         for entry, found in queries.registered_tables(tx)
-        if entry.schema == schema.name and isinstance(found, Destination)
+        if entry.schema == schema.name and isinstance(found, ReplicatedTable)
     ]
 
 
-def _shape(name: str, destination: Destination) -> TableShape:
+def _shape(name: str, destination: ReplicatedTable) -> TableShape:
     return TableShape(
         name=name,
         key=[_column(each) for each in destination.key],

@@ -13,7 +13,7 @@ from typing import Annotated, BinaryIO, Final
 import msgspec
 
 from meshnode.codec.digest import DIGEST_BYTES, Digest
-from meshnode.codec.encrypted_stream import CHUNK_BYTES, Opening, seal
+from meshnode.codec.encrypted_stream import CHUNK_BYTES, StreamDecryptor, seal
 from meshnode.codec.pkcs8 import SALT_BYTES
 from meshnode.errors import CodecError
 from meshnode.home.passphrase import Unseal
@@ -83,7 +83,7 @@ class ArchiveReader:
             self._buffer, self._chunks = b"", _checksummed(stream)
         elif self.kind in (EXPORT, ENCRYPTED_BACKUP):
             stream.seek(0)
-            opening = Opening(self.kind, stream.read)
+            opening = StreamDecryptor(self.kind, stream.read)
             self._buffer, self._chunks = unlock(opening.first), opening.rest()
         else:
             raise CodecError("it is another kind of file, or comes from a newer meshnode")

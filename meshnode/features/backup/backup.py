@@ -21,9 +21,9 @@ from meshnode.home.database_file import DatabaseFile, create_private, database_o
 from meshnode.home.default_path import default_home
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
-from meshnode.home.move_marker import moved, moved_text
+from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.home.output_file import OutputFile, check_output_path, database_files
-from meshnode.home.passphrase import checked
+from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
 from meshnode.node.open_options import path_of
@@ -48,9 +48,9 @@ def backup(
     if not isinstance(home, Home):
         home = Home(default_home() if home is None else path_of(home, "home"))
     home.refuse_empty()
-    if mark := moved(home):
+    if mark := read_move_marker(home):
         raise IdentityError(moved_text(mark))
-    path, secret = path_of(file, "file").absolute(), None if passphrase is None else checked(passphrase)
+    path, secret = path_of(file, "file").absolute(), None if passphrase is None else normalize_passphrase(passphrase)
     check_output_path(home, path)
     try:
         with closing(OutputFile(path, force=force)) as output, scratch_folder(_snapshot_folder(home)) as scratch:

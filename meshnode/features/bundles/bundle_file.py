@@ -29,7 +29,7 @@ _SEAL: Final = b"\xa2atdseal"  # how the CBOR of a seal begins
 
 
 @dataclass(frozen=True, slots=True)
-class Sealed:
+class VerifiedBundle:
     """What a bundle was found to be, once all of it was read."""
 
     head: Bundle
@@ -46,7 +46,7 @@ class BundleReader:
         self._file = open_input(path)
         self.size = os.fstat(self._file.fileno()).st_size
 
-    def check(self, mesh_id: bytes) -> Sealed:
+    def check(self, mesh_id: bytes) -> VerifiedBundle:
         """Read all of it and check its seal: BundleError where anything of it is not what its writer sealed."""
         digest = Digest()
         digest.update(MAGIC)
@@ -67,7 +67,7 @@ class BundleReader:
             check_seal_untrusted(last, head, mesh_id, digest.value())
         except ProtocolError as error:
             raise self.damaged(error) from error
-        return Sealed(head, frames - 2, digest.value())
+        return VerifiedBundle(head, frames - 2, digest.value())
 
     def parts(self) -> Iterator[bytes]:
         """The CBOR of every frame between head and seal, which `check` found sound."""

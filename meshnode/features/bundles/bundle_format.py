@@ -62,7 +62,7 @@ class Bundle(Frame, frozen=True, tag="bundle"):
     v: int = BUNDLE_VERSION
 
 
-class Asks(Frame, frozen=True, tag="asks"):
+class BundleRequests(Frame, frozen=True, tag="asks"):
     """What its writer asks of one site: the CBOR of request frames."""
 
     site: bytes
@@ -75,7 +75,7 @@ class Seal(Frame, frozen=True, tag="seal"):
     record: bytes
 
 
-def framed(part: Frame) -> bytes:
+def encode_bundle_frame(part: Frame) -> bytes:
     """One frame as a bundle carries it."""
     return frame(encode_frame(part))
 
@@ -83,4 +83,4 @@ def framed(part: Frame) -> bytes:
 def seal(key: SiteKey, mesh_id: bytes, digest: bytes) -> bytes:
     """The last frame of a bundle, over the digest of everything before it."""
     payload = cbor.encode({"digest": digest})
-    return framed(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))
+    return encode_bundle_frame(Seal(cose.seal(SEAL_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)))

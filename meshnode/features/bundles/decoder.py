@@ -13,9 +13,9 @@ from meshnode.codec import cbor, cose
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES
 from meshnode.errors import CloseCode, CodecError, EnvelopeError, ProtocolError
-from meshnode.features.bundles.bundle_format import BUNDLE_VERSION, SEAL_TYPE, Asks, Bundle, Seal
+from meshnode.features.bundles.bundle_format import BUNDLE_VERSION, SEAL_TYPE, Bundle, BundleRequests, Seal
 from meshnode.limits import (
-    BUNDLE_STANDS,
+    BUNDLE_CURSORS,
     CONTROL_FRAME_ITEMS,
     FRAME_NUMBER_MAX,
     FRONTIER_SITES,
@@ -25,21 +25,21 @@ from meshnode.limits import (
 )
 from meshnode.model.site import MESH_TAG_BYTES, SITE_BYTES, site_id_of
 from meshnode.wire import field_decoder
-from meshnode.wire.field_decoder import Read
+from meshnode.wire.field_decoder import FieldReader
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_DEFLATE, EventFrame, Inbound, Introduce, Watermarks
 
 FEATURES: Final = frozenset({FEATURE_DEFLATE})
 """What the frames of a bundle may have beyond the plain profile."""
 
-Part: TypeAlias = Introduce | Asks | EventFrame | Watermarks
+Part: TypeAlias = Introduce | BundleRequests | EventFrame | Watermarks
 
 _SITE: Final = field_decoder.byte_string(SITE_BYTES)
 _EPOCH: Final = field_decoder.byte_string(EPOCH_BYTES)
 _LABEL: Final = field_decoder.text(LABEL_BYTES)
 
 
-def _few(read_array: Read, most: int) -> Read:
+def _few(read_array: FieldReader, most: int) -> FieldReader:
     def read(value: Any) -> Any:
         if type(value) is list and len(value) > most:
             raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
@@ -62,7 +62,7 @@ _HELD: Final = field_decoder.struct(
         "digest": field_decoder.byte_string(0, DIGEST_BYTES),
     },
 )
-_READS: Final[Mapping[str, Read]] = {
+_READS: Final[Mapping[str, FieldReader]] = {
     "bundle": field_decoder.struct(
         Bundle,
         {
@@ -73,12 +73,12 @@ _READS: Final[Mapping[str, Read]] = {
             "name": _LABEL,
             "software": _LABEL,
             "scope": field_decoder.array(field_decoder.text(HELLO_BYTES)),
-            "after": field_decoder.optional(_few(field_decoder.array(_stand), BUNDLE_STANDS)),
+            "after": field_decoder.optional(_few(field_decoder.array(_stand), BUNDLE_CURSORS)),
             "holds": field_decoder.mapping(_SITE, _HELD, FRONTIER_SITES),
         },
     ),
     "asks": field_decoder.struct(
-        Asks,
+        BundleRequests,
         {"site": _SITE, "requests": _few(lambda value: tuple(field_decoder.byte_strings(value)), REQUESTS_PER_PEER)},
     ),
     "seal": field_decoder.struct(Seal, {"record": lambda value: field_decoder.byte_strings([value])[0]}),
@@ -133,7 +133,7 @@ def decode_part_untrusted(data: bytes) -> Part:
         told: Any = decode_control_untrusted(data)
         return told  # type: ignore[no-any-return]
     if tag == "asks":
-        asks: Asks = _read(tag, _open(data, tag))
+        asks: BundleRequests = _read(tag, _open(data, tag))
         return asks
     return decode_events_untrusted(data, FEATURES)
 

@@ -14,17 +14,17 @@ from dataclasses import dataclass, field
 from meshnode.codec.framing import frame
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import claimable, stream_of
-from meshnode.engine.delivery.peer_filter import Filter, TableFilter
-from meshnode.engine.members.membership import introduction_of
+from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
+from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Asks, Bundle, framed, seal
+from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
-from meshnode.features.bundles.peer_cursors import Start, held_of, start_for, start_for_all
+from meshnode.features.bundles.peer_cursors import Start, received_positions, start_for, start_for_all
 from meshnode.limits import BATCH_EVENTS, BUNDLE_WATERMARKS, FRONTIER_SITES, INTRODUCE_BYTES, LABEL_BYTES
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.site import mesh_tag
 from meshnode.store.delivery import bundles, frontier, inbound, offers, peers, resend_queue
-from meshnode.store.delivery.bundles import ANY, Written
+from meshnode.store.delivery.bundles import ANY, ExportedBundle
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.deflate import deflated_events
 from meshnode.wire.frames import (
@@ -53,11 +53,11 @@ class Plan:
 
     head: Bundle
     introduce: tuple[bytes, ...]
-    asks: tuple[Asks, ...]
+    asks: tuple[BundleRequests, ...]
     epoch: bytes
     start: Start
     last: int  # log position up to which it carries everything
-    offered: Filter
+    offered: PeerFilter
     to_no: int  # ANY for any member
     passed_author: int  # site number whose own events it leaves out
     clock: dict[bytes, int]
@@ -72,7 +72,7 @@ class Plan:
         if self.introduce:
             parts.append(Introduce(self.introduce))
         parts += [*self.asks, Open(self.epoch, 1)]
-        return b"".join(map(framed, parts))
+        return b"".join(map(encode_bundle_frame, parts))
 
 
 def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Plan:
@@ -89,11 +89,11 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
             raise MembershipError("that device is no member (any more): nobody would take a bundle that is for it")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         addressed = others if to is None else [to]
-        offered = Filter(peers.scope_of(tx, to) if to is not None else Filter().scope, FEATURES)
+        offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
         slots = frontier.read(tx)
         clock = frontier.tick(slots, own)
         frontier.write_local(tx, slots, own)
-        held = {each: held_of(context, tx, each) for each in addressed[:FRONTIER_SITES]}
+        held = {each: received_positions(context, tx, each) for each in addressed[:FRONTIER_SITES]}
         to_no = ANY if to is None else context.sites.number(tx, to)
         answers = _answers(context, tx, addressed)
         return Plan(
@@ -126,12 +126,14 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
 
 def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
     """What makes this site a member, for who never heard of it; too large, it is left to the other paths."""
-    shown = tuple(introduction_of(context, tx, context.site))
+    shown = tuple(load_introduction(context, tx, context.site))
     return shown if sum(len(each) + _ITEM_HEAD for each in shown) < INTRODUCE_BYTES else ()
 
 
-def _asks(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[Asks, ...]:
-    asked = [Asks(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in addressed]
+def _asks(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[BundleRequests, ...]:
+    asked = [
+        BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in addressed
+    ]
     return tuple(each for each in asked if each.requests)
 
 
@@ -174,7 +176,7 @@ class Pages:
             self._answered += 1
             return self._numbered(Answered(self.plan.epoch, self.no + 1, request_id))
         self.done = True
-        return b"".join(map(framed, self._watermarks()))
+        return b"".join(map(encode_bundle_frame, self._watermarks()))
 
     def _record_frame(self, tx: Tx) -> bytes:
         offer = offers.records_after(tx, self.record_cursor, self.plan.unsendable)
@@ -217,7 +219,7 @@ def finish(context: Context, pages: Pages, file_digest: bytes) -> bytes:
     with context.transaction() as tx:
         if context.policy_generation != plan.policy_generation:
             raise UsageError("the policy changed while the bundle was written: export again")
-        written = Written(
+        written = ExportedBundle(
             plan.to_no,
             plan.epoch,
             pages.no,

@@ -10,30 +10,30 @@ from typing import TypeAlias
 
 from meshnode.api.views.bundles import IntakeView
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Checked
+from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.errors import BundleError, ProtocolError
-from meshnode.features.bundles.bundle_file import BundleReader, Sealed
-from meshnode.features.bundles.bundle_format import Asks, Bundle
+from meshnode.features.bundles.bundle_file import BundleReader, VerifiedBundle
+from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
 from meshnode.features.bundles.decoder import Part, decode_part_untrusted
-from meshnode.features.bundles.ingest import Begun, Outcome, verify_frame
+from meshnode.features.bundles.ingest import ImportStart, Outcome, verify_frame
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.site import short_text, site_text
 from meshnode.wire.frames import Answered, Batch, Introduce, Open, Records, Watermarks, digest
-from meshnode.wire.stream_state import Received
+from meshnode.wire.stream_state import ReceivedFrame
 
-Read: TypeAlias = tuple[Part, Received | None, Sequence[Checked]]
+Read: TypeAlias = tuple[Part, ReceivedFrame | None, Sequence[VerificationResult]]
 """A frame, as the store takes it where it is a numbered one, and its events verified."""
 
 
 @dataclass(slots=True)
-class Intake:
+class BundleImporter:
     """One bundle on its way in; what reads the file runs on another thread, one call at a time."""
 
     context: Context
     reader: BundleReader
-    sealed: Sealed
+    sealed: VerifiedBundle
     total: Outcome = field(default_factory=Outcome)
-    begun: Begun = field(default_factory=lambda: Begun(1, False, False))
+    begun: ImportStart = field(default_factory=lambda: ImportStart(1, False, False))
     epoch: bytes = b""
     number: int = 0  # of the last numbered frame that was read
     frames: int = 0
@@ -49,15 +49,15 @@ class Intake:
         """Who wrote it, and what it says first."""
         return self.sealed.head
 
-    def preamble(self) -> tuple[Sequence[bytes], list[Asks], Open]:
+    def preamble(self) -> tuple[Sequence[bytes], list[BundleRequests], Open]:
         """Everything before the first numbered frame."""
         shown: tuple[bytes, ...] = ()
-        asks: list[Asks] = []
+        asks: list[BundleRequests] = []
         for data in self._parts:
             part = self._decoded(data)
             if isinstance(part, Introduce):
                 shown = part.records
-            elif isinstance(part, Asks) and len(asks) < FRONTIER_SITES:
+            elif isinstance(part, BundleRequests) and len(asks) < FRONTIER_SITES:
                 asks.append(part)
             elif isinstance(part, Open):
                 return shown, asks, part
@@ -66,7 +66,7 @@ class Intake:
         raise self.fault("its frames are not in the order of a bundle")
 
     def read(self) -> Read | None:
-        """The next frame, verified; None at the end, and no `Received` for watermarks."""
+        """The next frame, verified; None at the end, and no `ReceivedFrame` for watermarks."""
         data = next(self._parts, None)
         if data is None:
             return None
@@ -80,11 +80,11 @@ class Intake:
         if (part.epoch, part.no) != (self.epoch, self.number + 1):
             raise self.fault("its frames are not numbered one after the other")
         self.number = part.no
-        frame = Received(part.no, digest(data), part)
+        frame = ReceivedFrame(part.no, digest(data), part)
         known = frame.no < self.begun.next
         return part, frame, () if known else verify_frame(self.context, frame)
 
-    def repeat(self, frame: Received) -> None:
+    def repeat(self, frame: ReceivedFrame) -> None:
         """A frame that was committed before: by an earlier import of this bundle."""
         self.repeated += 1
         if isinstance(frame.content, Batch):

@@ -12,21 +12,21 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.core.backfill_requests import ask_history, ask_site
-from meshnode.engine.core.completeness import read_whole
+from meshnode.engine.core.backfill_requests import request_history, request_site
+from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Checked, verify_untrusted
-from meshnode.engine.delivery.incarnation import ask_if_resumed
+from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.delivery.incarnation import request_if_resumed
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.engine.delivery.relay_watermarks import own_ahead_untrusted, take_claims_untrusted
-from meshnode.engine.delivery.watermark_reports import keep_told_untrusted
+from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted
+from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Asks, Bundle
-from meshnode.features.bundles.peer_cursors import holds_any, take_asked, take_report
+from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Bundle, BundleRequests
+from meshnode.features.bundles.peer_cursors import apply_report, holds_any, record_requests
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.authorization import RETIRED_HERE
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import Hlc, beyond_skew
 from meshnode.model.scope import parse_scope_untrusted
 from meshnode.model.site import mesh_tag, short_text
@@ -38,13 +38,13 @@ from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import FEATURE_COVERING, Answered, Batch, Open, Records, Request, WatermarkEntry
-from meshnode.wire.stream_state import Adopt, Received, StoredAck, Told
+from meshnode.wire.stream_state import AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
 
 _COVERING = frozenset({FEATURE_COVERING})
 
 
 @dataclass(frozen=True, slots=True)
-class Begun:
+class ImportStart:
     """Where the frames of a bundle go on from what is here."""
 
     next: int  # those below are committed
@@ -86,8 +86,8 @@ def check_head_untrusted(head: Bundle, mesh_id: bytes, own: bytes) -> None:
 
 
 def begin_untrusted(
-    context: Context, head: Bundle, shown: Sequence[bytes], asks: Sequence[Asks], opened: Open
-) -> Begun:
+    context: Context, head: Bundle, shown: Sequence[bytes], asks: Sequence[BundleRequests], opened: Open
+) -> ImportStart:
     """Take its writer for a member, its word of what it holds and asks, and adopt the epoch.
 
     MembershipError where its writer, or this device, is out; ProtocolError where the frontier is full.
@@ -96,29 +96,29 @@ def begin_untrusted(
     if opened.next != 1:
         raise ProtocolError("the frames of a bundle are numbered from 1")
 
-    def work(tx: Tx) -> Begun:
+    def work(tx: Tx) -> ImportStart:
         generation = context.generation
         _admit_untrusted(context, tx, head, shown)
         scope = parse_scope_untrusted(head.scope)
-        peers.wrote(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
+        peers.save_bundle_header(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
         stream = stream_of(context, tx, head.site, BUNDLE_PATH)
-        take_report(context, tx, stream, head.holds.get(context.site))
-        if not take_asked(tx, stream, asked):
-            context.surface(tx, "request-limit", head.site, "it asks for more than one node answers at a time")
+        apply_report(context, tx, stream, head.holds.get(context.site))
+        if not record_requests(tx, stream, asked):
+            context.record_notice(tx, "request-limit", head.site, "it asks for more than one node answers at a time")
         held = inbound.read_inbound(tx, stream)
-        ask_if_resumed(context, tx, stream.no, met=held is not None)
+        request_if_resumed(context, tx, stream.no, met=held is not None)
         if held is not None and held.epoch == opened.epoch:
-            return Begun(held.next, False, generation != context.generation)
+            return ImportStart(held.next, False, generation != context.generation)
         gap = head.after is not None and not holds_any(context, tx, head.site, head.after)
         if gap:
-            ask_history(context, tx, stream.no)
-        inbound.adopt(tx, stream, Adopt(opened.epoch, opened.next))
-        return Begun(opened.next, gap, generation != context.generation)
+            request_history(context, tx, stream.no)
+        inbound.adopt_epoch(tx, stream, AdoptEpoch(opened.epoch, opened.next))
+        return ImportStart(opened.next, gap, generation != context.generation)
 
     return context.transact(work)
 
 
-def _requests_untrusted(asks: Asks) -> Iterator[Request]:
+def _requests_untrusted(asks: BundleRequests) -> Iterator[Request]:
     for body in asks.requests:
         request = decode_control_untrusted(body, _COVERING)
         if not isinstance(request, Request):
@@ -143,7 +143,13 @@ def _admit_untrusted(context: Context, tx: Tx, head: Bundle, shown: Sequence[byt
 
 
 def commit_frame(
-    context: Context, peer: bytes, epoch: bytes, frame: Received, checked: Sequence[Checked], *, settle: bool
+    context: Context,
+    peer: bytes,
+    epoch: bytes,
+    frame: ReceivedFrame,
+    checked: Sequence[VerificationResult],
+    *,
+    settle: bool,
 ) -> Outcome:
     """Commit one frame; its number is that of the next one, unless an earlier one is to come once more (`settle`)."""
 
@@ -160,7 +166,9 @@ def commit_frame(
     return context.transact(work)
 
 
-def _commit(context: Context, tx: Tx, stream: Stream, frame: Received, checked: Sequence[Checked]) -> Outcome:
+def _commit(
+    context: Context, tx: Tx, stream: Stream, frame: ReceivedFrame, checked: Sequence[VerificationResult]
+) -> Outcome:
     outcome, content = Outcome(), frame.content
     if isinstance(content, Batch):
         first = context.next_position
@@ -171,9 +179,9 @@ def _commit(context: Context, tx: Tx, stream: Stream, frame: Received, checked: 
             author_stream=True,
             scope=context.policy.scope,
             peer=stream.peer,
-            whole=read_whole(tx, stream),
+            whole=read_completeness(tx, stream),
         )
-        relay_positions.note(tx, first, stream_of=None)
+        relay_positions.record(tx, first, stream_of=None)
         frontier.merge(tx, context.site, content.clock)
         outcome.verdicts.update(each.text() for each in judged)
         outcome.settled = not any(each.verdict is Verdict.REJECTED for each in judged)
@@ -189,7 +197,7 @@ def _commit(context: Context, tx: Tx, stream: Stream, frame: Received, checked: 
     return outcome
 
 
-def verify_frame(context: Context, frame: Received) -> Sequence[Checked]:
+def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:
     """The door's first step for a frame; any thread may run it."""
     snapshot = context.snapshot
     if snapshot is None or not isinstance(frame.content, Batch):
@@ -202,7 +210,7 @@ def verify_frame(context: Context, frame: Received) -> Sequence[Checked]:
     )
 
 
-def take_watermarks_untrusted(context: Context, peer: bytes, told: Sequence[WatermarkEntry]) -> bool:
+def apply_watermarks_untrusted(context: Context, peer: bytes, told: Sequence[WatermarkEntry]) -> bool:
     """What its writer had applied, once all before is committed; whether anything here may be claimed by it now."""
     now_ms = context.env.wall_ms()
     claims = [each for each in told if not beyond_skew(each.physical, now_ms)]
@@ -210,17 +218,17 @@ def take_watermarks_untrusted(context: Context, peer: bytes, told: Sequence[Wate
     def work(tx: Tx) -> bool:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         before = peer_watermarks.of_peer(tx, peer)
-        words = {each[:3]: Told(Hlc(each.physical, each.logical), now_ms) for each in claims}
+        words = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
         risen = {group: word for group, word in words.items() if group not in before or word.hlc > before[group].hlc}
-        keep_told_untrusted(context, tx, peer, risen, anew=False)
+        save_peer_watermarks_untrusted(context, tx, peer, risen, anew=False)
         if len(claims) < len(told):
-            future = counted_text(len(told) - len(claims), "watermark")
-            context.surface(tx, "skew", peer, f"its bundle has {future} in the future")
+            future = pluralize(len(told) - len(claims), "watermark")
+            context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")
         if own_ahead_untrusted(context, tx, claims) is not None:
-            ask_site(context, tx, stream.no, context.site)
-            bundles.may_be_out(tx, context.next_position - 1)
+            request_site(context, tx, stream.no, context.site)
+            bundles.mark_exported(tx, context.next_position - 1)
             text = "a bundle of it tells of later events of this device than are here: asked for them"
-            context.surface(tx, "rolled-back", peer, text)
-        return take_claims_untrusted(context, tx, stream, claims, context.policy.scope)
+            context.record_notice(tx, "rolled-back", peer, text)
+        return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)
 
     return context.transact(work)

@@ -8,14 +8,14 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from meshnode.engine.core.backfill_requests import ask_site
+from meshnode.engine.core.backfill_requests import request_site
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.errors import CorruptStateError
 from meshnode.features.bundles.bundle_format import BUNDLE_PATH
-from meshnode.limits import BUNDLE_STANDS, REQUESTS_PER_PEER
+from meshnode.limits import BUNDLE_CURSORS, REQUESTS_PER_PEER
 from meshnode.store.delivery import backfills, bundles, inbound, outbound_stream, resend_queue
-from meshnode.store.delivery.outbound_stream import EVENTS_AGAIN, RECORDS_AGAIN, Stream
+from meshnode.store.delivery.outbound_stream import EVENTS_RESENT, RECORDS_RESENT, Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Inbound, Request
 from meshnode.wire.stream_state import PATH
@@ -52,10 +52,10 @@ def start_for(context: Context, tx: Tx, peer: bytes) -> Start:
     written = bundles.for_peer(tx, stream.no)
     begun = [(each.epoch, 0) for each in written if each.start >= start.cursor]
     ended = [(each.epoch, each.last_no) for each in reversed(written) if _reaches(each, start)]
-    return replace(start, stands=tuple(dict.fromkeys((*start.stands, *begun, *ended)))[:BUNDLE_STANDS])
+    return replace(start, stands=tuple(dict.fromkeys((*start.stands, *begun, *ended)))[:BUNDLE_CURSORS])
 
 
-def _reaches(written: bundles.Written, start: Start) -> bool:
+def _reaches(written: bundles.ExportedBundle, start: Start) -> bool:
     return written.cursor >= start.cursor > written.start and written.record_cursor >= start.record_cursor
 
 
@@ -67,7 +67,7 @@ def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> Start:
         return GENESIS
     stands = dict.fromkeys(stand for each in starts for stand in each.stands)
     records = min(each.record_cursor for each in starts)
-    return Start(first.cursor, records, tuple(stands)[:BUNDLE_STANDS])
+    return Start(first.cursor, records, tuple(stands)[:BUNDLE_CURSORS])
 
 
 def _by_links(tx: Tx, stream: Stream) -> Start:
@@ -79,19 +79,19 @@ def _by_links(tx: Tx, stream: Stream) -> Start:
             return GENESIS
     except CorruptStateError:
         return GENESIS  # that stream stands still and said so
-    again = [each.items for each in staged if each.items.kind in (EVENTS_AGAIN, RECORDS_AGAIN)]
+    again = [each.items for each in staged if each.items.kind in (EVENTS_RESENT, RECORDS_RESENT)]
     records_open = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
-        items.kind == RECORDS_AGAIN for items in again
+        items.kind == RECORDS_RESENT for items in again
     )
     cursors = [at.cursor] if at.offer_cursor is None else [at.cursor, at.offer_cursor]
     lowest = resend_queue.lowest(tx, stream, resend_queue.EVENT)
     cursors += [] if lowest is None else [lowest - 1]
-    cursors += [min(items.positions) - 1 for items in again if items.kind == EVENTS_AGAIN and items.positions]
+    cursors += [min(items.positions) - 1 for items in again if items.kind == EVENTS_RESENT and items.positions]
     stands = [(at.epoch, at.settled_no), *((each.epoch, each.no) for each in at.replaces)]
     return Start(min(cursors), 0 if records_open else at.record_cursor, tuple(stands))
 
 
-def take_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None) -> None:
+def apply_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None) -> None:
     """What the peer says that it holds of our bundles: an ack of the one that it holds to its end.
 
     Where it holds nothing, it lost what it had: the next one begins at the start. So it does where it holds one that
@@ -100,17 +100,17 @@ def take_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None)
     known = {each.epoch: each for each in bundles.for_peer(tx, stream.no)}
     written = None if holds is None else known.get(holds.epoch)
     if holds is None or written is None:
-        bundles.begin_anew(tx, stream, context.env.wall_ms())
+        bundles.reset_peer(tx, stream, context.env.wall_ms())
         if holds is not None:
-            ask_site(context, tx, stream.no, context.site)
-            bundles.may_be_out(tx, context.next_position - 1)
+            request_site(context, tx, stream.no, context.site)
+            bundles.mark_exported(tx, context.next_position - 1)
             text = "it holds a bundle that this copy of the device did not write: asked for the device's own events"
-            context.surface(tx, "rolled-back", stream.peer, text)
+            context.record_notice(tx, "rolled-back", stream.peer, text)
     elif (holds.next - 1, holds.digest) == (written.last_no, written.digest):
-        bundles.stand(tx, stream, written)
+        bundles.mark_received(tx, stream, written)
 
 
-def take_asked(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
+def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
     """Note all that the peer asks for: the next bundle for it answers. False past the bound."""
     wanted = list(dict.fromkeys(request.id for request in asked))
     for request_id in resend_queue.answers(tx, stream):
@@ -121,7 +121,7 @@ def take_asked(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
     return len(wanted) <= REQUESTS_PER_PEER
 
 
-def held_of(context: Context, tx: Tx, peer: bytes) -> Inbound | None:
+def received_positions(context: Context, tx: Tx, peer: bytes) -> Inbound | None:
     """What this node says that it holds of a peer's bundles."""
     held = inbound.read_inbound(tx, stream_of(context, tx, peer, BUNDLE_PATH))
     return None if held is None or held.digest is None else Inbound(held.epoch, held.next, held.digest)
@@ -133,6 +133,6 @@ def holds_any(context: Context, tx: Tx, peer: bytes, stands: Iterable[Stand]) ->
     for path in (BUNDLE_PATH, PATH):
         stream = stream_of(context, tx, peer, path)
         state = inbound.read_inbound(tx, stream)
-        if state is not None and inbound.is_whole(tx, stream):
+        if state is not None and inbound.is_complete(tx, stream):
             held[state.epoch] = state.next - 1
     return any(held.get(epoch, -1) >= no for epoch, no in stands)

@@ -11,25 +11,25 @@ from pathlib import Path
 from typing import Final
 
 from meshnode.api.views.bundles import ExportView, IntakeView
-from meshnode.api.views.common import HOW_TO_CHOOSE
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import NotFoundError, ProtocolError, UsageError
 from meshnode.features.bundles import exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
-from meshnode.features.bundles.importer import Intake, Read
+from meshnode.features.bundles.importer import BundleImporter, Read
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.output_file import check_output_path
 from meshnode.model.member import Member
 from meshnode.model.site import site_text
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Watermarks
 
-TOLD_S: Final = 0.2  # seconds between two words of how far it is
+PROGRESS_INTERVAL_S: Final = 0.2  # seconds between two words of how far it is
 
 
-class Bundling(Stored):
+class BundleOperations(NodeBase):
     """These operations over a node's storage."""
 
     async def export_events(
@@ -64,7 +64,7 @@ class Bundling(Stored):
             context = self.storage.engine.context
             sealed = await asyncio.to_thread(reader.check, context.mesh_id)
             ingest.check_head_untrusted(sealed.head, context.mesh_id, context.site)
-            intake, pace = Intake(context, reader, sealed), _Pace()
+            intake, pace = BundleImporter(context, reader, sealed), _Pace()
             await self._begin_intake(intake)
             async with _Ahead(intake) as ahead:
                 while (read := await ahead.next()) is not None:
@@ -76,7 +76,7 @@ class Bundling(Stored):
         finally:
             await asyncio.to_thread(reader.close)
 
-    async def _begin_intake(self, intake: Intake) -> None:
+    async def _begin_intake(self, intake: BundleImporter) -> None:
         shown, asks, opened = await asyncio.to_thread(intake.preamble)
         head = intake.head
         intake.epoch = opened.epoch
@@ -88,14 +88,14 @@ class Bundling(Stored):
             raise intake.fault(str(error)) from error
         await self._took_in(membership_changed=intake.begun.membership_changed)
 
-    async def _take_one(self, intake: Intake, read: Read) -> None:
+    async def _take_one(self, intake: BundleImporter, read: Read) -> None:
         """The next frame, through the door."""
         part, frame, checked = read
         peer, epoch, settle = intake.head.site, intake.epoch, intake.total.settled
         if frame is None:
             assert isinstance(part, Watermarks)
             await self.storage.write(
-                lambda engine: ingest.take_watermarks_untrusted(engine.context, peer, part.entries), peer
+                lambda engine: ingest.apply_watermarks_untrusted(engine.context, peer, part.entries), peer
             )
             await self._took_in(membership_changed=False)
         elif frame.no >= intake.begun.next:
@@ -116,7 +116,7 @@ class Bundling(Stored):
 
         allowed, member = await self.storage.read(look)
         if not allowed:
-            raise UsageError(f"another copy of this node may run, so nothing leaves this one: {HOW_TO_CHOOSE}")
+            raise UsageError(f"another copy of this node may run, so nothing leaves this one: {IDENTITY_CHOICE_HINT}")
         return member
 
     def _addressed(self, tx: Tx, peer: str) -> Member:
@@ -138,7 +138,7 @@ class Bundling(Stored):
 class _Ahead:
     """Reads and verifies the next frame while the one before is being committed."""
 
-    def __init__(self, intake: Intake) -> None:
+    def __init__(self, intake: BundleImporter) -> None:
         self._intake = intake
 
     async def __aenter__(self) -> _Ahead:
@@ -169,7 +169,7 @@ class _Pace:
 
     def is_due(self) -> bool:
         now = asyncio.get_running_loop().time()
-        due = now - self.last >= TOLD_S
+        due = now - self.last >= PROGRESS_INTERVAL_S
         self.last = now if due else self.last
         return due
 

@@ -16,8 +16,8 @@ from meshnode.errors import MembershipError, UsageError
 from meshnode.features.adoption import capture
 from meshnode.features.retention import eviction
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
-from meshnode.model.authorization import named
-from meshnode.model.formatting import counted_text, time_text
+from meshnode.model.authorization import site_label
+from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
 from meshnode.model.record import Record, Retirement, Role, Void, Vouch, seal_record
 from meshnode.model.site import SiteKey
@@ -43,7 +43,7 @@ def recover_if_confirmed(context: Context, tx: Tx, peer: bytes, peer_wall_ms: in
     future = FutureData(tx, context.membership, now_ms)
     obstacle = future.obstacle(peer, peer_holds)
     if obstacle:
-        context.surface(
+        context.record_notice(
             tx, CLOCK_AHEAD, None, f"cannot recover from a wrong clock, because {obstacle}. {HOW_TO_REPAIR}"
         )
         return False
@@ -92,7 +92,7 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     for entry in context.tables.registered(tx):
         if entry.horizon > limit:
             eviction.drop_horizon(context, tx, entry)
-            eviction.ask_again(context, tx, entry)
+            eviction.request_table_history(context, tx, entry)
     for stream in outbound_stream.streams(tx, "meshnode_staged"):
         reopen(context, tx, stream)  # staged frames may carry the originals
 
@@ -140,13 +140,13 @@ def _report(context: Context, tx: Tx, events: int, records: Sequence[Record]) ->
     notices.end(tx, CLOCK_AHEAD)
     notices.end(tx, "clock-behind", context.site)
     text = (
-        f"this device's clock had been ahead; reissued {counted_text(events, 'write')} and "
-        f"{counted_text(len(records), 'membership change')} with corrected dates"
+        f"this device's clock had been ahead; reissued {pluralize(events, 'write')} and "
+        f"{pluralize(len(records), 'membership change')} with corrected dates"
     )
     for site in (record.body.site for record in records if isinstance(record.body, Retirement)):
         if cutoff := context.membership.retired(site):
             text += (
-                f". {named(context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
+                f". {site_label(context.membership, site)} is retired as of {time_text(cutoff.physical)}; "
                 "`meshnode retire SITE --at TIME` sets an earlier cutoff"
             )
-    context.surface(tx, "clock-recovered", None, text)
+    context.record_notice(tx, "clock-recovered", None, text)

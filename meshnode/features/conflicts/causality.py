@@ -15,7 +15,7 @@ from __future__ import annotations
 
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
-from meshnode.model.ack_ranges import Taken, first_taken, taken_by, was_sent
+from meshnode.model.ack_ranges import AckRange, acked_by, first_acked, was_sent
 from meshnode.model.conflict import EVENT_ID_OF_RANK, SITE_OF_RANK, Relation
 from meshnode.model.hlc import Hlc, Rank, hlc_of_rank
 from meshnode.model.scope import Scope
@@ -32,7 +32,7 @@ class Concurrency:
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
         self._tx = tx
-        self._ranges: dict[int, list[Taken]] = {}
+        self._ranges: dict[int, list[AckRange]] = {}
         self._repeated: dict[bytes, Hlc | None] = {}
         self._scopes: dict[bytes, Scope] = {}
         self._positions: dict[Rank, int | None] = {}
@@ -58,14 +58,14 @@ class Concurrency:
         site, hlc = theirs[SITE_OF_RANK], hlc_of_rank(theirs)
         number = self._context.sites.find(self._tx, site)
         ranges = [] if number is None or not self._is_told(entry, site) else self._of_peer(number)
-        by = taken_by(ranges, position)
+        by = acked_by(ranges, position)
         if by is not None and hlc > by:
             return Relation.SEQUENTIAL
         if ours[SITE_OF_RANK] != self._context.site:
             return Relation.UNKNOWN
         # A reissued event is dated before acks that really preceded it (profile §16).
         reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
-        first = None if reissued else first_taken(ranges, position)
+        first = None if reissued else first_acked(ranges, position)
         concurrent = not self._is_out(position, None if first is None else number) and (first is None or hlc <= first)
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
@@ -82,7 +82,7 @@ class Concurrency:
         """A peer has our events up to this clock. What never left this copy left one that this was restored over."""
         position = event_log.position_up_to(self._tx, self._context.sites.number(self._tx, self._context.site), hlc)
         if position is not None and not self._is_out(position, None):
-            bundles.may_be_out(self._tx, position)
+            bundles.mark_exported(self._tx, position)
 
     def _is_told(self, entry: TableEntry, site: bytes) -> bool:
         """Whether everything that we write to the table goes to the site: else a frame may have passed it over."""
@@ -91,10 +91,10 @@ class Concurrency:
                 self._scopes[site] = peers.scope_of(self._tx, site)
             except CorruptStateError:  # it is kept anew when the peer links again
                 return False
-        whole = self._context.policy.takes_whole(entry.schema, entry.name, entry.table_class)
+        whole = self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
         return whole and self._scopes[site].contains(entry.schema, entry.name)
 
-    def _of_peer(self, number: int) -> list[Taken]:
+    def _of_peer(self, number: int) -> list[AckRange]:
         if number not in self._ranges:
             self._ranges[number] = ack_history.of_peer(self._tx, number)
         return self._ranges[number]
@@ -131,5 +131,5 @@ class Concurrency:
         except CorruptStateError:  # whoever needs the stream stops; here anything may have gone out on it
             return self._context.next_position, frozenset()
         passed = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
-        events = (outbound_stream.LIVE, outbound_stream.EVENTS_AGAIN)
+        events = (outbound_stream.LIVE, outbound_stream.EVENTS_RESENT)
         return passed, frozenset(at for each in staged if each.items.kind in events for at in each.items.positions)

@@ -13,7 +13,7 @@ from meshnode.errors import CorruptStateError
 from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.causality import Concurrency
 from meshnode.features.conflicts.conflict_store import Conflict
-from meshnode.model.ack_ranges import Taken
+from meshnode.model.ack_ranges import AckRange
 from meshnode.model.conflict import Relation, Status
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.store.delivery.outbound_stream import Stream
@@ -23,13 +23,13 @@ SEQUENTIAL: Final = "the other device had seen ours when it wrote"
 TAKEN_BACK: Final = "one of the two events was taken back"
 
 
-def settle_possible(context: Context, tx: Tx, stream: Stream, told: Sequence[Taken]) -> None:
+def confirm_possible(context: Context, tx: Tx, stream: Stream, told: Sequence[AckRange]) -> None:
     """Acks of this peer told of our events at these positions."""
     first, last = min(each.first for each in told), max(each.last for each in told)
     try:
         _settle(context, tx, conflict_store.possible(tx, stream.no, first, last))
     except CorruptStateError as error:  # what cannot be read of the ledger stops no stream
-        context.surface(tx, "unreadable-state", stream.peer, str(error))
+        context.record_notice(tx, "unreadable-state", stream.peer, str(error))
 
 
 def _settle(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
@@ -40,10 +40,10 @@ def _settle(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
         if relation is Relation.SEQUENTIAL:
             conflict_store.end(tx, each, Status.WITHDRAWN, SEQUENTIAL)
         elif relation is Relation.CONCURRENT:
-            conflict_store.be_certain(tx, each.id)
+            conflict_store.mark_certain(tx, each.id)
 
 
-def withdraw_taken_back(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
+def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Events of these sites are not acceptable any more: a conflict with one of them is none."""
     for each in conflict_store.of_sites(tx, sites):
         judge = context.membership.judge

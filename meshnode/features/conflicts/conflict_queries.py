@@ -14,14 +14,14 @@ from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import Side, same
+from meshnode.model.conflict import Side, same_value
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
-from meshnode.runtime.base import Stored, refuse_no_number
-from meshnode.runtime.site_lookup import known_of
-from meshnode.store.log.value_lookup import recall, recall_side
+from meshnode.runtime.base import NodeBase, check_sequence_number
+from meshnode.runtime.site_lookup import named_sites
+from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
 from meshnode.store.tables import row_states
@@ -29,7 +29,7 @@ from meshnode.store.tables import row_states
 _PAGE: Final = 64  # read at a time for one subscriber
 
 
-class Contested(Stored):
+class ConflictQueries(NodeBase):
     """These operations over a node's storage."""
 
     async def conflicts(
@@ -55,7 +55,7 @@ class Contested(Stored):
 
         One that changed again before it was told is told once, as it is then. Ends with the node.
         """
-        refuse_no_number(since)
+        check_sequence_number(since)
         if self._ended():
             return
         newest = await self.storage.read(conflict_store.last_change)
@@ -75,7 +75,7 @@ class Contested(Stored):
 
 
 def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[ConflictView]:
-    names = {each.site: each.name for each in known_of(tx, membership.members())} if found else {}
+    names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
     sites, tables, room = SiteNumbers(), TableNumbers(), _Room()
     return [_view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, room) for each in found]
 
@@ -115,7 +115,7 @@ def _view(
 ) -> ConflictView:
     key: Any = cbor.decode_untrusted(found.key_bytes) if room.takes(found.key_bytes) else {}
     (ours, left_out), (theirs, also) = (_recalled(tx, sites, each, found, room) for each in (found.ours, found.theirs))
-    shown, other = shown_of(tx, sites, found, ours, theirs)
+    shown, other = visible_side(tx, sites, found, ours, theirs)
     return ConflictView(
         id=found.id.hex(),
         table=table,
@@ -137,7 +137,7 @@ def _recalled(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, room: _Ro
     """A side with its value, unless that is too much; and whether it is."""
     if not side.kept and room.is_over:
         return side, True
-    recalled = recall_side(tx, sites, side, found.column)
+    recalled = lookup_side(tx, sites, side, found.column)
     return (recalled, False) if room.takes(recalled.value) else (side, True)
 
 
@@ -153,7 +153,7 @@ def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
     )
 
 
-def shown_of(tx: Tx, sites: SiteNumbers, conflict: Conflict, ours: Side, theirs: Side) -> tuple[str, Any]:
+def visible_side(tx: Tx, sites: SiteNumbers, conflict: Conflict, ours: Side, theirs: Side) -> tuple[str, Any]:
     """Which of the two a reader of the table sees now: that write, or what was written since and says the same.
 
     Where it is neither, with the value that the reader sees instead.
@@ -169,8 +169,8 @@ def shown_of(tx: Tx, sites: SiteNumbers, conflict: Conflict, ours: Side, theirs:
     for name, side in (("ours", ours), ("theirs", theirs)):
         if side.rank == winner:
             return name, None
-    value = recall(tx, sites, {conflict.column: winner})
+    value = lookup_values(tx, sites, {conflict.column: winner})
     for name, side in (("ours", ours), ("theirs", theirs)):
-        if side.kept and conflict.column in value and same(value[conflict.column], side.value):
+        if side.kept and conflict.column in value and same_value(value[conflict.column], side.value):
             return name, None
     return "neither", value.get(conflict.column)

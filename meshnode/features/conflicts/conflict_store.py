@@ -15,7 +15,7 @@ from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import RANK_BYTES, Rank
-from meshnode.store.delivery.outbound_stream import Reads
+from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -90,34 +90,34 @@ def resolve(tx: Tx, conflict_id: bytes, reason: str) -> None:
     _change(tx, conflict_id, "status = ?, reason = ?, watched = 0", Status.RESOLVED.value, reason)
 
 
-def be_certain(tx: Tx, conflict_id: bytes) -> None:
+def mark_certain(tx: Tx, conflict_id: bytes) -> None:
     """Neither author had seen the other's event."""
     _change(tx, conflict_id, "certain = 1")
 
 
-def watched(tx: Reads, table_no: int, key_bytes: bytes) -> list[Conflict]:
+def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
     """Those of one row that later events may go on from."""
     return _select(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
 
 
-def watched_rows(tx: Reads) -> Iterator[tuple[int, bytes]]:
+def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
     """The rows that have any."""
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
 
 
-def possible(tx: Reads, their_no: int, first: int, last: int) -> list[Conflict]:
+def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
     """Those with a site, of our events at these positions, of which it is not known whether they are any."""
     return _select(
         tx, "certain = 0 AND watched = 1 AND their_no = ? AND position BETWEEN ? AND ?", their_no, first, last
     )
 
 
-def get(tx: Reads, conflict_id: bytes) -> Conflict | None:
+def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
     """The one with this id."""
     return next(iter(_select(tx, "id = ? AND status <> 'agreed'", conflict_id)), None)
 
 
-def beginning(tx: Reads, text: str) -> list[Conflict]:
+def find_by_prefix(tx: Queryable, text: str) -> list[Conflict]:
     """The first two whose ids begin so in hexadecimal."""
     lowest = bytes.fromhex(text if len(text) % 2 == 0 else text + "0")
     return [
@@ -127,7 +127,7 @@ def beginning(tx: Reads, text: str) -> list[Conflict]:
     ]
 
 
-def page(tx: Reads, *, table_no: int | None, everything: bool, limit: int) -> list[Conflict]:
+def page(tx: Queryable, *, table_no: int | None, everything: bool, limit: int) -> list[Conflict]:
     """The latest, newest first: open ones, or all."""
     wanted, values = ["status <> 'agreed'" if everything else "status = 'open'"], list[Any]()
     if table_no is not None:
@@ -136,7 +136,7 @@ def page(tx: Reads, *, table_no: int | None, everything: bool, limit: int) -> li
     return _select(tx, f"{' AND '.join(wanted)} ORDER BY no DESC LIMIT ?", *values, limit)
 
 
-def changed_after(tx: Reads, change: int, limit: int) -> list[Conflict]:
+def changed_after(tx: Queryable, change: int, limit: int) -> list[Conflict]:
     """The next ones that changed after a number, in the order of their last change."""
     return _select(tx, "change > ? AND status <> 'agreed' ORDER BY change LIMIT ?", change, limit)
 
@@ -146,14 +146,14 @@ def last_change(tx: Tx) -> int:
     return meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE) - 1
 
 
-def open_ones(tx: Reads) -> tuple[int, int]:
+def count_open(tx: Queryable) -> tuple[int, int]:
     """How many are open: those that are certain, and those that are only possible."""
     sql = "SELECT coalesce(sum(certain), 0), count(*) FROM meshnode_conflicts WHERE status = 'open'"
     certain, every = tx.execute(sql).fetchone()
     return int(certain), int(every - certain)
 
 
-def of_sites(tx: Reads, sites: Iterable[bytes]) -> list[Conflict]:
+def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
     """Those that are watched and that an event of one of these sites is part of."""
     wanted = frozenset(sites)
     found = _select(tx, "watched = 1")
@@ -177,7 +177,7 @@ def trim(tx: Tx, sites: Iterable[int]) -> dict[int, int]:
     return gone
 
 
-def all_of(tx: Reads) -> Iterator[Conflict]:
+def read_all(tx: Queryable) -> Iterator[Conflict]:
     """Every one, in the order in which they were recorded."""
     for row in tx.execute(f"SELECT {_COLUMNS} FROM meshnode_conflicts ORDER BY no"):  # noqa: S608
         yield _conflict(row)
@@ -216,7 +216,7 @@ def _change(tx: Tx, conflict_id: bytes, assignments: str, *values: Any) -> None:
     )
 
 
-def _select(tx: Reads, where: str, *values: Any) -> list[Conflict]:
+def _select(tx: Queryable, where: str, *values: Any) -> list[Conflict]:
     rows = tx.execute(f"SELECT {_COLUMNS} FROM meshnode_conflicts WHERE {where}", values).fetchall()  # noqa: S608
     return [_conflict(row) for row in rows]
 

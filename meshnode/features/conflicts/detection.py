@@ -12,7 +12,7 @@ from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.causality import Concurrency
 from meshnode.features.conflicts.conflict_store import Conflict
-from meshnode.features.conflicts.row_detection import Applied, ContestedRow, Found
+from meshnode.features.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.limits import AGREED_PER_BATCH, CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Status, conflict_id
@@ -22,7 +22,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
 
-class Contest:
+class ConflictDetector:
     """Collects the rows of one batch that may be contested; `finish` looks at them once the batch is in the log."""
 
     def __init__(self, context: Context, tx: Tx, *, local: bool) -> None:
@@ -35,7 +35,7 @@ class Contest:
         self._dropped: dict[int, int] = {}
         self._agreed = 0
 
-    def is_at_stake(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
+    def may_conflict(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
         """Whether a row has to be looked at, by its state before the batch."""
         mine = not self._local and _has(before, self._own)
         return mine or (table_no, hash(key_bytes)) in self._context.contested(self._tx)
@@ -52,7 +52,7 @@ class Contest:
             try:
                 self._look(evidence, entry, key_bytes, before, applied)
             except (CorruptStateError, EnvelopeError) as error:  # what cannot be read here stops no event
-                self._context.surface(self._tx, "unreadable-state", None, str(error), table=entry.text)
+                self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
             self._trim()
 
@@ -62,12 +62,12 @@ class Contest:
         assert entry.no is not None
         contested = (entry.no, hash(key_bytes)) in self._context.contested(self._tx)
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
-        row = ContestedRow(self._context, self._tx, entry, before, known, evidence, local=self._local)
+        row = RowConflicts(self._context, self._tx, entry, before, known, evidence, local=self._local)
         for rank, columns in applied:
             row.meet(rank, columns)
         self._keep(entry, key_bytes, row)
 
-    def _keep(self, entry: TableEntry, key_bytes: bytes, row: ContestedRow) -> None:
+    def _keep(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
         assert entry.no is not None
         for found in row.found:
             number = self._context.sites.number(self._tx, found.theirs.site)
@@ -82,7 +82,7 @@ class Contest:
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 
-    def _is_beyond(self, number: int, found: Found) -> bool:
+    def _is_beyond(self, number: int, found: DetectedConflict) -> bool:
         """Whether this is more than one batch may record: a member may make them without end."""
         if found.agreed:
             return self._agreed >= AGREED_PER_BATCH
@@ -95,7 +95,9 @@ class Contest:
     def _drop(self, number: int) -> None:
         self._dropped[number] = self._dropped.get(number, 0) + 1
 
-    def _conflict(self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: Found) -> Conflict:
+    def _conflict(
+        self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
+    ) -> Conflict:
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
         status = Status.AGREED if found.agreed else Status.OPEN if found.over is None else Status.RESOLVED
         return Conflict(
@@ -119,7 +121,9 @@ class Contest:
         for number in gone.keys() | self._dropped.keys():
             count = gone.get(number, 0) + self._dropped.get(number, 0)
             sample = f"conflicts with this site are more than are kept: {count} were dropped that nobody had looked at"
-            self._context.surface(self._tx, "conflicts-dropped", self._context.sites.site_of(self._tx, number), sample)
+            self._context.record_notice(
+                self._tx, "conflicts-dropped", self._context.sites.site_of(self._tx, number), sample
+            )
 
 
 def _has(state: RowState, site: bytes) -> bool:

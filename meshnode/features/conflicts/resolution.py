@@ -17,10 +17,10 @@ from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.merge.rows import RowState
-from meshnode.model.conflict import Side, Status, same
+from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Event, Scalar
 from meshnode.model.site import short_text
-from meshnode.store.log.value_lookup import recall, recall_side
+from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 
@@ -39,7 +39,7 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
     def work(tx: Tx) -> Resolved:
         conflict = _unfinished(tx, conflict_id)
         side = _side_of(conflict, site)
-        preferred = recall_side(tx, context.sites, side, conflict.column)
+        preferred = lookup_side(tx, context.sites, side, conflict.column)
         if not preferred.kept:
             raise UsageError(f"what {short_text(site)} wrote is not in the log any more: write what you want to have")
         change = _change(context, tx, conflict, preferred)
@@ -89,7 +89,7 @@ def _change(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> Lo
         wanted = preferred.value if isinstance(preferred.value, dict) else None
     if wanted is None:
         return LocalChange(entry.schema, entry.name, key, None) if state.exists else None
-    there = recall(tx, context.sites, {name: rank for name, rank in state.columns.items() if name in wanted})
-    if state.exists and all(name in there and same(there[name], value) for name, value in wanted.items()):
+    there = lookup_values(tx, context.sites, {name: rank for name, rank in state.columns.items() if name in wanted})
+    if state.exists and all(name in there and same_value(there[name], value) for name, value in wanted.items()):
         return None
     return LocalChange(entry.schema, entry.name, key, wanted)

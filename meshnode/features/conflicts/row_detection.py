@@ -19,10 +19,10 @@ from meshnode.features.conflicts.causality import Concurrency
 from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
-from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, Written, same
+from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import Rank
-from meshnode.store.log.value_lookup import recall, recall_side
+from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
@@ -37,7 +37,7 @@ AGREED: Final = "both devices say the same now"
 
 
 @dataclass(slots=True)
-class Found:
+class DetectedConflict:
     """A pair that belongs into the ledger."""
 
     column: str | None
@@ -57,10 +57,10 @@ class _Pair:
     ours: Side
     position: int
     theirs: Side
-    stored: Conflict | Found
+    stored: Conflict | DetectedConflict
 
 
-class ContestedRow:
+class RowConflicts:
     """One row of a batch. Afterwards `found` is what is to be recorded, and `ended` what is over, with the reason."""
 
     def __init__(
@@ -74,7 +74,7 @@ class ContestedRow:
         *,
         local: bool,
     ) -> None:
-        self.found: list[Found] = []
+        self.found: list[DetectedConflict] = []
         self.ended: list[tuple[Conflict, str]] = []
         self.beyond: list[bytes] = []  # whose were more than may be recorded
         self._context = context
@@ -86,7 +86,7 @@ class ContestedRow:
         self._local = local
         self._pairs: dict[str | None, list[_Pair]] = {}
         for each in known:
-            ours = recall_side(tx, context.sites, each.ours, each.column)
+            ours = lookup_side(tx, context.sites, each.ours, each.column)
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
     def meet(self, rank: Rank, columns: Columns | None) -> None:
@@ -128,19 +128,19 @@ class ContestedRow:
     def _compare_rows(self, won: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
         """Whether the row exists; values are read last, and where ours is not in the log there is nothing to say."""
         relation, position = self._stands(won, theirs.rank)
-        values = recall(self._tx, self._context.sites, own) if relation is not None else {}
+        values = lookup_values(self._tx, self._context.sites, own) if relation is not None else {}
         if relation is not None and position is not None and len(values) == len(own):
             ours = Side(won, None if theirs.is_write else values)
-            self._find(Found(None, ours, position, theirs, relation))
+            self._find(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
         stands = {won: self._stands(won, rank) for won in set(ours.values())}
         asked = {name: won for name, won in ours.items() if None not in stands[won]}
-        for name, value in recall(self._tx, self._context.sites, asked).items():
+        for name, value in lookup_values(self._tx, self._context.sites, asked).items():
             relation, position = stands[asked[name]]
             if relation is not None and position is not None:
                 mine, theirs = Side(asked[name], value), Side(rank, columns[name])
-                self._find(Found(name, mine, position, theirs, relation, same(value, theirs.value)))
+                self._find(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
 
     def _stands(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """How one of ours stands to theirs, None where it is no conflict; and where it is in the log."""
@@ -173,14 +173,14 @@ class ContestedRow:
         if column is None and columns is not None and ours.is_write:
             self._write_after_delete(pair, rank, columns, relation)
             return
-        value: Written = None if columns is None else dict(columns) if column is None else columns[column]
+        value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
         if columns is None and column is not None:  # from now on it is about the row
             if any(each.theirs.rank == rank for each in self._pairs.get(None, ())):
                 self._end(pair, CONTINUED)
                 return
             ours, column = replace(ours, value=_one(column, ours.value)), None
-        agreed = ours.kept and same(ours.value, value)
-        self._find(Found(column, ours, pair.position, Side(rank, value), relation, agreed))
+        agreed = ours.kept and same_value(ours.value, value)
+        self._find(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
         self._end(pair, AGREED if agreed else CONTINUED)
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
@@ -188,7 +188,9 @@ class ContestedRow:
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(pair.ours.rank, written[name]), Side(rank, columns[name])
-            self._find(Found(name, mine, pair.position, theirs, relation, same(mine.value, theirs.value)))
+            self._find(
+                DetectedConflict(name, mine, pair.position, theirs, relation, same_value(mine.value, theirs.value))
+            )
         if pair.ours.kept and written.keys() <= columns.keys():
             self._end(pair, CONTINUED)
 
@@ -199,7 +201,7 @@ class ContestedRow:
         names = list(self._pairs) if columns is None else [None, *columns]
         return [pair for name in names for pair in self._pairs.get(name, ())]
 
-    def _find(self, found: Found) -> None:
+    def _find(self, found: DetectedConflict) -> None:
         known = self._pairs.get(found.column, ())
         if any((each.ours.rank, each.theirs.rank) == (found.ours.rank, found.theirs.rank) for each in known):
             return
@@ -222,7 +224,7 @@ class ContestedRow:
             pair.stored.over = reason
 
 
-def _one(column: str, value: Written) -> Written:
+def _one(column: str, value: WrittenValue) -> WrittenValue:
     """A cell's value as part of a row's."""
     assert not isinstance(value, dict)
     return {column: value}

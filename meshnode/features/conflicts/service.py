@@ -7,7 +7,7 @@ from typing import Final
 from meshnode.api.views.conflicts import ConflictReceipt
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_queries import Contested, shown_of
+from meshnode.features.conflicts.conflict_queries import ConflictQueries, visible_side
 from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.features.conflicts.resolution import acknowledge, resolve
 from meshnode.model.conflict import ID_BYTES, Status
@@ -15,15 +15,15 @@ from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
 from meshnode.runtime.engine import Engine
-from meshnode.runtime.site_lookup import Known, known_of, site_called
-from meshnode.store.log.value_lookup import recall_side
+from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
+from meshnode.store.log.value_lookup import lookup_side
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 
 _ID_DIGITS: Final = 8  # of an id that is cut short
 
 
-class Contesting(Contested):
+class ConflictOperations(ConflictQueries):
     """These operations over a node's storage."""
 
     async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
@@ -33,7 +33,7 @@ class Contesting(Contested):
             context = engine.context
             with context.transaction() as tx:
                 found = _named(tx, conflict_id)
-                site = site_called(prefer, _sites(tx, context.membership, found))
+                site = find_site(prefer, _sites(tx, context.membership, found))
             done = resolve(context, found.id, site)
             event = None if done.event is None else done.event.event_id.hex()
             with context.transaction() as tx:
@@ -60,7 +60,7 @@ def _named(tx: Tx, text: str) -> Conflict:
     wanted = text.lower()
     if not (_ID_DIGITS <= len(wanted) <= 2 * ID_BYTES) or wanted.strip("0123456789abcdef"):
         raise UsageError(f"{quoted(text)} is no id of a conflict: {_ID_DIGITS} to {2 * ID_BYTES} hexadecimal digits")
-    found = conflict_store.beginning(tx, wanted)
+    found = conflict_store.find_by_prefix(tx, wanted)
     if not found:
         raise NotFoundError(f"no conflict has the id {wanted}: `meshnode conflicts --all` lists them")
     if len(found) > 1:
@@ -68,11 +68,11 @@ def _named(tx: Tx, text: str) -> Conflict:
     return found[0]
 
 
-def _sites(tx: Tx, membership: Membership, conflict: Conflict) -> list[Known]:
+def _sites(tx: Tx, membership: Membership, conflict: Conflict) -> list[NamedSite]:
     """Whom a person may name: every member, and who wrote although it is none any more."""
-    known = known_of(tx, membership.members())
+    known = named_sites(tx, membership.members())
     sites = {each.site for each in known}
-    return known + [Known(each.site, "") for each in (conflict.ours, conflict.theirs) if each.site not in sites]
+    return known + [NamedSite(each.site, "") for each in (conflict.ours, conflict.theirs) if each.site not in sites]
 
 
 def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | None) -> ConflictReceipt:
@@ -82,11 +82,11 @@ def _receipt(tx: Tx, conflict_id: bytes, preferred: str | None, event: str | Non
             id=conflict_id.hex(), status=Status.RESOLVED, preferred=preferred, event=event, shown="neither"
         )
     sites = SiteNumbers()
-    ours, theirs = (recall_side(tx, sites, side, found.column) for side in (found.ours, found.theirs))
+    ours, theirs = (lookup_side(tx, sites, side, found.column) for side in (found.ours, found.theirs))
     return ConflictReceipt(
         id=conflict_id.hex(),
         status=found.status.value,
         preferred=preferred,
         event=event,
-        shown=shown_of(tx, sites, found, ours, theirs)[0],
+        shown=visible_side(tx, sites, found, ours, theirs)[0],
     )

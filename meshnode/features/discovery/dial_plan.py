@@ -11,10 +11,17 @@ from collections.abc import Callable, Iterable
 from dataclasses import dataclass
 
 from meshnode.errors import CloseCode
-from meshnode.features.discovery.dial_state import LASTING, Attempt, Dialing, DialPolicy, DialReason, Target
+from meshnode.features.discovery.dial_state import (
+    PERSISTENT_FAILURES,
+    Attempt,
+    DialPolicy,
+    DialReason,
+    DialState,
+    Target,
+)
 from meshnode.limits import ADDRESSES_PER_SITE, LIVE_CONNECTIONS
 from meshnode.net.host.addresses import Address
-from meshnode.net.quic.topology import beside, distances
+from meshnode.net.quic.topology import distances, ring_neighbours
 
 
 @dataclass(frozen=True, slots=True)
@@ -149,7 +156,7 @@ class DialPlan:
         self._linked.setdefault(site, now)
         self._doubted.discard(site)
 
-    def doubted(self, site: bytes, now: float) -> None:
+    def mark_unresponsive(self, site: bytes, now: float) -> None:
         """Its link does not answer: dial it while that stands, since it may be dead for long before that is certain."""
         if site in self._linked and site not in self._doubted:
             self._doubted.add(site)
@@ -161,7 +168,7 @@ class DialPlan:
         """Its link answers after all."""
         self._doubted.discard(site)
 
-    def came_from(self, site: bytes, address: Address) -> None:
+    def record_inbound_address(self, site: bytes, address: Address) -> None:
         """It dialed us from there. A node has one socket for both directions, so there it can be dialed too."""
         target = self._targets.get(site)
         if target is not None and address not in target.addresses():
@@ -201,7 +208,7 @@ class DialPlan:
         """Another site than the one that was dialed answered there: the attempt goes on with its next address."""
         target = self._targets.get(attempt.target)
         if target is not None:
-            target.was_elsewhere(address, site)
+            target.record_wrong_identity(address, site)
 
     def failed(
         self,
@@ -244,7 +251,7 @@ class DialPlan:
         target.error, target.yields = why, False
         # A duplicate is no failure: the other link is, or was, alive (profile §7).
         target.failures += code is not CloseCode.DUPLICATE
-        lasting = code in LASTING
+        lasting = code in PERSISTENT_FAILURES
         base, cap = self._bounds(lasting)
         bound = min(cap, base * 2.0 ** min(max(target.failures - 1, 0), 16))
         target.due = now + bound * (0.5 + self._random() / 2 if lasting else self._random())
@@ -280,7 +287,7 @@ class DialPlan:
         return min(ready, default=None)
 
     def _under_way(self) -> int:
-        return sum(target.under_way for target in self._targets.values())
+        return sum(target.active_attempts for target in self._targets.values())
 
     def _heard_of(self, name: bytes | Address, target: Target) -> bool:
         """Whether there is more to it than an address that worked once: it is announced, named, or was just linked."""
@@ -292,14 +299,14 @@ class DialPlan:
         fixed, others = set[Address](), set[Address]()
         unheard = 0
         for name, target in self._targets.items():
-            if target.under_way and not self._heard_of(name, target):
-                unheard += target.under_way
+            if target.active_attempts and not self._heard_of(name, target):
+                unheard += target.active_attempts
             if target.dialing:
                 site = self._site_at(name)
                 taken |= set() if site is None else {site}
                 (fixed if target.fixed else others).update(target.addresses())
         scarce = self._max_links < sum(isinstance(name, bytes) for name in self._targets)
-        nearest = beside(self._own_site, taken)
+        nearest = ring_neighbours(self._own_site, taken)
         full = unheard >= self._policy.unheard_at_once
         return _Crowd(frozenset(taken), nearest, frozenset(fixed), frozenset(others), scarce, full)
 
@@ -335,7 +342,7 @@ class DialPlan:
             return True
         if site is None:
             return self._max_links > 1
-        kept = beside(self._own_site, (*crowd.nearest, site))
+        kept = ring_neighbours(self._own_site, (*crowd.nearest, site))
         return site in kept and taken > sum(other in crowd.taken for other in kept - {site})
 
     # --- what is told of it
@@ -357,7 +364,7 @@ class DialPlan:
     def _explain(self, name: bytes | Address, now: float, crowd: _Crowd) -> DialReason:
         target = self._targets.get(name)
         if target is None:
-            return DialReason(Dialing.LINKED if name in self._linked else Dialing.NO_TARGET)
+            return DialReason(DialState.LINKED if name in self._linked else DialState.NO_TARGET)
         return DialReason(
             self._state(name, target, now, crowd),
             max(0.0, target.due - now),
@@ -367,20 +374,20 @@ class DialPlan:
             target.passed_over(),
         )
 
-    def _state(self, name: bytes | Address, target: Target, now: float, crowd: _Crowd) -> Dialing:
+    def _state(self, name: bytes | Address, target: Target, now: float, crowd: _Crowd) -> DialState:
         site = self._site_at(name)
         if site in self._linked:
-            return Dialing.LINKED
+            return DialState.LINKED
         if target.dialing:
-            return Dialing.DIALING
+            return DialState.DIALING
         if target.own:
-            return Dialing.OWN
+            return DialState.OWN
         if not target.addresses():
-            return Dialing.NO_ADDRESS
+            return DialState.NO_ADDRESS
         if crowd.doubles(target):
-            return Dialing.DOUBLED
+            return DialState.DOUBLED
         if not self._idle(name, target, crowd):
-            return Dialing.NO_PLACE
+            return DialState.NO_PLACE
         if target.due <= now:
-            return Dialing.QUEUED
-        return Dialing.YIELDING if target.yields else Dialing.WAITING
+            return DialState.QUEUED
+        return DialState.YIELDING if target.yields else DialState.WAITING

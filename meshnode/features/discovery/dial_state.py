@@ -13,7 +13,7 @@ from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.net.host.addresses import Address
 
 # Answers that another attempt in a second will not change: who we are, or who they are, has to change first.
-LASTING = frozenset(
+PERSISTENT_FAILURES = frozenset(
     {
         CloseCode.NOT_AUTHENTICATED,
         CloseCode.NOT_A_MEMBER,
@@ -25,7 +25,7 @@ LASTING = frozenset(
 )
 
 
-class Dialing(StrEnum):
+class DialState(StrEnum):
     """How it is with a target."""
 
     LINKED = "linked"  # there is a link, whoever dialed it
@@ -44,7 +44,7 @@ class Dialing(StrEnum):
 class DialReason:
     """How it is, and what led there."""
 
-    state: Dialing
+    state: DialState
     in_s: float = 0.0  # until the next attempt, where it waits for one
     failures: int = 0  # one after the other
     error: str = ""  # why the last attempt led to no link, or the last link ended
@@ -99,7 +99,7 @@ class Target:
         return self.attempt is not None
 
     @property
-    def under_way(self) -> int:
+    def active_attempts(self) -> int:
         """How many attempts."""
         return (self.attempt is not None) + (self.overtaken is not None)
 
@@ -127,6 +127,6 @@ class Target:
         """The addresses that are tried, and at which another site answered the last time."""
         return tuple((address, self.elsewhere[address]) for address in self.addresses() if address in self.elsewhere)
 
-    def was_elsewhere(self, address: Address, site: bytes) -> None:
+    def record_wrong_identity(self, address: Address, site: bytes) -> None:
         """Another site answered at one of its addresses; of those that are tried no more nothing is kept."""
         self.elsewhere = {**dict(self.passed_over()), address: site}

@@ -9,17 +9,17 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection
 
-from meshnode.limits import LINK_ANSWER_S, LINK_DOUBT_S
+from meshnode.limits import LINK_ANSWER_S, LINK_PROBE_S
 from meshnode.net.host.addresses import Address
 from meshnode.net.quic.link import Link
 
 
-def elsewhere(link_boot: bytes | None, link_address: str, boot: bytes, addresses: Collection[Address]) -> bool:
+def announces_new_path(link_boot: bytes | None, link_address: str, boot: bytes, addresses: Collection[Address]) -> bool:
     """Whether an announcement is of another start of the site, or has an address that the link to it does not use."""
     return link_boot not in (None, boot) or any(address.text() != link_address for address in addresses)
 
 
-class Doubts:
+class LivenessProber:
     """One question under way per site, and at most one a second; `on_silent` and `on_answer` say what came of it."""
 
     def __init__(
@@ -55,7 +55,7 @@ class Doubts:
             if await link.ping(LINK_ANSWER_S):
                 if silent:
                     self._on_answer(site)
-                await asyncio.sleep(max(0.0, begun + LINK_DOUBT_S - loop.time()))
+                await asyncio.sleep(max(0.0, begun + LINK_PROBE_S - loop.time()))
                 return
             if self._link_to(site) is link and not silent:
                 silent = True

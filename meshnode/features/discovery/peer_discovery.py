@@ -13,20 +13,28 @@ from meshnode.errors import CloseCode, TransportError
 from meshnode.features.discovery.dial_plan import DialPlan
 from meshnode.features.discovery.dial_state import Attempt
 from meshnode.features.discovery.dialer import Dial, Dialer
-from meshnode.features.discovery.liveness_probe import Doubts, elsewhere
-from meshnode.features.discovery.snapshot import MDNS_OFF, OFF, Surroundings, around_of, state_of
+from meshnode.features.discovery.liveness_probe import LivenessProber, announces_new_path
+from meshnode.features.discovery.snapshot import MDNS_OFF, OFF, DiscoverySnapshot, snapshot_discovery, state_of
 from meshnode.home.config import Config, wifi_policy_of
-from meshnode.home.interfaces import guard_of, selection_of
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import LINK_SILENT_S
 from meshnode.model.record import EndpointAttestation, seal_record
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.host.interfaces import Interface, Selection
-from meshnode.net.host.network_changes import LOOK_S, SETTLE_S, SLEPT_S, KernelNews, Look, Remembered, changed
+from meshnode.net.host.network_changes import (
+    POLL_S,
+    SETTLE_S,
+    SLEPT_S,
+    InterfaceCache,
+    NetlinkMonitor,
+    NetworkSnapshot,
+    changed,
+)
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
-from meshnode.net.mdns.discovery import TROUBLE, Discovery
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
+from meshnode.net.mdns.discovery import DISCOVERY_NOTICE, Discovery
 from meshnode.net.mdns.responder import Service
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.runtime.storage import wall_ms
@@ -34,7 +42,7 @@ from meshnode.runtime.storage import wall_ms
 OnNotice = Callable[[str, bytes | None, str], None]
 
 
-class Finder:
+class PeerDiscovery:
     """Discovery, dialer and doubts around one dialing plan. mDNS grants nothing: only members are ever dialed."""
 
     def __init__(
@@ -59,16 +67,16 @@ class Finder:
         self._dialer = Dialer(self._plan, dial, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
         self._tasks: list[asyncio.Task[None]] = []
         self._endpoint: Endpoint
-        self._doubts: Doubts
+        self._doubts: LivenessProber
         self._discovery: Discovery | None = None
         self._service: Service | None = None
-        self._guard = guard_of(settings.config)
-        self._interfaces = Remembered(lambda: selection_of(self._config), time.monotonic)
+        self._guard = make_wifi_guard(settings.config)
+        self._interfaces = InterfaceCache(lambda: select_interfaces(self._config), time.monotonic)
 
     def start(self, endpoint: Endpoint, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]) -> None:
         """Dial what is known, look after links, and announce the endpoint's port unless discovery is off."""
         self._endpoint = endpoint
-        self._doubts = Doubts(endpoint.link_to, on_silent=self._silent, on_answer=self._plan.trusted)
+        self._doubts = LivenessProber(endpoint.link_to, on_silent=self._silent, on_answer=self._plan.trusted)
         self.members(members)
         now = time.monotonic()
         for site, addresses in remembered.items():
@@ -98,15 +106,19 @@ class Finder:
     @property
     def selection(self) -> Selection:
         """The interfaces that are used, and why the others are not."""
-        return selection_of(self._config) if self._discovery is None else self._discovery.selection
+        return select_interfaces(self._config) if self._discovery is None else self._discovery.selection
 
-    async def look(self, seconds: float) -> Surroundings:
+    async def look(self, seconds: float) -> DiscoverySnapshot:
         """Ask the network again, and tell after so many seconds what is around and how it is with whom is dialed."""
         if self._discovery is not None:
             self._discovery.refresh()
         await asyncio.sleep(seconds)
         dialing, discovery = self._plan.reasons(time.monotonic()), self._discovery
-        around = Surroundings(OFF, self.selection, deaf=MDNS_OFF) if discovery is None else around_of(discovery)
+        around = (
+            DiscoverySnapshot(OFF, self.selection, deaf=MDNS_OFF)
+            if discovery is None
+            else snapshot_discovery(discovery)
+        )
         return replace(around, dialing=dialing, owners=self._plan.owners)
 
     def announce_nearby(self, port: int) -> None:
@@ -129,11 +141,11 @@ class Finder:
         if discovery is None:
             self._discover()
         elif config.mdns_enabled:
-            discovery.look_again()
+            discovery.rescan()
         else:
             self._discovery = self._service = None
             await discovery.stop()
-            self._on_over(TROUBLE)
+            self._on_over(DISCOVERY_NOTICE)
 
     # --- news
 
@@ -148,9 +160,9 @@ class Finder:
         """A link to this site is up."""
         self._plan.linked(site, time.monotonic())
 
-    def came_from(self, site: bytes, address: Address) -> None:
+    def record_inbound_address(self, site: bytes, address: Address) -> None:
         """A link that this site dialed is up."""
-        self._plan.came_from(site, address)
+        self._plan.record_inbound_address(site, address)
 
     def again(self, site: bytes) -> None:
         """A link to this site was ended on purpose: another one is wanted at once."""
@@ -174,7 +186,7 @@ class Finder:
             self._discovery = self._announce(self._endpoint.port)
             self._discovery.start()
         else:  # an earlier run may have left the notice
-            self._on_over(TROUBLE)
+            self._on_over(DISCOVERY_NOTICE)
 
     def _announce(self, port: int) -> Discovery:
         key, mesh_id = self._settings.key, self._settings.mesh_id
@@ -193,14 +205,14 @@ class Finder:
             guard=self._guard,
         )
 
-    def _seen(self, sighting: Sighting) -> None:
+    def _seen(self, sighting: DiscoveredSite) -> None:
         if not sighting.verified:
             return
         addresses = [Address(host, sighting.port) for host in sighting.addresses]
         self._plan.seen(sighting.site, sighting.boot, addresses, time.monotonic())
         self._dialer.wake()
         link = self._endpoint.link_to(sighting.site)
-        if link is not None and elsewhere(link.boot, link.remote_address, sighting.boot, addresses):
+        if link is not None and announces_new_path(link.boot, link.remote_address, sighting.boot, addresses):
             self._doubts.ask(sighting.site)
 
     # --- this machine's own network
@@ -216,17 +228,17 @@ class Finder:
             self._interfaces.forget()
             stirred.set()
 
-        news = KernelNews(heard)
+        news = NetlinkMonitor(heard)
         self._interfaces.trusted = news.listening
         try:
             before = self._looked(())
             while True:
                 with suppress(TimeoutError):
-                    async with asyncio.timeout(LOOK_S):
+                    async with asyncio.timeout(POLL_S):
                         await stirred.wait()
                     await asyncio.sleep(SETTLE_S)
                 stirred.clear()
-                if time.time() - before.wall_s >= LOOK_S + SLEPT_S:
+                if time.time() - before.wall_s >= POLL_S + SLEPT_S:
                     self._interfaces.forget()  # what the kernel said meanwhile may be more than it had room for
                 after = self._looked(before.interfaces)
                 if changed(before, after):
@@ -241,12 +253,12 @@ class Finder:
             self._interfaces.trusted = False
             news.close()
 
-    def _looked(self, before: tuple[Interface, ...]) -> Look:
+    def _looked(self, before: tuple[Interface, ...]) -> NetworkSnapshot:
         """What there is now; as before where the machine does not tell, of which discovery says why."""
         used = before
         with suppress(TransportError):
             used = self._scan().used
-        return Look(time.monotonic(), time.time(), used)
+        return NetworkSnapshot(time.monotonic(), time.time(), used)
 
     def _network_changed(self) -> None:
         """Whoever was dialed in vain may be there now, and links may lead nowhere any more (profile §7)."""
@@ -257,5 +269,5 @@ class Finder:
         self._dialer.wake()
 
     def _silent(self, site: bytes) -> None:
-        self._plan.doubted(site, time.monotonic())
+        self._plan.mark_unresponsive(site, time.monotonic())
         self._dialer.wake()

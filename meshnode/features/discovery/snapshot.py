@@ -9,28 +9,28 @@ from dataclasses import dataclass, field
 
 from meshnode.features.discovery.dial_state import DialReason
 from meshnode.home.config import Config
-from meshnode.home.interfaces import guard_of, selection_of
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.model.site import mesh_tag
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import Selection
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_status import Seen
+from meshnode.net.mdns.announcement_status import SeenAnnouncement
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.wire.pairing_code import NO_MESH
 
 OFF = "off"
 MDNS_OFF = "mdns_enabled is false"
-TOLD_OFF = "the node was started so, as --no-mdns does"
+DISABLED_AT_START = "the node was started so, as --no-mdns does"
 NO_TIME = "no time was given for it (--seconds 0)"
 
 
 @dataclass(frozen=True, slots=True)
-class Surroundings:
+class DiscoverySnapshot:
     """One moment, as frozen values: any thread may read it."""
 
     discovery: str  # `on`, `off`, or why it is limited
     selection: Selection
-    seen: tuple[Seen, ...] = ()
+    seen: tuple[SeenAnnouncement, ...] = ()
     deaf: str = ""  # why nobody out there could be heard, if so
     listening: frozenset[str] = frozenset()  # the interfaces of `selection` that are in use, by name
     refused: tuple[str, ...] = ()  # a sentence for each that was to be used and cannot be
@@ -59,9 +59,9 @@ def state_of(discovery: Discovery | None) -> str:
     return state.reason or ("on" if state.working else "not working")
 
 
-def around_of(discovery: Discovery, deaf: str = "") -> Surroundings:
+def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapshot:
     """What a discovery that runs sees at this moment."""
-    return Surroundings(
+    return DiscoverySnapshot(
         state_of(discovery),
         discovery.selection,
         tuple(discovery.seen()),
@@ -71,10 +71,10 @@ def around_of(discovery: Discovery, deaf: str = "") -> Surroundings:
     )
 
 
-async def look_around(config: Config, seconds: float, mesh: MeshKeys = STRANGER) -> Surroundings:
+async def browse_once(config: Config, seconds: float, mesh: MeshKeys = STRANGER) -> DiscoverySnapshot:
     """Browse for so long without announcing anything; nothing at all where the settings turn mDNS off."""
     if not config.mdns_enabled:
-        return Surroundings(OFF, selection_of(config), deaf=MDNS_OFF)
+        return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF)
     discovery = Discovery(
         None,
         open_attestation=attestation_opener(mesh.mesh_id, mesh.key_of),
@@ -82,13 +82,13 @@ async def look_around(config: Config, seconds: float, mesh: MeshKeys = STRANGER)
         on_gone=lambda _site: None,
         on_notice=lambda _kind, _site, _text: None,
         random=random.random,
-        scan=lambda: selection_of(config),
-        guard=guard_of(config),
+        scan=lambda: select_interfaces(config),
+        guard=make_wifi_guard(config),
         own=None if mesh is STRANGER else (mesh.own_site, mesh_tag(mesh.mesh_id)),
     )
     discovery.start()
     try:
         await asyncio.sleep(seconds)
-        return around_of(discovery, NO_TIME if seconds == 0 else "")
+        return snapshot_discovery(discovery, NO_TIME if seconds == 0 else "")
     finally:
         await discovery.stop()

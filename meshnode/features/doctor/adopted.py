@@ -8,12 +8,12 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.api.views.doctor import FindingView
-from meshnode.features.doctor.context import NotLookedAtError, Patient
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import or_passed, warned
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite import migrations
 from meshnode.store.tables import capture_triggers, queries
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 MOST: Final = 10_000  # writes that are counted
 
@@ -29,20 +29,20 @@ class AdoptedFacts:
     running: bool = False
 
 
-async def look_at_adopted(patient: Patient) -> AdoptedFacts:
+async def probe_adopted(patient: DiagnosticContext) -> AdoptedFacts:
     """Triggers and what they noted."""
     return await asyncio.to_thread(_look, patient)
 
 
-def _look(patient: Patient) -> AdoptedFacts:
+def _look(patient: DiagnosticContext) -> AdoptedFacts:
     if not patient.home.database_path.exists():
-        raise NotLookedAtError("there is no database: see `database`")
+        raise CheckSkippedError("there is no database: see `database`")
     with closing(patient.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
-            raise NotLookedAtError("the database is of another version: see `database`")
+            raise CheckSkippedError("the database is of another version: see `database`")
         places = capture_triggers.adopted(tx)
         found = [
-            destination for _, destination in queries.registered_tables(tx) if isinstance(destination, Destination)
+            destination for _, destination in queries.registered_tables(tx) if isinstance(destination, ReplicatedTable)
         ]
         return AdoptedFacts(
             len(places),
@@ -53,7 +53,7 @@ def _look(patient: Patient) -> AdoptedFacts:
         )
 
 
-def judge_adopted(facts: AdoptedFacts) -> list[FindingView]:
+def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
     """Whether triggers are whole, and somebody signs."""
     todo = "`meshnode up` goes on" if not facts.running else "it goes on by itself; where it does not, see `notices`"
     findings = [
@@ -68,9 +68,9 @@ def judge_adopted(facts: AdoptedFacts) -> list[FindingView]:
     ]
     if facts.waiting and (not facts.running or facts.waiting >= MOST):
         more = "at least " if facts.waiting >= MOST else ""
-        findings.append(warned("adopted", f"{more}{counted_text(facts.waiting, 'write')} by SQL not signed yet", todo))
+        findings.append(warned("adopted", f"{more}{pluralize(facts.waiting, 'write')} by SQL not signed yet", todo))
     if facts.looking and not facts.running:
-        found = f"rows of {counted_text(facts.looking, 'table')} not compared yet with what was signed"
+        found = f"rows of {pluralize(facts.looking, 'table')} not compared yet with what was signed"
         findings.append(warned("adopted", found, todo))
-    tables = f"{counted_text(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
+    tables = f"{pluralize(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
     return or_passed("adopted", findings, tables)

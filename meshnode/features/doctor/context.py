@@ -43,7 +43,7 @@ class Answering(Protocol):
 
 
 @dataclass(frozen=True, slots=True)
-class Patient:
+class DiagnosticContext:
     """`config` is of the home, or what a running node was told instead; the defaults where it cannot be read."""
 
     home: Home
@@ -64,10 +64,10 @@ class Patient:
             return False
 
     @property
-    def answering(self) -> Answering:
+    def require_node(self) -> Answering:
         """Whom to ask; StoreError where nobody can be."""
         if self.node is None:
-            raise NotLookedAtError("the store does not open: see `database` and `key`")
+            raise CheckSkippedError("the store does not open: see `database` and `key`")
         return self.node
 
     def database(self) -> DatabaseFile:
@@ -75,11 +75,11 @@ class Patient:
         return database_of(self.home) if self.file is None else self.file
 
 
-class NotLookedAtError(StoreError):
+class CheckSkippedError(StoreError):
     """A check has nothing to look at, since what another one looks at is wrong."""
 
 
-class AskedOnce:
+class CachedQueries:
     """Asks each thing once, however many checks want to know it; one that fails, fails for each of them."""
 
     def __init__(self, node: Answering) -> None:

@@ -9,7 +9,7 @@ from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.findings import bytes_text, failed, or_passed, passed, warned
 from meshnode.features.doctor.home import SEE_HOME
 from meshnode.limits import MIB
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite.database import WAL_KEPT_BYTES
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail
@@ -38,7 +38,7 @@ class DatabaseFacts:
     lost: int = 0  # positions of the log that have no event, and that nothing was taken out of on purpose
 
 
-def judge_database(facts: DatabaseFacts) -> list[FindingView]:
+def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
     """Whether it opens, is whole, and is of a format that this program knows."""
     check = "database"
     if not facts.there:
@@ -59,7 +59,7 @@ def _todo(facts: DatabaseFacts) -> str:
     return SEE_HOME if facts.closed else _REPAIR
 
 
-def judge_damage(error: str) -> FindingView:
+def evaluate_damage(error: str) -> FindingView:
     """What another check met in the file."""
     return failed("database", error, _REPAIR)
 
@@ -80,7 +80,7 @@ def _contents(facts: DatabaseFacts) -> Iterator[FindingView]:
         found = f"its format is {facts.format}, older than {facts.known_format}"
         yield warned(check, found, "`meshnode up`, or any verb that writes, brings it up to date")
     if facts.lost and not facts.problems:
-        lost = counted_text(facts.lost, "event")
+        lost = pluralize(facts.lost, "event")
         found = f"{lost} of the log gone by a hand or damage: streams that carry them stand still"
         yield failed(
             check, found, "`meshnode check --repair` goes on without them, and asks the other members for them"
@@ -116,7 +116,7 @@ class DiskFacts:
     database_bytes: int = 0
 
 
-def judge_disk(facts: DiskFacts) -> list[FindingView]:
+def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
     """Whether there is room to go on."""
     room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
     return or_passed("disk", (finding for place in facts.places for finding in _room(place, facts)), room)
@@ -146,7 +146,7 @@ class WalFacts:
     running: bool = False
 
 
-def judge_wal(facts: WalFacts) -> list[FindingView]:
+def evaluate_wal(facts: WalFacts) -> list[FindingView]:
     """Whether somebody keeps it from being emptied."""
     if facts.bytes <= WAL_LONG_BYTES:
         return passed("wal", f"{bytes_text(facts.bytes)}")

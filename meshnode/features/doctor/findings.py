@@ -6,7 +6,7 @@ from collections.abc import Iterable, Sequence
 
 from meshnode.api.views.doctor import FAIL, PASS, WARN, FindingView
 
-NAMED = 5  # things that one line names; further ones are counted
+MAX_LISTED = 5  # things that one line names; further ones are counted
 
 
 def passed(check: str, found: str) -> list[FindingView]:
@@ -24,10 +24,10 @@ def failed(check: str, found: str, todo: str) -> FindingView:
     return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
 
 
-def listed(names: Sequence[str]) -> str:
+def format_list(names: Sequence[str]) -> str:
     """The first of them, and how many more there are."""
-    more = len(names) - NAMED
-    return ", ".join(names[:NAMED]) + (f" and {more} more" if more > 0 else "")
+    more = len(names) - MAX_LISTED
+    return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
 def or_passed(check: str, findings: Iterable[FindingView], well: str) -> list[FindingView]:

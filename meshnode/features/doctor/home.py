@@ -38,7 +38,7 @@ class HomeFacts:
     files: tuple[FileFacts, ...] = ()
 
 
-def judge_home(facts: HomeFacts) -> list[FindingView]:
+def evaluate_home(facts: HomeFacts) -> list[FindingView]:
     """Whether a node can live there, and nobody else can read its keys."""
     if facts.error:
         todo = "run meshnode as the user whose home it is, or choose another --home"
@@ -105,7 +105,7 @@ class ConfigFacts:
     running: bool = False  # a node that read it once
 
 
-def judge_config(facts: ConfigFacts) -> list[FindingView]:
+def evaluate_config(facts: ConfigFacts) -> list[FindingView]:
     """Whether the settings can be read."""
     if facts.error:
         if facts.closed:

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from dataclasses import dataclass
 
-from meshnode.api.views.common import HOW_TO_CHOOSE
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.findings import failed, or_passed, passed, warned
 from meshnode.features.doctor.home import SEE_HOME
@@ -29,7 +29,7 @@ class KeyFacts:
     stored_site: str = ""  # of the database, empty where that does not open
 
 
-def judge_key(facts: KeyFacts) -> list[FindingView]:
+def evaluate_key(facts: KeyFacts) -> list[FindingView]:
     """Whether it opens, and is the one that the database is of."""
     if facts.locked:
         todo = "run this at a terminal, or name a descriptor that the passphrase is read from: `--passphrase-fd N`"
@@ -53,7 +53,7 @@ class RecoveryFacts:
     protected: bool = False
 
 
-def judge_recovery(facts: RecoveryFacts) -> list[FindingView]:
+def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
     """It stands above every device, so it belongs on none."""
     if not facts.beside:
         found = (
@@ -78,7 +78,7 @@ class IdentityFacts:
     renewing: bool = False  # a renewal was cut short
 
 
-def judge_identity(facts: IdentityFacts) -> list[FindingView]:
+def evaluate_identity(facts: IdentityFacts) -> list[FindingView]:
     """Whether this is the one copy that goes on as this device."""
     return or_passed("identity", _copies(facts), "one copy, as far as anybody has seen")
 
@@ -87,15 +87,15 @@ def _copies(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
         yield failed("identity", "this device was moved elsewhere: nothing is written or sent here", facts.moved)
     if facts.beside_error:
-        todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {HOW_TO_CHOOSE}"
+        todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"
         yield failed("identity", facts.beside_error, todo)
     elif facts.stored is not None and facts.stored != facts.beside:
         why = "is missing beside the key" if facts.beside is None else "is another one than beside the key"
         found = f"the database may be a copy, and nothing is published: its incarnation {why}"
-        yield failed("identity", found, HOW_TO_CHOOSE)
+        yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if facts.twin:
         found = "a peer saw this device live twice, under two starts at one time: nothing is published"
-        yield failed("identity", found, HOW_TO_CHOOSE)
+        yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if facts.renewing:
         todo = "`meshnode identity renew INVITE` goes on with it, any other verb that writes undoes or finishes it"
         yield warned("identity", "a renewal of this device was begun and not finished", todo)

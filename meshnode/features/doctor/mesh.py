@@ -8,9 +8,9 @@ from dataclasses import dataclass
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
-from meshnode.features.doctor.findings import failed, listed, or_passed, passed, warned
+from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
-from meshnode.model.formatting import counted_text, date_text
+from meshnode.model.formatting import date_text, pluralize
 
 FRESH_MS = 24 * 3_600_000  # milliseconds for which an offset that was told tells of clocks as they are
 
@@ -24,7 +24,7 @@ class ClockFacts:
     peers: tuple[PeerView, ...] = ()
 
 
-def judge_clock(facts: ClockFacts) -> list[FindingView]:
+def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
     """Whether others take what this device dates, and it takes what they date."""
     told = [
         peer
@@ -36,7 +36,7 @@ def judge_clock(facts: ClockFacts) -> list[FindingView]:
         return or_passed("clock", findings, "nobody told the time in the last day, so there is nothing to compare")
     most = max(abs(peer.clock_offset_ms or 0) for peer in told)
     return or_passed(
-        "clock", findings, f"at most {most / 1000:.0f} s off, by what {counted_text(len(told), 'other')} told"
+        "clock", findings, f"at most {most / 1000:.0f} s off, by what {pluralize(len(told), 'other')} told"
     )
 
 
@@ -75,7 +75,7 @@ def _own_clock(facts: ClockFacts, told: Sequence[PeerView]) -> Iterator[FindingV
 
 
 @dataclass(frozen=True, slots=True)
-class Reach:
+class Reachability:
     """One other member, or one address of the settings, and why there is no link."""
 
     who: str
@@ -90,15 +90,15 @@ class LinkFacts:
 
     running: bool
     online: bool = True
-    members: tuple[Reach, ...] = ()
-    peers: tuple[Reach, ...] = ()  # addresses that the settings name
+    members: tuple[Reachability, ...] = ()
+    peers: tuple[Reachability, ...] = ()  # addresses that the settings name
     retired: bool = False  # this device: nobody links with it
 
 
-def judge_links(facts: LinkFacts) -> list[FindingView]:
+def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     """Who is not linked, and why: the plan of whom to dial says it."""
     if not facts.running:
-        return passed("links", f"no node runs here, so none of {counted_text(len(facts.members), 'other')} is dialed")
+        return passed("links", f"no node runs here, so none of {pluralize(len(facts.members), 'other')} is dialed")
     if not facts.online:
         return [warned("links", "this node is cut off from others on purpose", "let it talk again, or start it anew")]
     todo = "is it on, and in reach? see `interfaces` and `mdns`"
@@ -113,10 +113,10 @@ def judge_links(facts: LinkFacts) -> list[FindingView]:
     ]
     if relayed and not findings:
         names = [f"{each.who} through {each.via}" for each in relayed]
-        return passed("links", f"every member is linked or up to date through another: {listed(names)}")
+        return passed("links", f"every member is linked or up to date through another: {format_list(names)}")
     if not facts.members and not findings:
         return passed("links", "no other member yet: `meshnode invite` lets one in")
-    return or_passed("links", findings, f"linked to {counted_text(len(facts.members), 'other')}, to all")
+    return or_passed("links", findings, f"linked to {pluralize(len(facts.members), 'other')}, to all")
 
 
 @dataclass(frozen=True, slots=True)
@@ -129,12 +129,12 @@ class MembershipFacts:
     asking: tuple[str, ...] = ()  # short ids of who waits for a yes
 
 
-def judge_membership(facts: MembershipFacts) -> list[FindingView]:
+def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
     """Whether this device is in, and whether the mesh can still be managed."""
     own = next((member for member in facts.members if member.own), None)
     rest = [member for member in facts.members if not member.retired]
     role = "none" if own is None else own.role
-    well = f"{role} of a mesh of {counted_text(len(rest), 'device')}, {counted_text(facts.open_invites, 'open invite')}"
+    well = f"{role} of a mesh of {pluralize(len(rest), 'device')}, {pluralize(facts.open_invites, 'open invite')}"
     return or_passed("membership", (*_own_place(own), *_authorities(facts), *_invites(facts)), well)
 
 
@@ -162,8 +162,8 @@ def _authorities(facts: MembershipFacts) -> Iterator[FindingView]:
 
 def _invites(facts: MembershipFacts) -> Iterator[FindingView]:
     if facts.expired_invites:
-        found = f"{counted_text(facts.expired_invites, 'invite')} expired before anybody used them"
+        found = f"{pluralize(facts.expired_invites, 'invite')} expired before anybody used them"
         yield warned("membership", found, "`meshnode invite` makes another one, and takes the expired ones away")
     if facts.asking:
         todo = f"`meshnode invite approve {facts.asking[0]}` lets it in, `deny` does not"
-        yield warned("membership", f"waits for a yes to join: {listed(facts.asking)}", todo)
+        yield warned("membership", f"waits for a yes to join: {format_list(facts.asking)}", todo)

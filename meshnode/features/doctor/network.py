@@ -6,7 +6,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 
 from meshnode.api.views.doctor import FindingView
-from meshnode.features.doctor.findings import NAMED, failed, listed, passed, warned
+from meshnode.features.doctor.findings import MAX_LISTED, failed, format_list, passed, warned
 from meshnode.limits import DATAGRAM_BYTES
 from meshnode.net.host.interfaces import ALLOW, DENY
 
@@ -25,7 +25,7 @@ class NodeFacts:
     holder: str = ""  # what that is
 
 
-def judge_node(facts: NodeFacts) -> list[FindingView]:
+def evaluate_node(facts: NodeFacts) -> list[FindingView]:
     """Nothing is sent or received unless one runs."""
     if facts.running:
         return passed("node", f"runs as process {facts.pid}, {facts.software}")
@@ -58,20 +58,22 @@ class InterfacesFacts:
     private: bool = False  # the settings let the node listen on this device alone
 
 
-def judge_interfaces(facts: InterfacesFacts) -> list[FindingView]:
+def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     """Which are used, which are not and why, and what is wrong with those that are."""
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
     findings = [finding for each in used for finding in _used(each) or passed("interfaces", _told(each))]
-    findings += [finding for each in skipped[:NAMED] for finding in passed("interfaces", _told(each))]
-    if skipped[NAMED:]:
-        findings += passed("interfaces", f"not used either: {listed([each.name for each in skipped[NAMED:]])}")
+    findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _told(each))]
+    if skipped[MAX_LISTED:]:
+        findings += passed(
+            "interfaces", f"not used either: {format_list([each.name for each in skipped[MAX_LISTED:]])}"
+        )
     if facts.private or not all(each.loopback for each in used):
         return findings
     todo = "join a network; where the one that should be used is among these, name it in `allow_interfaces`"
     denied = [each.name for each in skipped if DENY in each.reason]
     if denied:
-        todo = f"take {listed(denied)} out of `{DENY}`, which wins over `{ALLOW}`; else join a network"
+        todo = f"take {format_list(denied)} out of `{DENY}`, which wins over `{ALLOW}`; else join a network"
     return [*findings, warned("interfaces", "no network beyond this device can be announced on", todo)]
 
 
@@ -114,7 +116,7 @@ class PortFacts:
     foreign: tuple[tuple[str, int, str], ...] = ()  # setting, TCP port and who else has it
 
 
-def judge_port(facts: PortFacts) -> list[FindingView]:
+def evaluate_port(facts: PortFacts) -> list[FindingView]:
     """Whether others can reach this node where it says that it is, and this device's programs what it serves them."""
     served = {"metrics_port": "no metrics are served there", "dashboard_port": "the dashboard does not open"}
     others = [
@@ -169,7 +171,7 @@ class MdnsFacts:
     state: str = "on"  # of the node; where none runs, what it would meet
 
 
-def judge_mdns(facts: MdnsFacts) -> list[FindingView]:
+def evaluate_mdns(facts: MdnsFacts) -> list[FindingView]:
     """Whether others find this device by themselves."""
     if not facts.enabled:
         return passed("mdns", "off by `mdns_enabled = false`: only addresses that are known are dialed")

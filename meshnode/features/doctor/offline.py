@@ -10,8 +10,8 @@ from pathlib import Path
 
 from meshnode.api.views.doctor import DoctorView
 from meshnode.errors import ConfigError, MeshError
-from meshnode.features.doctor.checks import Tell, diagnose
-from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.checks import ProgressCallback, diagnose
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
@@ -20,26 +20,26 @@ from meshnode.node.local import LocalNode
 from meshnode.runtime.storage import Storage, wall_ms
 
 
-async def examine(
+async def diagnose_offline(
     path: Path,
     checks: Sequence[str] = (),
     *,
     passphrase: Passphrase | None = None,
     unanswered: str = "",
-    tell: Tell = lambda _name: None,
+    tell: ProgressCallback = lambda _name: None,
 ) -> DoctorView:
     """Run checks on a home; `unanswered` says why a node that has it does not answer, if there is one."""
     try:
         home, readable = Home(path, passphrase=passphrase), True
     except ConfigError:  # a check tells it
         home, readable = Home(path, Config(), passphrase=passphrase), False
-    patient = Patient(home, wall_ms(), home.config, settings_readable=readable, unanswered=unanswered)
+    patient = DiagnosticContext(home, wall_ms(), home.config, settings_readable=readable, unanswered=unanswered)
     async with _opened(patient) as opened:
         return await diagnose(opened, checks, tell)
 
 
 @asynccontextmanager
-async def _opened(patient: Patient) -> AsyncIterator[Patient]:
+async def _opened(patient: DiagnosticContext) -> AsyncIterator[DiagnosticContext]:
     """With what its store says, where that opens."""
     home = patient.home
     if not patient.founded:

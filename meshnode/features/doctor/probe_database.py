@@ -10,9 +10,9 @@ from contextlib import closing
 from pathlib import Path
 
 from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError
-from meshnode.features.doctor.context import NotLookedAtError, Patient
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.database import DatabaseFacts, DiskFacts, PlaceFacts, WalFacts
-from meshnode.features.doctor.probe_home import closed
+from meshnode.features.doctor.probe_home import is_unreadable
 from meshnode.home.database_file import is_encrypted
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
@@ -21,16 +21,16 @@ QUICK_CHECK_S = 5.0  # seconds that the database is read for at most
 PROBLEMS = 5  # that are named of a damaged database
 
 
-async def look_at_database(patient: Patient) -> DatabaseFacts:
+async def probe_database(patient: DiagnosticContext) -> DatabaseFacts:
     """All of it, on a connection of its own."""
     return await asyncio.to_thread(read_through, patient, QUICK_CHECK_S)
 
 
-def read_through(patient: Patient, seconds: float) -> DatabaseFacts:
+def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     """For so many seconds at most."""
     path = patient.home.database_path
     if not path.exists() and not patient.settings_readable:
-        raise NotLookedAtError("the settings cannot be read, and may name another place for it: see `config`")
+        raise CheckSkippedError("the settings cannot be read, and may name another place for it: see `config`")
     if not path.exists():
         return DatabaseFacts(str(path), there=False)
     size, encrypted = path.stat().st_size, False
@@ -51,7 +51,7 @@ def read_through(patient: Patient, seconds: float) -> DatabaseFacts:
             str(path),
             encrypted=encrypted,
             error=f"{begins}{error}",
-            closed=closed(path),
+            closed=is_unreadable(path),
             full=isinstance(error, NoRoomError),
             denied=isinstance(error, NotAllowedError),
             bytes=size,
@@ -69,12 +69,12 @@ def read_through(patient: Patient, seconds: float) -> DatabaseFacts:
     )
 
 
-async def look_at_disk(patient: Patient) -> DiskFacts:
+async def probe_disk(patient: DiagnosticContext) -> DiskFacts:
     """Room and right to write."""
     return await asyncio.to_thread(_disk, patient)
 
 
-def _disk(patient: Patient) -> DiskFacts:
+def _disk(patient: DiagnosticContext) -> DiskFacts:
     home, database = patient.home.path, patient.home.database_path
     folders = [home] if database.parent == home else [home, database.parent]
     return DiskFacts(tuple(_place(folder) for folder in folders), _bytes(database))
@@ -87,7 +87,7 @@ def _place(folder: Path) -> PlaceFacts:
         return PlaceFacts(str(folder), error=str(error.strerror or error))
 
 
-async def look_at_wal(patient: Patient) -> WalFacts:
+async def probe_wal(patient: DiagnosticContext) -> WalFacts:
     """Its length."""
     path = patient.home.database_path
     wal = path.with_name(path.name + "-wal")

@@ -8,13 +8,13 @@ import stat
 from pathlib import Path
 
 from meshnode.errors import ConfigError
-from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.home import ConfigFacts, FileFacts, HomeFacts
 from meshnode.home.config_file import load_config
 from meshnode.home.directory import IMPORT, JOINING, Home
 
 
-async def look_at_home(patient: Patient) -> HomeFacts:
+async def probe_home(patient: DiagnosticContext) -> HomeFacts:
     """Modes and owners."""
     return await asyncio.to_thread(_home, patient.home)
 
@@ -70,16 +70,16 @@ def _file(path: Path, *, key: bool = False) -> FileFacts | None:
     return FileFacts(str(path), stat.S_IMODE(found.st_mode), found.st_uid, os.access(path, os.R_OK), key)
 
 
-def closed(path: Path) -> bool:
+def is_unreadable(path: Path) -> bool:
     """Whether a file is there, and this user may not read it."""
     return path.exists() and not os.access(path, os.R_OK)
 
 
-async def look_at_config(patient: Patient) -> ConfigFacts:
+async def probe_config(patient: DiagnosticContext) -> ConfigFacts:
     """The file as it is now, whatever a running node was started with."""
     path = patient.home.config_path
     try:
         await asyncio.to_thread(load_config, path)
     except ConfigError as error:
-        return ConfigFacts(str(path), error=str(error), closed=closed(path))
+        return ConfigFacts(str(path), error=str(error), closed=is_unreadable(path))
     return ConfigFacts(str(path), there=path.exists(), running=patient.running)

@@ -8,14 +8,14 @@ from contextlib import closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from meshnode.engine.core.publish_guard import TWIN
+from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.errors import IdentityError, LockedError, MeshError
-from meshnode.features.doctor.context import Patient
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.home import OTHERS
 from meshnode.features.doctor.keys import IdentityFacts, KeyFacts, RecoveryFacts
-from meshnode.features.doctor.probe_home import closed
+from meshnode.features.doctor.probe_home import is_unreadable
 from meshnode.home.key_file import is_protected, read_key
-from meshnode.home.move_marker import moved, moved_text
+from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.model.site import site_text
 from meshnode.store.sqlite import meta
 
@@ -29,23 +29,23 @@ class _Stored:
     twin: bool = False
 
 
-def _stored(patient: Patient) -> _Stored:
+def _stored(patient: DiagnosticContext) -> _Stored:
     try:
         file = patient.database()
         alone = not patient.running and file.stands_alone
         with closing(file.reader(immutable=alone)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)
-            return _Stored(site_text(site), incarnation.hex(), meta.read(tx, TWIN) is not None)
+            return _Stored(site_text(site), incarnation.hex(), meta.read(tx, DUPLICATE_IDENTITY) is not None)
     except MeshError:
         return _Stored()
 
 
-async def look_at_key(patient: Patient) -> KeyFacts:
+async def probe_key(patient: DiagnosticContext) -> KeyFacts:
     """The site key, opened by the passphrase of the home where it is under one."""
     return await asyncio.to_thread(_key, patient)
 
 
-def _key(patient: Patient) -> KeyFacts:
+def _key(patient: DiagnosticContext) -> KeyFacts:
     path, protected = patient.home.site_key_path, False
     try:
         protected = is_protected(path)
@@ -60,12 +60,12 @@ def _key(patient: Patient) -> KeyFacts:
 def _modes(path: Path) -> bool:
     """Whether others can read a file, so that a node does not, or this user cannot."""
     try:
-        return closed(path) or (os.name == "posix" and bool(path.stat().st_mode & OTHERS))
+        return is_unreadable(path) or (os.name == "posix" and bool(path.stat().st_mode & OTHERS))
     except OSError:
         return False
 
 
-async def look_at_recovery(patient: Patient) -> RecoveryFacts:
+async def probe_recovery(patient: DiagnosticContext) -> RecoveryFacts:
     """Whether it is still here."""
     path = patient.home.recovery_key_path
     try:
@@ -74,14 +74,14 @@ async def look_at_recovery(patient: Patient) -> RecoveryFacts:
         return RecoveryFacts(str(path), True)
 
 
-async def look_at_identity(patient: Patient) -> IdentityFacts:
+async def probe_identity(patient: DiagnosticContext) -> IdentityFacts:
     """Beside the key and in the database."""
     return await asyncio.to_thread(_identity, patient)
 
 
-def _identity(patient: Patient) -> IdentityFacts:
+def _identity(patient: DiagnosticContext) -> IdentityFacts:
     home, stored, error = patient.home, _stored(patient), ""
-    mark = moved(home)
+    mark = read_move_marker(home)
     beside: bytes | None = None
     try:
         beside = home.incarnation()
@@ -90,7 +90,7 @@ def _identity(patient: Patient) -> IdentityFacts:
     return IdentityFacts(
         None if beside is None else beside.hex(),
         error,
-        closed(home.incarnation_path),
+        is_unreadable(home.incarnation_path),
         stored.incarnation,
         stored.twin,
         "" if mark is None else moved_text(mark),

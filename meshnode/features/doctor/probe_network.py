@@ -13,14 +13,14 @@ from ipaddress import ip_address
 from pathlib import Path
 
 from meshnode.errors import MeshError
-from meshnode.features.doctor.context import NotLookedAtError, Patient
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.network import InterfaceFacts, InterfacesFacts, MdnsFacts, NodeFacts, PortFacts
 from meshnode.home.config import Config
-from meshnode.home.interfaces import guard_of, selection_of
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import Holder, holder_of
 from meshnode.net.host.adapters import mtu_of
 from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.multicast import multicast_paths, refusals
+from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 from meshnode.net.udp.datagram_socket import open_socket
 
 LOCKS = Path("/proc/locks")
@@ -29,10 +29,10 @@ _SOCKETS = 4096  # open files of one process that are looked at for a socket
 _PROCESSES = 8192  # that are looked through
 
 
-async def look_at_node(patient: Patient) -> NodeFacts:
+async def probe_node(patient: DiagnosticContext) -> NodeFacts:
     """Whether it runs, else who holds the home."""
     if patient.running:
-        status = await patient.answering.status()
+        status = await patient.require_node.status()
         return NodeFacts(True, status.pid, status.software)
     holder = _living(patient)
     if holder is None:
@@ -41,7 +41,7 @@ async def look_at_node(patient: Patient) -> NodeFacts:
     return NodeFacts(False, unanswered=patient.unanswered, holder_pid=holder.pid, holder=named)
 
 
-def _living(patient: Patient) -> Holder | None:
+def _living(patient: DiagnosticContext) -> Holder | None:
     """Who says that it holds the lock, and does; taking the lock to see would be in the way of a node that starts."""
     path = patient.home.lock_path
     holder = holder_of(path)
@@ -70,18 +70,18 @@ def _lives(pid: int) -> bool:
     return True
 
 
-async def look_at_interfaces(patient: Patient) -> InterfacesFacts:
+async def probe_interfaces(patient: DiagnosticContext) -> InterfacesFacts:
     """Each one as it is now."""
     every = await asyncio.to_thread(_interfaces, await _selection(patient))
     return InterfacesFacts(every, ip_address(patient.config.listen).is_loopback)
 
 
-async def _selection(patient: Patient) -> Selection:
+async def _selection(patient: DiagnosticContext) -> Selection:
     """What is used, by a running node's word where there is one: it knows on which Wi-Fi it keeps quiet."""
-    selected = await asyncio.to_thread(selection_of, patient.config)
+    selected = await asyncio.to_thread(select_interfaces, patient.config)
     if not patient.running:
-        return selected.without((await guard_of(patient.config).look(selected.used)).reasons)
-    told = {view.name: view.reason for view in (await patient.answering.discover(seconds=0)).interfaces}
+        return selected.without((await make_wifi_guard(patient.config).look(selected.used)).reasons)
+    told = {view.name: view.reason for view in (await patient.require_node.discover(seconds=0)).interfaces}
     return selected.without({each.name: told[each.name] for each in selected.used if told.get(each.name)})
 
 
@@ -91,7 +91,7 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
         InterfaceFacts(
             each.name,
             "" if each.name in used else skipped.get(each.name, "loopback, and there are others"),
-            "; ".join(refusals(each)) if each.name in used else "",
+            "; ".join(multicast_problems(each)) if each.name in used else "",
             mtu_of(each.name),
             each.loopback,
             each.up,
@@ -100,11 +100,11 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
     )
 
 
-async def look_at_mdns(patient: Patient) -> MdnsFacts:
+async def probe_mdns(patient: DiagnosticContext) -> MdnsFacts:
     """The node's word, else whether multicast could be used."""
     enabled = patient.config.mdns_enabled
     if patient.running:
-        return MdnsFacts(enabled, True, (await patient.answering.status()).discovery)
+        return MdnsFacts(enabled, True, (await patient.require_node.status()).discovery)
     if not enabled:
         return MdnsFacts(False, False)
     selected = await _selection(patient)
@@ -115,15 +115,15 @@ async def look_at_mdns(patient: Patient) -> MdnsFacts:
     return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback is left")))
 
 
-async def look_at_port(patient: Patient) -> PortFacts:
+async def probe_port(patient: DiagnosticContext) -> PortFacts:
     """Bound by the node; else whether it could be."""
     port, listen = patient.config.port or patient.home.port, patient.config.listen
     if patient.running:
-        status = await patient.answering.status()
+        status = await patient.require_node.status()
         foreign = await asyncio.to_thread(_foreign, patient.config, status.pid)
         return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=foreign)
     if not patient.settings_readable:
-        raise NotLookedAtError("the settings cannot be read: see `config`")
+        raise CheckSkippedError("the settings cannot be read: see `config`")
     found = await asyncio.to_thread(_free_port, patient, port, listen)
     holder = _living(patient)
     foreign = await asyncio.to_thread(_foreign, patient.config, None if holder is None else holder.pid)
@@ -152,7 +152,7 @@ def _listened_at(port: int) -> bool:
     return False
 
 
-def _free_port(patient: Patient, port: int, listen: str) -> PortFacts:
+def _free_port(patient: DiagnosticContext, port: int, listen: str) -> PortFacts:
     if not port:
         return PortFacts(port, listen)
     try:

@@ -25,7 +25,7 @@ class VersionFacts:
     shared: bool = False  # an application keeps its own tables in the database, and may write there
 
 
-def judge_versions(facts: VersionFacts) -> list[FindingView]:
+def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
     """Whether they belong together."""
     of_packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
     known = "" if _reset_safely(facts.sqlite) else " (with its WAL-reset bug, harmless while one program writes)"
@@ -50,7 +50,7 @@ def _versions(facts: VersionFacts) -> Iterator[FindingView]:
         yield warned("versions", found, todo)
 
 
-def judge_program(node: str, program: str) -> list[FindingView]:
+def evaluate_program(node: str, program: str) -> list[FindingView]:
     """Whether the program that asks is of the version of the node that answers."""
     if node in ("", program):
         return []

@@ -13,8 +13,8 @@ from meshnode.errors import IdentityError, MeshError
 from meshnode.features.identity.renewal import finish_renewal
 from meshnode.home import os_keyring
 from meshnode.home.directory import Home
-from meshnode.home.key_file import is_protected, kept_as, read_key, write_key
-from meshnode.home.passphrase import Passphrase, checked
+from meshnode.home.key_file import is_protected, keyring_entry_name, read_key, write_key
+from meshnode.home.passphrase import Passphrase, normalize_passphrase
 from meshnode.model.site import SiteKey, site_text
 
 
@@ -32,14 +32,14 @@ def unprotect(home: Home) -> KeysView:
 
 
 def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
-    secret = None if passphrase is None else checked(passphrase)
+    secret = None if passphrase is None else normalize_passphrase(passphrase)
     finish_renewal(home)
-    key, before = home.site_key(), kept_as(home.site_key_path)
+    key, before = home.site_key(), keyring_entry_name(home.site_key_path)
     beside = [path for path in (home.recovery_key_path, home.renewed_key_path) if path.exists()]
     others = [(path, _opened(home, path, passphrase)) for path in beside]
     entry = site_text(key.site) if keyring else None
     if entry is not None and passphrase is not None:
-        os_keyring.keep(entry, passphrase)
+        os_keyring.save_passphrase(entry, passphrase)
     for path, each in (*others, (home.site_key_path, key)):
         write_key(path, each.seed, secret, entry)
     if secret is None:
@@ -48,7 +48,7 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
         home.passphrase.become(secret)
     if before is not None and before != entry:
         with suppress(MeshError):  # what it keeps opens nothing any more
-            os_keyring.drop(before)
+            os_keyring.delete_passphrase(before)
     files = [str(path) for path in (*beside, home.site_key_path)]
     return KeysView(files=files, protected=secret is not None, keyring=keyring)
 

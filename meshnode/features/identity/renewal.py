@@ -12,13 +12,13 @@ from contextlib import closing
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.common import IdentityView
-from meshnode.engine.delivery.incarnation import become
+from meshnode.engine.delivery.incarnation import switch_site
 from meshnode.errors import PairingError, UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.features.pairing.invite_protocol import Joined
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import INCARNATION_BYTES, Home
-from meshnode.home.move_marker import take_back
+from meshnode.home.move_marker import clear_move_marker
 from meshnode.model.site import short_text, site_text
 from meshnode.runtime.bootstrap import SEED_BYTES, check_name
 from meshnode.runtime.engine import Engine
@@ -27,11 +27,11 @@ from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
 
 if TYPE_CHECKING:
-    from meshnode.features.pairing.invite_join import Tell
+    from meshnode.features.pairing.invite_join import ProgressCallback
 
 
 async def renew(
-    home: Home, invite: str, *, name: str = "", timeout_s: float = 60.0, tell: Tell = lambda _text: None
+    home: Home, invite: str, *, name: str = "", timeout_s: float = 60.0, tell: ProgressCallback = lambda _text: None
 ) -> IdentityView:
     """Become another site of the same mesh; the home is locked and no node runs. Rows and log stay.
 
@@ -76,7 +76,7 @@ def finish_renewal(home: Home) -> None:
             with closing(file.writer()) as database:
                 database.rekey(key.database_key())
         home.write_incarnation(_read(home, meta.INCARNATION))
-        take_back(home)
+        clear_move_marker(home)
         home.renewed_key_path.replace(home.site_key_path)
 
 
@@ -91,8 +91,8 @@ def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> No
     try:
         context = Engine.open(database, environment(file), None).context
         key = home.renewed_key()
-        become(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
+        switch_site(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
         with database.transaction() as tx:
-            peers.worked(tx, invite.site, address, wall_ms())
+            peers.save_address(tx, invite.site, address, wall_ms())
     finally:
         database.close()

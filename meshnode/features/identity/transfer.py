@@ -12,7 +12,7 @@ from datetime import UTC, datetime
 from itertools import chain
 from pathlib import Path
 
-from meshnode.api.views.common import HOW_TO_CHOOSE, MovedView
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, MovedView
 from meshnode.codec.cose_key import private_to_cose
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.errors import CodecError, IdentityError, UsageError, reason_of, unreadable_file
@@ -23,8 +23,8 @@ from meshnode.features.identity.renewal import finish_renewal
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.home.key_file import is_protected
-from meshnode.home.move_marker import COPY, Mark, mark_moved, refuse_moved, take_back
-from meshnode.home.passphrase import checked
+from meshnode.home.move_marker import COPY, MoveMarker, check_not_moved, clear_move_marker, mark_moved
+from meshnode.home.passphrase import normalize_passphrase
 from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.util.private_files import open_file, sync_folder
 
@@ -36,12 +36,12 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     open. From then on nothing is written or sent here (`home.move_marker`).
     """
     finish_renewal(home)
-    refuse_moved(home)
+    check_not_moved(home)
     file = file.absolute()
     if file.exists():
         raise UsageError(f"{file} is there already: name a new file")
     key, protected = home.site_key(), is_protected(home.site_key_path)
-    secret = home.passphrase.said() if protected else checked(passphrase or "")
+    secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
     copy = home.path / f"{COPY}{os.getpid()}"
     draft = file.with_name(f".{file.name}.{os.getpid()}")
@@ -101,11 +101,13 @@ def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
 def _rename(home: Home, draft: Path, file: Path) -> None:
     """The moment in which the device moves: the home is marked first, so that it is never in both."""
     try:
-        mark_moved(home, Mark(file=str(file), draft=str(draft), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}"))
+        mark_moved(
+            home, MoveMarker(file=str(file), draft=str(draft), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}")
+        )
         draft.rename(file)
     except BaseException:
         if not file.exists():
-            take_back(home)
+            clear_move_marker(home)
         raise
     with suppress(OSError):  # should a power cut undo the renaming, the draft says that the device stayed
         sync_folder(file.parent)
@@ -115,7 +117,7 @@ def _copy_database(home: Home, key: SiteKey, copy: Path) -> None:
     file = database_of(home, key)
     with closing(file.reader()) as reader, reader.snapshot() as tx:
         if not may_publish(tx, home.incarnation()):
-            raise IdentityError(f"this node may be a copy of the device, choose first: {HOW_TO_CHOOSE}")
+            raise IdentityError(f"this node may be a copy of the device, choose first: {IDENTITY_CHOICE_HINT}")
     take_snapshot(file, copy)
 
 

@@ -17,28 +17,28 @@ from meshnode.codec import cbor
 from meshnode.errors import CorruptStateError, EnvelopeError
 from meshnode.features.integrity.check_conflicts import check_conflicts
 from meshnode.features.integrity.check_file import check_file
-from meshnode.features.integrity.check_log import KeyOf, check_held, check_log
+from meshnode.features.integrity.check_log import KeyLookup, check_held, check_log
 from meshnode.features.integrity.check_state import UNREADABLE, state_faults
 from meshnode.features.integrity.check_streams import check_streams
-from meshnode.features.integrity.check_values import Shadow
-from meshnode.features.integrity.check_watermarks import Claims
+from meshnode.features.integrity.check_values import ShadowTable
+from meshnode.features.integrity.check_watermarks import WatermarkChecker
 from meshnode.features.integrity.findings import Findings, note
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event
-from meshnode.model.formatting import counted_text, key_text
+from meshnode.model.formatting import key_text, pluralize
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log, held, pending_purges, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import capture_triggers, queries, shapes
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.row_states import unpack_state
 
 EVENTS_PER_PASS: Final = 200_000  # events folded in memory at a time; a larger log is read several times
 _NOT_OURS: Final = ": write them with `meshnode import`, or delete them"
 
 
-def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
+def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyLookup) -> Findings:
     """Check the file, the log and the rows; `key_of` gives the public keys that signatures are verified under."""
     findings = Findings()
     with _reporting_damage(sqlite, findings):
@@ -47,7 +47,7 @@ def check_store(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
     return findings
 
 
-def check_node(tx: Tx, sqlite: ModuleType, key_of: KeyOf) -> Findings:
+def check_node(tx: Tx, sqlite: ModuleType, key_of: KeyLookup) -> Findings:
     """Check the store, and also the membership records, internal values and delivery state."""
     findings = check_store(tx, sqlite, key_of)
     with _reporting_damage(sqlite, findings):
@@ -70,21 +70,27 @@ def _reporting_damage(sqlite: ModuleType, findings: Findings) -> Iterator[None]:
             raise
 
 
-def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyOf, findings: Findings) -> None:
+def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Findings) -> None:
     check_log(tx, findings, key_of)
     check_held(tx, findings)
     check_conflicts(tx, findings)
     if pending_purges.pending(tx):
-        findings.differ("", "membership", "what is no longer acceptable is not all taken back yet: run the node")
+        findings.add_difference(
+            "", "membership", "what is no longer acceptable is not all taken back yet: run the node"
+        )
         return
-    claims = Claims(tx, findings)
+    claims = WatermarkChecker(tx, findings)
     for entry, destination in queries.registered_tables(tx):
-        if not isinstance(destination, Destination):
-            findings.differ(entry.text, "table", destination)
+        if not isinstance(destination, ReplicatedTable):
+            findings.add_difference(entry.text, "table", destination)
         elif shapes.read(tx, destination.no) != (shapes.shape_of(destination), None):
-            findings.differ(entry.text, "table", "its rows are not brought up to its changed schema yet: run the node")
+            findings.add_difference(
+                entry.text, "table", "its rows are not brought up to its changed schema yet: run the node"
+            )
         elif capture_triggers.is_unsigned(tx, destination.no):
-            findings.differ(entry.text, "table", "what was written to it by SQL is not all signed yet: run the node")
+            findings.add_difference(
+                entry.text, "table", "what was written to it by SQL is not all signed yet: run the node"
+            )
         else:
             findings.tables += 1
             _Table(tx, sqlite, entry, destination, findings, claims).check()
@@ -99,16 +105,16 @@ class _Table:
         tx: Tx,
         sqlite: ModuleType,
         entry: TableEntry,
-        destination: Destination,
+        destination: ReplicatedTable,
         findings: Findings,
-        claims: Claims,
+        claims: WatermarkChecker,
     ) -> None:
         self._tx = tx
         self._entry = entry
         self._destination = destination
         self._findings = findings
         self._claims = claims
-        self._shadow = Shadow(sqlite, destination)
+        self._shadow = ShadowTable(sqlite, destination)
         self._evicted = _was_evicted(tx)
         self._shown = 0
 
@@ -138,7 +144,7 @@ class _Table:
                 self._row(key_bytes, packed, reason, evidence.pop(key_bytes, []))
         for key_bytes, events in evidence.items():
             if not self._is_forgotten(key_bytes):
-                self._row_differs(key_bytes, f"it has {counted_text(len(events), 'event')} and no clocks")
+                self._row_differs(key_bytes, f"it has {pluralize(len(events), 'event')} and no clocks")
 
     def _events(self) -> Iterator[Event]:
         """What feeds the rows of this table: never what lies below the horizon."""
@@ -219,7 +225,7 @@ class _Table:
         note(self._findings.mendable.rows, (self._destination.no, key_bytes))
 
     def _differ(self, where: str, what: str) -> None:
-        self._findings.differ(self._entry.text, where, what)
+        self._findings.add_difference(self._entry.text, where, what)
 
 
 def _was_evicted(tx: Tx) -> bool:

@@ -21,10 +21,10 @@ def check_conflicts(tx: Tx, findings: Findings) -> None:
     """Check every row of the ledger."""
     sites, tables = SiteNumbers(), TableNumbers()
     try:
-        for conflict in conflict_store.all_of(tx):
+        for conflict in conflict_store.read_all(tx):
             entry = tables.numbered(tx, conflict.table_no)
             for fault in _faults(tx, sites, entry, conflict):
-                findings.differ(entry.text, f"conflict {conflict.id.hex()} of row {_key_text(conflict)}", fault)
+                findings.add_difference(entry.text, f"conflict {conflict.id.hex()} of row {_key_text(conflict)}", fault)
                 findings.needs_rebuild |= not (findings.mendable.gaps or findings.mendable.damaged)
     except CorruptStateError as error:
         findings.damaged("conflicts", str(error))
@@ -49,7 +49,7 @@ def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -
 
 def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:
     number = sites.find(tx, side.site)
-    if number is not None and event_log.holds(tx, number, hlc_of_rank(side.rank), side.event_id):
+    if number is not None and event_log.contains(tx, number, hlc_of_rank(side.rank), side.event_id):
         return True
     if side is conflict.ours:
         return removed_ranges.is_recorded(tx, conflict.position)

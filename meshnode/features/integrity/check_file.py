@@ -39,7 +39,7 @@ def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
         if _is_mistaken(tx, line):
             mistaken.add(line)
         elif _is_constraint(line):
-            findings.differ("", "database file", line)
+            findings.add_difference("", "database file", line)
         else:
             findings.damaged("database file", line)
 
@@ -63,7 +63,7 @@ def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
         except sqlite.Error as error:
             if not is_row_level(error):
                 raise
-            findings.differ(name, "database file", f"the table and its indexes cannot be checked here: {error}")
+            findings.add_difference(name, "database file", f"the table and its indexes cannot be checked here: {error}")
     return lines
 
 

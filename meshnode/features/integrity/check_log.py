@@ -17,7 +17,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.store.sqlite.u64 import from_sql
 
-KeyOf: TypeAlias = Callable[[bytes], bytes | None]
+KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
 
 _MISLABELLED: Final = "its columns are not those of the event"
 
@@ -32,7 +32,7 @@ class StoredRow(NamedTuple):
     data: bytes
 
 
-def check_log(tx: Tx, findings: Findings, key_of: KeyOf) -> None:
+def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
     """Each event is what its row says it is, and the clock and the next position are beyond all of them."""
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
     names = {row[0]: (row[1], row[2]) for row in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
@@ -48,23 +48,25 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyOf) -> None:
         _check_gap(tx, findings, last, position)
         last = position
         site, hlc = sites.site_of(tx, site_no), Hlc(from_sql(physical), from_sql(logical))
-        event, fault = examine(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
+        event, fault = check_log_row(StoredRow(site, hlc, prefix, names.get(table_no), bytes(data)), mesh_id, key_of)
         newest = newest if event is None or position < rewound_at else max(newest, hlc)
         if fault:
-            findings.differ("", f"log position {position}", fault)
+            findings.add_difference("", f"log position {position}", fault)
             note(findings.mendable.damaged if fault != _MISLABELLED else findings.mendable.mislabelled, position)
     counts.check(tx, findings)
     if meta.read_clock(tx) < newest:
-        findings.differ("", "clock", f"{clock_text(meta.read_clock(tx))} is behind the log's {clock_text(newest)}")
+        findings.add_difference(
+            "", "clock", f"{clock_text(meta.read_clock(tx))} is behind the log's {clock_text(newest)}"
+        )
         findings.mendable.clock = True
     upcoming = meta.read_counter(tx, meta.NEXT_POSITION)
     if upcoming <= last:
-        findings.differ("", "next position", f"{upcoming} was given out before: the log ends at {last}")
+        findings.add_difference("", "next position", f"{upcoming} was given out before: the log ends at {last}")
         findings.mendable.last = last
     _check_gap(tx, findings, last, upcoming)
 
 
-def examine(row: StoredRow, mesh_id: bytes, key_of: KeyOf) -> tuple[Event | None, str]:
+def check_log_row(row: StoredRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Event | None, str]:
     """The event of a row, None where its bytes are none; and what is wrong with the two, empty where nothing is."""
     try:
         event = _opened(row.data, mesh_id, key_of)
@@ -81,7 +83,7 @@ def _check_gap(tx: Tx, findings: Findings, before: int, position: int) -> None:
     for first, last in removed_ranges.unrecorded(tx, before + 1, position - 1):
         where = f"log position {first}" if first == last else f"log positions {first} to {last}"
         whose = "its event is" if first == last else "their events are"
-        findings.differ("", where, f"{whose} not there, and nothing says that it was taken out on purpose")
+        findings.add_difference("", where, f"{whose} not there, and nothing says that it was taken out on purpose")
         note(findings.mendable.gaps, (first, last))
 
 
@@ -100,17 +102,17 @@ class _Counts:
 
     def check(self, tx: Tx, findings: Findings) -> None:
         """Compare."""
-        kept = event_counts.every(tx)
+        kept = event_counts.read_all(tx)
         found = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
         wrong = [part for part in found.keys() | kept.keys() if found.get(part) != kept.get(part)]
         if wrong:
             findings.mendable.counted = True
             noted = sum(events for events, _ in kept.values())
             what = f"{findings.events} events are there and {noted} are noted, {len(wrong)} of the counts are wrong"
-            findings.differ("", "counters of the log", what)
+            findings.add_difference("", "counters of the log", what)
 
 
-def _opened(data: bytes, mesh_id: bytes, key_of: KeyOf) -> Event:
+def _opened(data: bytes, mesh_id: bytes, key_of: KeyLookup) -> Event:
     """The event; its signature is verified unless its signer is no member any more."""
     event = event_log.parse(data)
     return open_event_untrusted(data, mesh_id=mesh_id, key_of=key_of) if key_of(event.site) is not None else event
@@ -125,4 +127,6 @@ def check_held(tx: Tx, findings: Findings) -> None:
     for group in sorted(found.keys() | noted.keys()):
         if found.get(group) != noted.get(group):
             findings.mendable.metered = True
-            findings.differ("", f"held events of group {group}", f"{found.get(group)} held, {noted.get(group)} noted")
+            findings.add_difference(
+                "", f"held events of group {group}", f"{found.get(group)} held, {noted.get(group)} noted"
+            )

@@ -90,7 +90,7 @@ def _value_faults(tx: Tx) -> Iterator[str]:
     for entry in TableNumbers().known(tx):
         shapes.read(tx, entry.no or 0)
     for place in filter(None, capture_triggers.adopted(tx).values()):
-        capture_triggers.unpack_place(place)
+        capture_triggers.unpack_cursor(place)
     for (site_no,) in tx.execute("SELECT DISTINCT site_no FROM meshnode_bundles").fetchall():
         bundles.for_peer(tx, site_no)
     for (change,) in tx.execute("SELECT change FROM meshnode_changes"):

@@ -6,7 +6,7 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from meshnode.engine.core.backfill_requests import ask_history
+from meshnode.engine.core.backfill_requests import request_history
 from meshnode.features.integrity.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.site import short_text
@@ -26,13 +26,13 @@ _ANY_FRAME = 2**63 - 1
 def check_streams(tx: Tx, findings: Findings) -> None:
     """Read every stream and request the way a session would."""
     for stream in _damaged(tx, SENDING, _can_send):
-        findings.differ("", f"stream to {short_text(stream.peer)}", "its cursor or a staged frame is damaged")
+        findings.add_difference("", f"stream to {short_text(stream.peer)}", "its cursor or a staged frame is damaged")
         findings.mendable.streams += 1
     for stream in _damaged(tx, RECEIVING, _can_receive):
-        findings.differ("", f"stream from {short_text(stream.peer)}", "its position or a stored ack is damaged")
+        findings.add_difference("", f"stream from {short_text(stream.peer)}", "its position or a stored ack is damaged")
         findings.mendable.streams += 1
     if _damaged_requests(tx):
-        findings.differ("", "requests", "a stored request to a peer is damaged")
+        findings.add_difference("", "requests", "a stored request to a peer is damaged")
         findings.mendable.streams += 1
 
 
@@ -44,19 +44,19 @@ def reset_streams(context: Context, tx: Tx) -> None:
         for (epoch,) in epochs:
             if type(epoch) is bytes and len(epoch) == EPOCH_BYTES:  # an unknown epoch would look like a restored backup
                 outbound_stream.remember_epoch(tx, stream, epoch, _ANY_FRAME)
-        ack_history.begin_again(tx, stream, context.next_position - 1, forget=True)
+        ack_history.start_epoch(tx, stream, context.next_position - 1, forget=True)
     for stream in _damaged(tx, RECEIVING, _can_receive):
         _discard(context, tx, stream, RECEIVING)
-        relay_positions.note(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
+        relay_positions.record(tx, 1, stream_of=None)  # our hello can no longer tell a restored peer what it lost
     for request_id, peer_no in _damaged_requests(tx):
         history_requests.remove_request(tx, request_id)
-        ask_history(context, tx, peer_no)
+        request_history(context, tx, peer_no)
 
 
 def _discard(context: Context, tx: Tx, stream: Stream, tables: tuple[str, ...]) -> None:
     for name in tables:
         tx.execute(f"DELETE FROM meshnode_{name} WHERE site_no = ? AND path = ?", stream.key)  # noqa: S608
-    context.forget_known(stream.key)
+    context.clear_peer_cache(stream.key)
     notices.end(tx, "unreadable-state", stream.peer)
 
 

@@ -7,13 +7,13 @@ from types import ModuleType
 from typing import Any
 
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 
 
-class Shadow:
+class ShadowTable:
     """A table in memory with the same column types: a value that goes through it comes back as it is stored."""
 
-    def __init__(self, sqlite: ModuleType, destination: Destination) -> None:
+    def __init__(self, sqlite: ModuleType, destination: ReplicatedTable) -> None:
         self._names = tuple(destination.columns)
         self._key = tuple(column.name for column in destination.key)
         self._connection = sqlite.connect(":memory:", isolation_level=None)

@@ -16,7 +16,7 @@ from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.site import short_text
 from meshnode.store.log import event_log, watermarks
-from meshnode.store.log.watermarks import UNKEPT, Group
+from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
@@ -26,7 +26,7 @@ _SITE_OF_RANK: Final = slice(16, 32)
 _Key: TypeAlias = tuple[int, int]  # site and table by number
 
 
-class Claims:
+class WatermarkChecker:
     """Gathers what rows miss while tables are checked, then looks at every watermark."""
 
     def __init__(self, tx: Tx, findings: Findings) -> None:
@@ -45,7 +45,7 @@ class Claims:
     def check(self) -> None:
         """Every group's watermark."""
         try:
-            groups = watermarks.every(self._tx)
+            groups = watermarks.read_all(self._tx)
         except (struct.error, TypeError) as error:
             self._findings.damaged("watermarks", f"they cannot be read: {error}")
             return
@@ -54,7 +54,7 @@ class Claims:
             name = self._name(group)
             if name is None:
                 where = f"watermark of site {group.site_no} in table {group.table_no}"
-                self._findings.differ("", where, "there is no such site or table")
+                self._findings.add_difference("", where, "there is no such site or table")
                 note(self._findings.mendable.watermarks, (group.site_no, group.table_no))
                 continue
             self._check(group, name, held.get((group.site_no, group.table_no), []))
@@ -82,7 +82,7 @@ class Claims:
         if found:
             note(self._findings.mendable.watermarks, (group.site_no, group.table_no))
         for what in found:
-            self._findings.differ(
+            self._findings.add_difference(
                 table if schema == "main" else f"{schema}.{table}", f"watermark of {short_text(site)}", what
             )
         if not found and group.applied > ZERO and (end is None or held):
@@ -117,7 +117,7 @@ class Claims:
         site = self._sites.get(group.site_no)
         if site is None:
             return None
-        if group.table_no == UNKEPT:
+        if group.table_no == UNTRACKED:
             return site, "*", "*"
         row = self._tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (group.table_no,)).fetchone()
         return None if row is None else (site, row[0], row[1])

@@ -21,7 +21,7 @@ class Difference:
 
 
 @dataclass(slots=True)
-class Mendable:
+class Repairable:
     """What of it can be computed again from the log, or asked of other members; each list is bounded."""
 
     rows: list[tuple[int, bytes]] = field(default_factory=list)  # by table and key bytes
@@ -64,15 +64,15 @@ class Findings:
     given: int = 0  # clocks, values and watermarks whose evidence is not kept any more
     count: int = 0  # differences, named or not
     differences: list[Difference] = field(default_factory=list)
-    mendable: Mendable = field(default_factory=Mendable)
+    mendable: Repairable = field(default_factory=Repairable)
     needs_rebuild: bool = False
 
     def damaged(self, where: str, what: str) -> None:
         """Note damage that only a rebuild of the database repairs."""
         self.needs_rebuild = True
-        self.differ("", where, what)
+        self.add_difference("", where, what)
 
-    def differ(self, table: str, where: str, what: str) -> None:
+    def add_difference(self, table: str, where: str, what: str) -> None:
         """Note a difference."""
         self.count += 1
         if len(self.differences) < DIFFERENCES_NAMED:

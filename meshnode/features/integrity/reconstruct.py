@@ -11,9 +11,9 @@ from contextlib import suppress
 from typing import NamedTuple
 
 from meshnode.engine.apply.commit import Batch
-from meshnode.engine.apply.rematerialize import Restater, Shown
+from meshnode.engine.apply.rematerialize import Rematerializer, Shown
 from meshnode.engine.core.context import Context
-from meshnode.engine.core.signature_verification import Verified
+from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import CorruptStateError, MeshError
 from meshnode.features.adoption.unsigned_changes import key_of
 from meshnode.merge.rows import RowState
@@ -63,7 +63,7 @@ def reconstruct(context: Context, row: Row, rank: Rank) -> Event | None:
 
 def replay(context: Context, tx: Tx, events: Sequence[Event]) -> None:
     """Ingest verified events without writing to the replicated tables."""
-    verified = [Verified(event, context.generation) for event in events]
+    verified = [VerifiedEvent(event, context.generation) for event in events]
     Batch(context, tx, author_stream=False, scope=Scope(), peer=None, seen=True).run(verified)
 
 
@@ -84,5 +84,5 @@ def _load(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> Row | No
         state, withheld = row_states.load(tx, table_no, [key_bytes])[key_bytes]
     except (KeyError, CorruptStateError):
         return None
-    shown = Restater(context, tx, entry, destination).shown([key[column.name] for column in destination.key])
+    shown = Rematerializer(context, tx, entry, destination).shown([key[column.name] for column in destination.key])
     return None if withheld else Row(entry, key, state, shown)

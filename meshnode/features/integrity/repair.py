@@ -11,13 +11,13 @@ from __future__ import annotations
 from collections import defaultdict
 from typing import Final
 
-from meshnode.engine.apply.rebuild import Rebuild, abandon, part
-from meshnode.engine.apply.rematerialize import Restater
-from meshnode.engine.core.backfill_requests import ask_history
+from meshnode.engine.apply.rebuild import Rebuild, abandon, partial_state
+from meshnode.engine.apply.rematerialize import Rematerializer
+from meshnode.engine.core.backfill_requests import request_history
 from meshnode.engine.core.context import Context
 from meshnode.errors import BusyError, CorruptStateError
 from meshnode.features.integrity.check_streams import reset_streams
-from meshnode.features.integrity.findings import Mendable
+from meshnode.features.integrity.findings import Repairable
 from meshnode.merge.rows import RowState
 from meshnode.model.hlc import ZERO, Rank, hlc_of_rank
 from meshnode.store.log import event_counts, event_log, held, history_requests, removed_ranges, watermarks
@@ -30,10 +30,10 @@ MENDED: Final = "mended"  # a notice
 _WORK: Final = "mend"
 
 
-class Mending:
+class RepairJob:
     """Call `step` until it returns False, each time on the writer thread."""
 
-    def __init__(self, context: Context, found: Mendable) -> None:
+    def __init__(self, context: Context, found: Repairable) -> None:
         self._context = context
         self._found = found
         self._log_done = False
@@ -69,18 +69,18 @@ class Mending:
             watermarks.forget_group(tx, *group)
         if found.damaged or found.gaps or found.watermarks:
             for peer_no in history_requests.peers_that_sent(tx):
-                ask_history(context, tx, peer_no)
+                request_history(context, tx, peer_no)
         if found.counted or found.mislabelled:
-            event_counts.count_again(tx)
+            event_counts.recount(tx)
         if found.metered or found.damaged or found.mislabelled:
-            held.meter_again(tx)
+            held.recount(tx)
         context.next_position = max(context.next_position, found.last + 1)
         meta.write(tx, meta.NEXT_POSITION, context.next_position)
         meta.write_clock(tx, context.clock)
         if found.streams:
             reset_streams(context, tx)
         if found:
-            context.surface(tx, MENDED, None, f"`check --repair` was asked for, and mended {found.text()}")
+            context.record_notice(tx, MENDED, None, f"`check --repair` was asked for, and mended {found.text()}")
 
     # --- rows
 
@@ -104,8 +104,8 @@ class Mending:
 class _RowMend(Rebuild):
     """Rows whose clocks or values are not those of their events, written anew."""
 
-    def _restater(self, tx: Tx) -> Restater:
-        return Restater(self._context, tx, self._entry, self._destination, anew=True)
+    def _restater(self, tx: Tx) -> Rematerializer:
+        return Rematerializer(self._context, tx, self._entry, self._destination, anew=True)
 
     def _given(self, tx: Tx, state: RowState) -> RowState:
         """Besides what lies below the horizon, what stands on an event that is not in the log."""
@@ -116,9 +116,9 @@ class _RowMend(Rebuild):
             number = context.sites.find(tx, site)
             if number is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
                 return False  # no event that was ever applied here
-            return hlc < horizon or not event_log.holds(tx, number, hlc, rank[32:])
+            return hlc < horizon or not event_log.contains(tx, number, hlc, rank[32:])
 
-        return part(state, stays)
+        return partial_state(state, stays)
 
 
 def _label(context: Context, tx: Tx, position: int) -> None:
@@ -128,7 +128,7 @@ def _label(context: Context, tx: Tx, position: int) -> None:
         return
     event = event_log.parse(data)
     table_no = context.tables.number(tx, context.tables.entry(tx, event.schema, event.table))
-    event_log.label(tx, position, context.sites.number(tx, event.site), table_no, event)
+    event_log.restore_columns(tx, position, context.sites.number(tx, event.site), table_no, event)
 
 
 def _is_readable(tx: Tx, entry: TableEntry, table_no: int, key_bytes: bytes) -> bool:

@@ -19,14 +19,14 @@ from meshnode.features.pairing.invite_format import parse_invite_untrusted
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
 from meshnode.home.manifest_file import ManifestFile
-from meshnode.home.move_marker import refuse_moved
+from meshnode.home.move_marker import check_not_moved
 from meshnode.model.site import SiteKey
 from meshnode.node.local import open_local
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.manifest import Manifest
-from meshnode.util.tasks import to_the_end
+from meshnode.util.tasks import run_in_thread_shielded
 
 _PAIRING_TIMEOUT_S = 60.0
 
@@ -35,7 +35,7 @@ async def repair_home(
     home: Home, *, invite: str = "", progress: Callable[[int], None] = lambda _events: None
 ) -> CheckReport:
     """Repair a locked home whose node is stopped. `invite` supplies the membership if the home has lost it."""
-    refuse_moved(home)
+    check_not_moved(home)
     key = home.site_key()
 
     async def in_place() -> CheckReport:
@@ -46,7 +46,7 @@ async def repair_home(
         manifest = _load_manifest(home, key)
         if invite:
             manifest = await _rejoin(home, key, manifest, invite)
-        return await to_the_end(lambda: rebuild(home, key, manifest, progress))
+        return await run_in_thread_shielded(lambda: rebuild(home, key, manifest, progress))
 
     return await _repair(home, key, in_place, replace_file)
 
@@ -65,8 +65,10 @@ async def repair_running(
         rescued = await storage.write(lambda engine: rescue_unlinked(engine.context.db))
         async with suspended():
             if rescued:
-                await to_the_end(lambda: relink(storage.file.path))
-            return await to_the_end(lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None))
+                await run_in_thread_shielded(lambda: relink(storage.file.path))
+            return await run_in_thread_shielded(
+                lambda: rebuild(home, key, _load_manifest(home, key), lambda _events: None)
+            )
 
     return await _repair(home, key, in_place, replace_file)
 
@@ -79,7 +81,7 @@ async def _repair(
 ) -> CheckReport:
     """Run `in_place`, preceded by `replace_file` if the damage requires it."""
     try:
-        if not await to_the_end(lambda: _needs_rebuild(home, key)):
+        if not await run_in_thread_shielded(lambda: _needs_rebuild(home, key)):
             return await in_place()
     except (DamagedError, CorruptStateError):
         pass

@@ -14,7 +14,7 @@ from typing import Any, Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.core.publish_guard import TWIN
+from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.delivery.incarnation import RESUMED
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import StoreError
@@ -25,14 +25,14 @@ from meshnode.features.integrity.repair import MENDED
 from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
 from meshnode.features.integrity.salvage_tables import TableCopier
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc, hlc_of_rank
 from meshnode.model.policy import TableClass
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
 from meshnode.store.delivery import bundles, policies
 from meshnode.store.log import event_log, relay_positions, removed_ranges, replay_bounds
-from meshnode.store.log.notices import NoticeBook
+from meshnode.store.log.notices import NoticeBuffer
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.u64 import from_sql
@@ -45,7 +45,7 @@ _KEPT_META: Final[dict[str, Callable[[Tx], object]]] = {
     meta.INCARNATION: lambda tx: meta.read_bytes(tx, meta.INCARNATION),
     meta.STRIDE: meta.read_stride,
     "policy": policies.read,
-    TWIN: lambda _tx: None,
+    DUPLICATE_IDENTITY: lambda _tx: None,
     table_transfer.JOURNAL: lambda _tx: None,
 }
 _NO_MEMBERSHIP: Final = (
@@ -159,13 +159,13 @@ class Rebuilder:
         reasons = {row.get("why") for row in self._source.rows(tx, "meshnode_removed")}
         for why in (removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.FORGOTTEN):
             if why in reasons:
-                removed_ranges.record(tx, [context.take_position()], why)
+                removed_ranges.record(tx, [context.allocate_position()], why)
         known = {entry.text for entry in context.tables.known(tx)}
         self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
-        context.notices = NoticeBook()  # the replay only repeats old notices
-        relay_positions.note(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
-        bundles.may_be_out(tx, context.next_position - 1)
-        replay_bounds.note(tx, context.sites.number(tx, context.site), context.clock)
+        context.notices = NoticeBuffer()  # the replay only repeats old notices
+        relay_positions.record(tx, 1, stream_of=None)  # offer peers their own events too: they may have lost them
+        bundles.mark_exported(tx, context.next_position - 1)
+        replay_bounds.record(tx, context.sites.number(tx, context.site), context.clock)
         for entry in context.tables.known(tx):
             if entry.text not in known and self._is_lost("meshnode_tables"):
                 context.tables.set_class(tx, entry, TableClass.PRIVATE)
@@ -175,7 +175,7 @@ class Rebuilder:
                 )
 
     def _describe_log(self, tally: LogTally) -> None:
-        self._report.summary = f"salvaged {counted_text(tally.read, 'event')}"
+        self._report.summary = f"salvaged {pluralize(tally.read, 'event')}"
         if tally.reconstructed:
             self._report.summary += f" and reconstructed {tally.reconstructed:,} more from their rows"
         if "meshnode_log" in self._source.damaged:
@@ -185,7 +185,7 @@ class Rebuilder:
             )
         if tally.own_missing:
             self._lose(
-                f"{counted_text(tally.own_missing, 'event')} of this device whose rows survived: if `meshnode check` "
+                f"{pluralize(tally.own_missing, 'event')} of this device whose rows survived: if `meshnode check` "
                 "still lists those rows after syncing, write them again"
             )
 
@@ -205,7 +205,7 @@ class Rebuilder:
         }
         for table in sorted((copied.keys() & self._source.damaged) - replicated):
             self._lose(
-                f"table {table!r} is damaged and no peer has a copy: {counted_text(copied[table], 'row')} could be "
+                f"table {table!r} is damaged and no peer has a copy: {pluralize(copied[table], 'row')} could be "
                 "read, and others may be missing"
             )
 
@@ -262,7 +262,7 @@ class Rebuilder:
         catalog.write_seen(tx, catalog.read_now(tx))
         tx.execute("DELETE FROM meshnode_changes")
         losses = "".join(f". Not salvaged: {each}" for each in self._report.losses)
-        context.surface(tx, MENDED, context.site, f"the database was rebuilt: {self._report.summary}{losses}")
+        context.record_notice(tx, MENDED, context.site, f"the database was rebuilt: {self._report.summary}{losses}")
 
     def _is_lost(self, table: str) -> bool:
         return table in self._source.damaged and table not in self._manifest.rows

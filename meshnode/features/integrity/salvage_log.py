@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
-from meshnode.engine.apply.rematerialize import Restater
+from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError
 from meshnode.features.adoption.unsigned_changes import key_of
@@ -71,7 +71,7 @@ class LogSalvage:
     def _rows(self) -> Iterator[tuple[Row, row_states.StoredRow]]:
         context, tx = self._context, self._tx
         tables = {
-            destination.no: (entry, destination, Restater(context, tx, entry, destination))
+            destination.no: (entry, destination, Rematerializer(context, tx, entry, destination))
             for entry in context.tables.registered(tx)
             if (destination := context.destination(tx, entry)) is not None
         }

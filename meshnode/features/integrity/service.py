@@ -24,15 +24,15 @@ def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckRep
     return view_of(check_node(tx, sqlite, membership.key_of))
 
 
-async def repaired(
+async def check_and_repair(
     storage: Storage, membership: Callable[[Tx], Membership], reconnect: Callable[[], Awaitable[None]]
 ) -> CheckReport:
     """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
     from meshnode.features.integrity.reconstruct import restore_own_events
-    from meshnode.features.integrity.repair import Mending  # of no use to who only reads
+    from meshnode.features.integrity.repair import RepairJob  # of no use to who only reads
 
     async def check() -> Findings:
-        return await storage.read_apart(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
+        return await storage.read_isolated(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
 
     first = found = await check()
     if found.needs_rebuild:
@@ -44,7 +44,7 @@ async def repaired(
         if not found.mendable:
             break
         mendable = found.mendable
-        mending = await storage.write(lambda engine, mendable=mendable: Mending(engine.context, mendable))  # type: ignore[misc]
+        mending = await storage.write(lambda engine, mendable=mendable: RepairJob(engine.context, mendable))  # type: ignore[misc]
         while await storage.write(lambda _, mending=mending: mending.step()):  # type: ignore[misc]
             pass
         for start in range(0, len(mendable.rows), BATCH_EVENTS):

@@ -18,13 +18,13 @@ from meshnode.engine.members.membership import stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.home.passphrase import Passphrase
 from meshnode.home.recovery_key import read_recovery
-from meshnode.model.authorization import named
+from meshnode.model.authorization import site_label
 from meshnode.model.formatting import quoted
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.record import ROLES, Retirement, Role, Vouch, parse_record_untrusted, split_record_untrusted
 from meshnode.model.site import SiteKey, short_text, site_id_of, site_text
-from meshnode.runtime.site_lookup import Known, known_of, site_called
+from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # of no use to who only reads
@@ -123,12 +123,12 @@ def _record_view(context: Context, data: bytes, before: Membership) -> RecordVie
         issued=record.issued[:],
         role=body.role if isinstance(body, Role) else "",
         cutoff=body.cutoff[:] if isinstance(body, Retirement) else None,
-        lost=tuple(named(before, site) for site in gone),
+        lost=tuple(site_label(before, site) for site in gone),
     )
 
 
 def _member(context: Context, tx: Tx, subject: str) -> bytes:
-    return site_called(subject, known_of(tx, context.membership.members()))
+    return find_site(subject, named_sites(tx, context.membership.members()))
 
 
 def _vouched(context: Context, tx: Tx, subject: str) -> tuple[bytes, str]:
@@ -141,7 +141,7 @@ def _vouched(context: Context, tx: Tx, subject: str) -> tuple[bytes, str]:
         member = context.membership.by_site.get(site_id_of(public_key))
         return public_key, member.name if member is not None else short_text(site_id_of(public_key))
     seen = _ever_vouched(context, tx)
-    site = site_called(subject, _known(context, tx, seen.values()), "device")
+    site = find_site(subject, _known(context, tx, seen.values()), "device")
     return seen[site].public_key, seen[site].name
 
 
@@ -157,7 +157,7 @@ def _ever_vouched(context: Context, tx: Tx) -> dict[bytes, Vouch]:
     return seen
 
 
-def _known(context: Context, tx: Tx, vouches: Iterable[Vouch]) -> list[Known]:
-    members = known_of(tx, context.membership.members())
+def _known(context: Context, tx: Tx, vouches: Iterable[Vouch]) -> list[NamedSite]:
+    members = named_sites(tx, context.membership.members())
     others = [each for each in vouches if each.site not in context.membership.by_site]
-    return [*members, *(Known(each.site, each.name) for each in others)]
+    return [*members, *(NamedSite(each.site, each.name) for each in others)]

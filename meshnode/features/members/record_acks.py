@@ -32,6 +32,6 @@ def _accepted(tx: Tx, stream: outbound_stream.Stream, position: int) -> bool:
         (*stream.key, resend_queue.RECORD, position),
     ).fetchone()
     return queued is None and not any(
-        frame.items.kind == outbound_stream.RECORDS_AGAIN and position in frame.items.positions
+        frame.items.kind == outbound_stream.RECORDS_RESENT and position in frame.items.positions
         for frame in outbound_stream.read_staged(tx, stream, outbound)
     )

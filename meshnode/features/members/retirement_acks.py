@@ -10,15 +10,15 @@ import msgspec
 
 from meshnode.api.views.members import MemberView, RecordView
 from meshnode.features.members.record_acks import is_acknowledged
-from meshnode.features.replication.peer_status import Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.model.progress_report import ID_BYTES
 from meshnode.model.record import Record
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 ACK_TIMEOUT_S: Final = 3.0
 
 
-def acknowledgements(mesh: Mesh, retirement: Record) -> tuple[tuple[str, ...], tuple[str, ...]]:
+def acknowledgements(mesh: MeshSnapshot, retirement: Record) -> tuple[tuple[str, ...], tuple[str, ...]]:
     """Return the names of the other active members that have acknowledged a retirement, and of those that have not."""
     acknowledged: list[str] = []
     pending: list[str] = []
@@ -30,7 +30,7 @@ def acknowledgements(mesh: Mesh, retirement: Record) -> tuple[tuple[str, ...], t
 
 
 async def await_acknowledgements(
-    record: RecordView, members: Callable[[], Awaitable[Sequence[MemberView]]], changed: Bell
+    record: RecordView, members: Callable[[], Awaitable[Sequence[MemberView]]], changed: ChangeNotifier
 ) -> RecordView:
     """Wait briefly for connected members to acknowledge a new retirement, and add the outcome to its view."""
     clock = asyncio.get_running_loop().time
@@ -44,10 +44,10 @@ async def await_acknowledgements(
             return msgspec.structs.replace(
                 record, acknowledged=retired.acknowledged, unacknowledged=retired.unacknowledged
             )
-        await Bell.wait(change, deadline - clock())
+        await ChangeNotifier.wait(change, deadline - clock())
 
 
-def _has_record(mesh: Mesh, site: bytes, record: Record) -> bool:
+def _has_record(mesh: MeshSnapshot, site: bytes, record: Record) -> bool:
     stored = mesh.report_of(site)
     if stored is not None:
         reported = record.record_id[:ID_BYTES] in stored.signed.content.records

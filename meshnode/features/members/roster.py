@@ -5,9 +5,9 @@ from __future__ import annotations
 from meshnode.api.views.members import MemberView
 from meshnode.engine.members.membership import stored_records
 from meshnode.features.members.retirement_acks import acknowledgements
-from meshnode.features.replication.peer_status import Heard, Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.home.directory import Home
-from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities, named
+from meshnode.model.authorization import NO_MEMBER_HERE, RETIRED_HERE, authorities, site_label
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.record import Record, Retirement
@@ -16,7 +16,7 @@ from meshnode.store.delivery import peers
 from meshnode.store.sqlite.database import Tx
 
 
-def member_views(mesh: Mesh) -> list[MemberView]:
+def member_views(mesh: MeshSnapshot) -> list[MemberView]:
     """Everybody who is or was a member: authorities by seniority, then the others as they came, then the retired."""
     standing = authorities(mesh.membership)
     ranks = {each.site: number for number, each in enumerate(standing, 1)}
@@ -28,7 +28,7 @@ def member_views(mesh: Mesh) -> list[MemberView]:
     return sorted(views, key=lambda each: (each.retired, each.seniority or len(views), each.since_ms, each.site))
 
 
-def warnings_of(home: Home, membership: Membership, own: bytes) -> list[str]:
+def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[str]:
     """What the owner of this node should do about who is in; in words for `status`."""
     if membership.retired(own) is not None:
         return [RETIRED_HERE]
@@ -45,14 +45,16 @@ def warnings_of(home: Home, membership: Membership, own: bytes) -> list[str]:
         )
     elif len(standing) == 1:
         warnings.append(
-            f"{named(membership, standing[0].site)} is the only device that can let others in or retire them: "
+            f"{site_label(membership, standing[0].site)} is the only device that can let others in or retire them: "
             "`meshnode role SITE authority` there makes another one"
         )
     return warnings
 
 
-def _view(mesh: Mesh, member: Member, rank: int | None, retirement: Record | None, kept: list[str]) -> MemberView:
-    row, heard = mesh.rows.get(member.site), mesh.heard.get(member.site, Heard())
+def _view(
+    mesh: MeshSnapshot, member: Member, rank: int | None, retirement: Record | None, kept: list[str]
+) -> MemberView:
+    row, heard = mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
     acknowledged, unacknowledged = ((), ()) if retirement is None else acknowledgements(mesh, retirement)
     return MemberView(
         site=site_text(member.site),
@@ -77,7 +79,7 @@ def _view(mesh: Mesh, member: Member, rank: int | None, retirement: Record | Non
     )
 
 
-def _name(mesh: Mesh, site: bytes) -> str:
+def _name(mesh: MeshSnapshot, site: bytes) -> str:
     return "the recovery key" if site == mesh.membership.founder else mesh.name_of(site)
 
 

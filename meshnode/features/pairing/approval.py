@@ -39,7 +39,7 @@ class Candidate:
 
 def candidates(tx: Tx, now_ms: int) -> list[Candidate]:
     """Those that wait, the oldest first."""
-    return [each for each in map(Candidate.of, invite_store.asking(tx, now_ms)) if each is not None]
+    return [each for each in map(Candidate.of, invite_store.awaiting_approval(tx, now_ms)) if each is not None]
 
 
 def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
@@ -47,13 +47,13 @@ def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
 
     Yes consumes the invite and vouches. No ends the invite: who holds it that should not could come again.
     """
-    from meshnode.features.pairing.invite_validation import cannot_admit, consume  # of no use to who only reads
+    from meshnode.features.pairing.invite_validation import cannot_admit_reason, consume  # of no use to who only reads
 
     candidate = _named(candidates(tx, context.env.wall_ms()), named)
     if not approve:
-        invite_store.burn(tx, candidate.invite_id)
+        invite_store.invalidate(tx, candidate.invite_id)
         return candidate
-    cannot = cannot_admit(context, candidate.public_key)
+    cannot = cannot_admit_reason(context, candidate.public_key)
     if cannot is not None:
         why = "it was retired from the mesh" if cannot is CloseCode.RETIRED else "this device may not let others in now"
         raise PairingError(f"{short_text(candidate.site)} cannot be let in: {why}")

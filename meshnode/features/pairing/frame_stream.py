@@ -8,7 +8,7 @@ from typing import Protocol
 
 from meshnode.codec.framing import FrameReader, frame
 from meshnode.errors import CloseCode, ProtocolError
-from meshnode.net.quic.protocols import Ending
+from meshnode.net.quic.protocols import CloseInfo
 
 
 class PairingLink(Protocol):
@@ -18,7 +18,7 @@ class PairingLink(Protocol):
     public_key: bytes
     spki: bytes
     own_spki: bytes
-    ending: Ending | None
+    ending: CloseInfo | None
     on_control: Callable[[bytes], None]
     on_closed: Callable[[CloseCode | None, str, bool], None]
 
@@ -37,7 +37,7 @@ class LinkClosedError(Exception):
         self.code = code
 
 
-class CeremonyFrames:
+class FrameStream:
     """The frames of a link's control stream, awaited one by one: of at most `limit` bytes each, and at most `most`."""
 
     def __init__(self, link: PairingLink, limit: int, most: int) -> None:

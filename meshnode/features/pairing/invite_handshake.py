@@ -8,11 +8,19 @@ from collections.abc import Callable, Coroutine
 from typing import Any, Final, Literal, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError, UnansweredError
-from meshnode.features.pairing.frame_stream import CeremonyFrames, LinkClosedError, PairingLink
+from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError, PairingLink
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.invite_protocol import REFUSED, SAID_NO, Claimed, Inviter, Joined, Joiner, Named
-from meshnode.features.pairing.invite_validation import Admission, Waiting
-from meshnode.features.pairing.proofs import NONCE_BYTES, Ends, Proof
+from meshnode.features.pairing.invite_protocol import (
+    DECLINED_MESSAGE,
+    REFUSED,
+    InviteIdentified,
+    Inviter,
+    Joined,
+    Joiner,
+    ProofReceived,
+)
+from meshnode.features.pairing.invite_validation import Admission, PendingApproval
+from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties, Proof
 from meshnode.limits import (
     CONFIRM_HOLD_S,
     FRAME_BYTES,
@@ -34,14 +42,16 @@ _MINUTE_MS = 60_000
 _FRAMES = 4  # frames taken from the other side; the ceremony has two each way
 
 
-class Desk(Protocol):
+class InviteStore(Protocol):
     """The inviter's store; each call is one transaction on the writer."""
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
-        """Why a joiner may not try this invite, or None (`features.pairing.invite_validation.refusal`)."""
+        """Why a joiner may not try this invite, or None
+        (`features.pairing.invite_validation.invite_rejection_reason`).
+        """
 
-    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | Waiting | CloseCode:
-        """Check, consume and vouch at once (`features.pairing.invite_validation.settle`)."""
+    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | PendingApproval | CloseCode:
+        """Check, consume and vouch at once (`features.pairing.invite_validation.redeem_invite`)."""
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
         """Whether `settle` would say more than that a person is asked; waits for that at most so long."""
@@ -66,21 +76,21 @@ class UnknownInvites:
         return True
 
 
-def invite_over(
-    link: PairingLink, ends: Ends, desk: Desk, *, name: str, nonce: bytes, unknown: UnknownInvites
+def run_inviter(
+    link: PairingLink, ends: PairingParties, desk: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
 ) -> Coroutine[Any, Any, bytes | None]:
     """Listen at once; awaiting the result runs the inviter's side and returns the public key that was admitted.
 
     Call it while the link is handed over: a joiner's first frame may be there already. The link is closed at the end.
     """
-    return _invite(link, CeremonyFrames(link, HELLO_BYTES, _FRAMES), ends, desk, name, nonce, unknown)
+    return _invite(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, desk, name, nonce, unknown)
 
 
 async def _invite(
     link: PairingLink,
-    frames: CeremonyFrames,
-    ends: Ends,
-    desk: Desk,
+    frames: FrameStream,
+    ends: PairingParties,
+    desk: InviteStore,
     name: str,
     nonce: bytes,
     unknown: UnknownInvites,
@@ -90,7 +100,7 @@ async def _invite(
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             refused = await _admit(frames, Inviter(ends, nonce), desk, ends, name, unknown, deadline)
-            if isinstance(refused, Waiting):
+            if isinstance(refused, PendingApproval):
                 reason = WAITING
             elif isinstance(refused, str):
                 reason = refused
@@ -113,16 +123,16 @@ async def _invite(
 
 
 async def _admit(
-    frames: CeremonyFrames,
+    frames: FrameStream,
     inviter: Inviter,
-    desk: Desk,
-    ends: Ends,
+    desk: InviteStore,
+    ends: PairingParties,
     name: str,
     unknown: UnknownInvites,
     deadline: asyncio.Timeout,
-) -> CloseCode | Waiting | Literal["declined"] | None:
+) -> CloseCode | PendingApproval | Literal["declined"] | None:
     named = inviter.receive_untrusted(await frames.next())
-    assert isinstance(named, Named)
+    assert isinstance(named, InviteIdentified)
     refused = await desk.refusal(named.invite_id, ends.joiner_public_key)
     if refused is not None:
         if refused is CloseCode.NOT_AUTHENTICATED and not unknown.may_answer():
@@ -130,9 +140,9 @@ async def _admit(
         return refused
     frames.send(inviter.opened())
     claimed = inviter.receive_untrusted(await frames.next())
-    assert isinstance(claimed, Claimed)
+    assert isinstance(claimed, ProofReceived)
     answer = await desk.settle(claimed.invite_id, claimed.proof, claimed.name)
-    if isinstance(answer, Waiting):
+    if isinstance(answer, PendingApproval):
         until = asyncio.get_running_loop().time() + CONFIRM_HOLD_S
         deadline.reschedule(until + HANDSHAKE_S)
         if await _decided(frames, desk, claimed.invite_id, until):
@@ -145,7 +155,7 @@ async def _admit(
     return None
 
 
-async def _decided(frames: CeremonyFrames, desk: Desk, invite_id: bytes, until: float) -> bool:
+async def _decided(frames: FrameStream, desk: InviteStore, invite_id: bytes, until: float) -> bool:
     """Whether a person decided before `until`; the joiner, who has nothing to say meanwhile, may give up first."""
     clock = asyncio.get_running_loop().time
     said = asyncio.ensure_future(frames.next())
@@ -167,9 +177,9 @@ async def _decided(frames: CeremonyFrames, desk: Desk, invite_id: bytes, until: 
         await asyncio.gather(*under_way, return_exceptions=True)
 
 
-async def join_over(
+async def run_joiner(
     link: PairingLink,
-    ends: Ends,
+    ends: PairingParties,
     invite: Invite,
     *,
     key: SiteKey,
@@ -183,7 +193,7 @@ async def join_over(
     UnansweredError where nothing was decided: the link was lost, or the inviter's owner is asked, of which `on_asked`
     tells while it goes on.
     """
-    frames = CeremonyFrames(link, FRAME_BYTES, _FRAMES)
+    frames = FrameStream(link, FRAME_BYTES, _FRAMES)
     code, reason = CloseCode.NOT_AUTHENTICATED, "pairing given up"
     asked: asyncio.TimerHandle | None = None
     try:
@@ -217,7 +227,7 @@ def _unfinished(error: LinkClosedError, on_asked: Callable[[], None]) -> Pairing
         on_asked()
         return UnansweredError("nobody has confirmed at the inviter yet: the same invite goes on", asked=True)
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
-        return PairingError(SAID_NO)
+        return PairingError(DECLINED_MESSAGE)
     if error.code is not None and error.code in REFUSED:
         return PairingError(REFUSED[error.code])
     lost = f"the link to the inviter was lost before it answered ({error}): try again, the invite is still good"

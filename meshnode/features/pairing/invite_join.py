@@ -15,30 +15,30 @@ from pathlib import Path
 from meshnode.api.views.pairing import JoinView
 from meshnode.errors import CloseCode, PairingError, TransportError, UnansweredError, UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
-from meshnode.features.pairing.invite_handshake import join_over
-from meshnode.features.pairing.invite_protocol import REFUSED, SAID_NO, Joined
-from meshnode.features.pairing.proofs import Ends
+from meshnode.features.pairing.invite_handshake import run_joiner
+from meshnode.features.pairing.invite_protocol import DECLINED_MESSAGE, REFUSED, Joined
+from meshnode.features.pairing.proofs import PairingParties
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
-from meshnode.home.interfaces import guard_of, selection_of
-from meshnode.home.lock import lock_alone
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.lock import acquire_lock
 from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text
 from meshnode.net.host.adapters import loopback_selection
 from meshnode.net.host.addresses import Address, parse_address, parse_host
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, EndpointIdentity, Link
-from meshnode.runtime.bootstrap import SEED_BYTES, Found, check_name, settle_joined
+from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import Bell
-from meshnode.util.tasks import to_the_end
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import run_in_thread_shielded
 
 ROUND_S = 1.0  # seconds between two tries at the same address
 AGAIN_S = 0.5  # seconds before a ceremony that was not decided is begun again
 DIAL_S = 4.0  # seconds for one address to answer: there are others
 
-Tell = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 """Takes a line for the person at this device, while the ceremony goes on."""
 
 # What the inviter itself answered: trying again would only be refused again.
@@ -52,7 +52,7 @@ async def join(
     *,
     name: str = "",
     timeout_s: float = 60.0,
-    tell: Tell = lambda _text: None,
+    tell: ProgressCallback = lambda _text: None,
 ) -> JoinView:
     """Become a member of the mesh of an invite; afterwards `Node(home)` runs this device.
 
@@ -69,20 +69,20 @@ async def join(
         raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
     device.refuse_founded()
     device.prepare()
-    with await lock_alone(device.lock_path, "join"):
+    with await acquire_lock(device.lock_path, "join"):
         device.begin(JOINING)  # refuses too: somebody else may have been faster
         return await _join(device, asked, called, timeout_s, tell)
 
 
-async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: Tell) -> JoinView:
+async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: ProgressCallback) -> JoinView:
     seed = secrets.token_bytes(SEED_BYTES)
     may_ask = home.passphrase.may_ask
-    key = home.write_site_key(seed) if may_ask else await to_the_end(lambda: home.write_site_key(seed))
+    key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
     if key.site == invite.site:
         raise UsageError("this invite was made by this very device")
     joined, address = await pair(invite, key, home.config, name, timeout_s, tell)
-    mesh = Found(invite.mesh_id, invite.founder, invite.site, joined.records, address)
-    await to_the_end(lambda: settle_joined(home, key, mesh, name))
+    mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, address)
+    await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
     return JoinView(
         site=site_text(key.site),
         short=short_text(key.site),
@@ -95,7 +95,12 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: T
 
 
 async def pair(
-    invite: Invite, key: SiteKey, config: Config, name: str, timeout_s: float, tell: Tell = lambda _text: None
+    invite: Invite,
+    key: SiteKey,
+    config: Config,
+    name: str,
+    timeout_s: float,
+    tell: ProgressCallback = lambda _text: None,
 ) -> tuple[Joined, str]:
     """Run the ceremony with this key, again where it was not decided; what the inviter gave, and where it answered."""
     search, undecided = _Search(invite, config), ""
@@ -118,14 +123,14 @@ async def pair(
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
                 if asked.told and str(error) == _NO_SUCH_INVITE:
-                    raise PairingError(SAID_NO) from error
+                    raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)
 
 
 def _ceremony(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callable[[], None]) -> Awaitable[Joined]:
-    ends = Ends(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
-    return join_over(
+    ends = PairingParties(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
+    return run_joiner(
         link, ends, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=asked
     )
 
@@ -133,7 +138,7 @@ def _ceremony(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callab
 class _Once:
     """Tells it the first time that it is called."""
 
-    def __init__(self, tell: Tell, text: str) -> None:
+    def __init__(self, tell: ProgressCallback, text: str) -> None:
         self.told = False
         self._tell, self._text = tell, text
 
@@ -167,7 +172,7 @@ class _Search:
         self._invite, self._browses = invite, config.mdns_enabled
         self._addresses = dict.fromkeys(parse_address(text) for text in invite.addrs)
         self._failures: dict[Address, str] = {}
-        self._found = Bell()
+        self._found = ChangeNotifier()
         self._discovery = Discovery(
             None,
             open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
@@ -175,8 +180,8 @@ class _Search:
             on_gone=lambda _site: None,
             on_notice=lambda _kind, _site, _text: None,
             random=random.random,
-            scan=loopback_selection if self._on_this_machine() else lambda: selection_of(config),
-            guard=guard_of(config),
+            scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
+            guard=make_wifi_guard(config),
         )
 
     @asynccontextmanager
@@ -227,7 +232,7 @@ class _Search:
         hosts = [parse_host(address.host) for address in self._addresses]
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 
-    def _seen(self, sighting: Sighting) -> None:
+    def _seen(self, sighting: DiscoveredSite) -> None:
         """Nothing proves an unknown inviter's announcement; the transport binding will (profile §11)."""
         if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
             self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))

@@ -37,12 +37,15 @@ def open_invite(engine: Engine, addresses: Sequence[str], ttl_ms: int, *, confir
     )
 
 
-def founder_of_mine(engine: Engine) -> bytes:
+def founder_public_key(engine: Engine) -> bytes:
     """The founder's public key, for who joins without an invite; MembershipError where nobody can be let in here."""
-    from meshnode.features.pairing.invite_validation import may_admit, no_authority  # of no use to who only reads
+    from meshnode.features.pairing.invite_validation import (  # of no use to who only reads
+        may_admit,
+        no_authority_message,
+    )
 
     if not may_admit(engine.context):
-        raise MembershipError(no_authority(engine.context))
+        raise MembershipError(no_authority_message(engine.context))
     return engine.context.founder
 
 
@@ -52,14 +55,14 @@ def decide(engine: Engine, named: str, *, approve: bool) -> CandidateView:
     return _view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
 
 
-def asking(tx: Tx, now_ms: int) -> list[CandidateView]:
+def pending_candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
     """Those that ask now."""
     return [_view(each) for each in approval.candidates(tx, now_ms)]
 
 
 def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
     """Those that somebody may still come in by, the next to expire first."""
-    return [_open_view(each) for each in invite_store.every_open(tx, now_ms)]
+    return [_open_view(each) for each in invite_store.list_open(tx, now_ms)]
 
 
 def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
@@ -70,7 +73,7 @@ def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
     return _open_view(context.transact(lambda tx: taken_back(context, tx, named)))
 
 
-def invited(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:
+def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:
     """What became of the invite of this id; UsageError for what is no id."""
     invite = invite_store.get(tx, _id_bytes(invite_id))
     if invite is None:

@@ -9,10 +9,17 @@ from typing import TypeAlias
 
 from meshnode.errors import CloseCode, PairingError, ProtocolError
 from meshnode.features.pairing.invite_format import Invite
-from meshnode.features.pairing.proofs import Ends, Proof, inviter_proof_holds, joiner_mac, joiner_signature, transcript
+from meshnode.features.pairing.proofs import (
+    PairingParties,
+    Proof,
+    joiner_mac,
+    joiner_signature,
+    transcript,
+    verify_inviter_proof,
+)
 from meshnode.limits import LABEL_BYTES, SKEW_MS
 from meshnode.model.hlc import beyond_skew
-from meshnode.model.introduction import walk_untrusted
+from meshnode.model.introduction import evaluate_records_untrusted
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
 from meshnode.wire.frame_decoder import decode_pairing_untrusted
@@ -20,14 +27,14 @@ from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
 
 
 @dataclass(frozen=True, slots=True)
-class Named:
+class InviteIdentified:
     """The joiner named an invite: may it go on?"""
 
     invite_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Claimed:
+class ProofReceived:
     """The joiner gave its proof: check it, consume the invite and store the vouch in one transaction."""
 
     invite_id: bytes
@@ -44,7 +51,7 @@ class Joined:
     inviter_name: str
 
 
-InviterStep: TypeAlias = Named | Claimed
+InviterStep: TypeAlias = InviteIdentified | ProofReceived
 
 
 class _Inviting(Enum):
@@ -58,7 +65,7 @@ class _Inviting(Enum):
 class Inviter:
     """The inviter's side. Everything it is told of the link comes from TLS, everything of invites from the store."""
 
-    def __init__(self, ends: Ends, nonce: bytes) -> None:
+    def __init__(self, ends: PairingParties, nonce: bytes) -> None:
         self._ends = ends
         self._nonce = nonce
         self._state = _Inviting.HELLO
@@ -71,12 +78,12 @@ class Inviter:
         if self._state is _Inviting.HELLO and isinstance(frame, PairHello):
             self._state = _Inviting.NAMED
             self._joiner_nonce, self._invite_id = frame.nonce, frame.invite
-            return Named(frame.invite)
+            return InviteIdentified(frame.invite)
         if self._state is _Inviting.PAIR and isinstance(frame, Pair):
             self._state = _Inviting.CLAIMED
             t = transcript(self._ends, self._nonce, self._joiner_nonce)
             proof = Proof(self._ends, t, frame.public_key, frame.mac, frame.sig)
-            return Claimed(self._invite_id, proof, frame.name)
+            return ProofReceived(self._invite_id, proof, frame.name)
         raise ProtocolError("a pairing frame that is not due")
 
     def opened(self) -> bytes:
@@ -104,7 +111,7 @@ class _Joining(Enum):
 class Joiner:
     """The joiner's side. It believes `paired` only with the inviter's proof, and only if the records admit it."""
 
-    def __init__(self, invite: Invite, ends: Ends, key: SiteKey, name: str, nonce: bytes) -> None:
+    def __init__(self, invite: Invite, ends: PairingParties, key: SiteKey, name: str, nonce: bytes) -> None:
         if len(name.encode()) > LABEL_BYTES:
             raise PairingError(f"a device name has at most {LABEL_BYTES} bytes")
         self._invite = invite
@@ -139,19 +146,19 @@ class Joiner:
         return encode_frame(Pair(public_key=self._key.public_key, name=self._name, mac=mac, sig=sig))
 
     def _joined_untrusted(self, frame: Paired, now_ms: int) -> Joined:
-        if not inviter_proof_holds(self._invite.secret, self._transcript, frame.mac):
+        if not verify_inviter_proof(self._invite.secret, self._transcript, frame.mac):
             raise PairingError("the other device does not know this invite's secret: nothing was accepted from it")
-        membership = admitting_untrusted(
+        membership = verify_admission_untrusted(
             frame.records, self._invite.mesh_id, self._invite.founder, self._key.site, now_ms
         )
         return Joined(tuple(frame.records), membership, frame.name)
 
 
-def admitting_untrusted(
+def verify_admission_untrusted(
     records: Iterable[bytes], mesh_id: bytes, founder: bytes, own_site: bytes, now_ms: int
 ) -> Membership:
     """The membership that the records amount to; PairingError unless this device is a member by it, and can write."""
-    membership = walk_untrusted(records, mesh_id=mesh_id, founder_key=founder)
+    membership = evaluate_records_untrusted(records, mesh_id=mesh_id, founder_key=founder)
     own = membership.by_site.get(own_site)
     if own is None or own.cutoff is not None:
         raise PairingError("the inviter's records do not make this device a member: ask for an invite by another one")
@@ -171,5 +178,7 @@ REFUSED = {
     "start with a new home folder",
 }
 """What to tell the person at the joiner when the inviter closed with a code; it never learns more than that."""
-SAID_NO = "the inviter refused: somebody said no there, or the invite was used or expired meanwhile; ask for a new one"
+DECLINED_MESSAGE = (
+    "the inviter refused: somebody said no there, or the invite was used or expired meanwhile; ask for a new one"
+)
 """The same where somebody there was asked."""

@@ -32,7 +32,7 @@ class StoredInvite:
         """Whether it still answers anybody: in its time, not burnt by wrong proofs, its candidate not turned away."""
         return now_ms <= self.expires_ms and self.tries < limits.INVITE_TRIES
 
-    def opens_for(self, public_key: bytes, now_ms: int) -> bool:
+    def is_valid_for(self, public_key: bytes, now_ms: int) -> bool:
         """Whether a joiner with this key may go on; why it may not is nobody's business."""
         taken_by_another = self.consumed_by not in (None, public_key) or self.candidate not in (None, public_key)
         return self.alive(now_ms) and not taken_by_another
@@ -65,12 +65,12 @@ def get(tx: Tx, invite_id: bytes) -> StoredInvite | None:
     return StoredInvite(*row) if row else None
 
 
-def burn_try(tx: Tx, invite_id: bytes) -> None:
+def record_failed_attempt(tx: Tx, invite_id: bytes) -> None:
     """A wrong proof was given for this invite."""
     tx.execute("UPDATE meshnode_invites SET tries = tries + 1 WHERE invite_id = ?", (invite_id,))
 
 
-def burn(tx: Tx, invite_id: bytes) -> None:
+def invalidate(tx: Tx, invite_id: bytes) -> None:
     """This invite lets nobody in any more."""
     tx.execute("UPDATE meshnode_invites SET tries = ? WHERE invite_id = ?", (limits.INVITE_TRIES, invite_id))
 
@@ -80,13 +80,13 @@ def withdraw(tx: Tx, invite_id: bytes) -> None:
     tx.execute("UPDATE meshnode_invites SET tries = ? WHERE invite_id = ?", (_WITHDRAWN, invite_id))
 
 
-def every_open(tx: Tx, now_ms: int) -> list[StoredInvite]:
+def list_open(tx: Tx, now_ms: int) -> list[StoredInvite]:
     """Those that somebody could still use for the first time, the next to expire first."""
     rows = tx.execute(f"SELECT {_COLUMNS} FROM meshnode_invites ORDER BY expires_ms, invite_id").fetchall()  # noqa: S608
     return [invite for invite in (StoredInvite(*row) for row in rows) if invite.open(now_ms)]
 
 
-def ask(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now_ms: int) -> None:
+def request_approval(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now_ms: int) -> None:
     """This joiner proved to hold the invite: a person decides about it, and it is nobody else's meanwhile."""
     tx.execute(
         "UPDATE meshnode_invites SET candidate = ?, candidate_name = ?, candidate_ms = ? WHERE invite_id = ?",
@@ -94,7 +94,7 @@ def ask(tx: Tx, invite_id: bytes, public_key: bytes, name: str, now_ms: int) -> 
     )
 
 
-def asking(tx: Tx, now_ms: int) -> list[StoredInvite]:
+def awaiting_approval(tx: Tx, now_ms: int) -> list[StoredInvite]:
     """Those whose candidate waits for a person, the oldest first."""
     rows = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_invites WHERE candidate IS NOT NULL ORDER BY candidate_ms, invite_id"  # noqa: S608

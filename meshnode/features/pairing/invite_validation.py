@@ -8,14 +8,14 @@ from typing import TYPE_CHECKING
 
 from meshnode import limits
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.members.authority import NAMED_AT_MOST, issue_vouch, own_key
-from meshnode.engine.members.membership import all_records, introduction_of
+from meshnode.engine.members.authority import MAX_NAMED, issue_vouch, own_key
+from meshnode.engine.members.membership import all_records, load_introduction
 from meshnode.errors import CloseCode, MembershipError, NotFoundError, UsageError
 from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite, invite_id
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
-from meshnode.model.authorization import RETIRED_HERE, authorities, named
+from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
 from meshnode.model.site import short_text, site_id_of
 from meshnode.store.sqlite.database import Tx
 
@@ -35,7 +35,7 @@ class Admission:
 
 
 @dataclass(frozen=True, slots=True)
-class Waiting:
+class PendingApproval:
     """The proof held, and a person has not decided about the joiner yet."""
 
 
@@ -51,7 +51,7 @@ def create_invite(
     if ttl_ms <= 0:
         raise UsageError("an invite must live for some time")
     if not may_admit(context):
-        raise MembershipError(no_authority(context))
+        raise MembershipError(no_authority_message(context))
     invite_store.remove_expired(tx, now_ms)
     if invite_store.open_count(tx, now_ms) >= limits.OPEN_INVITES:
         raise UsageError(f"{limits.OPEN_INVITES} invites are open already: withdraw one")
@@ -79,36 +79,40 @@ def withdraw(context: Context, tx: Tx, named: bytes) -> StoredInvite:
     raise NotFoundError(f"no invite {named.hex()} is open here: `meshnode invite list` shows those that are")
 
 
-def refusal(context: Context, tx: Tx, named: bytes, public_key: bytes) -> CloseCode | None:
+def invite_rejection_reason(context: Context, tx: Tx, named: bytes, public_key: bytes) -> CloseCode | None:
     """None if a joiner with this key may try this invite. Those that are over and unknown ones look alike."""
-    cannot = cannot_admit(context, public_key)
+    cannot = cannot_admit_reason(context, public_key)
     if cannot is CloseCode.RETIRED:
         return cannot
     invite = invite_store.get(tx, named)
-    if invite is None or not invite.opens_for(public_key, context.env.wall_ms()):
+    if invite is None or not invite.is_valid_for(public_key, context.env.wall_ms()):
         return CloseCode.NOT_AUTHENTICATED
     return cannot
 
 
-def settle(context: Context, tx: Tx, named: bytes, proof: Proof, name: str) -> Admission | Waiting | CloseCode:
+def redeem_invite(
+    context: Context, tx: Tx, named: bytes, proof: Proof, name: str
+) -> Admission | PendingApproval | CloseCode:
     """Check the proof; consume the invite and store the vouch together, or burn one try.
 
     The key that consumed it gets the answer again, without another vouch: its first may have been lost. Where a person
     confirms, the first key that proved to hold the invite is the candidate, and gets an answer once they said yes.
     """
     public_key = proof.ends.joiner_public_key
-    refused = refusal(context, tx, named, public_key)
+    refused = invite_rejection_reason(context, tx, named, public_key)
     invite = invite_store.get(tx, named)
     if refused is not None or invite is None:
         return refused or CloseCode.NOT_AUTHENTICATED
     if not proof.holds(invite.secret):
-        invite_store.burn_try(tx, named)
-        context.surface(tx, "pairing-refused", site_id_of(public_key), "a wrong proof was given for an open invite")
+        invite_store.record_failed_attempt(tx, named)
+        context.record_notice(
+            tx, "pairing-refused", site_id_of(public_key), "a wrong proof was given for an open invite"
+        )
         return CloseCode.NOT_AUTHENTICATED
     if invite.consumed_by is None and invite.confirm:
         if invite.candidate is None:
-            invite_store.ask(tx, named, public_key, name, context.env.wall_ms())
-        return Waiting()
+            invite_store.request_approval(tx, named, public_key, name, context.env.wall_ms())
+        return PendingApproval()
     if invite.consumed_by is None:
         consume(context, tx, named, public_key, name)
     return Admission(inviter_mac(invite.secret, proof.transcript), records_for(context, tx, public_key))
@@ -125,10 +129,10 @@ def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str) -> N
     site = site_id_of(public_key)
     if not context.membership.is_peer(site, public_key):
         issue_vouch(context, tx, public_key, name)
-    context.surface(tx, "joined", site, f"{name} ({short_text(site)}) joined {how}")
+    context.record_notice(tx, "joined", site, f"{name} ({short_text(site)}) joined {how}")
 
 
-def cannot_admit(context: Context, public_key: bytes) -> CloseCode | None:
+def cannot_admit_reason(context: Context, public_key: bytes) -> CloseCode | None:
     """Why this device cannot vouch for the site of this key, whoever asks."""
     site = site_id_of(public_key)
     if context.membership.retired(site) is not None:
@@ -145,12 +149,12 @@ def may_admit(context: Context) -> bool:
     return context.membership.may_sign(own_key(context).site, issued)
 
 
-def no_authority(context: Context) -> str:
+def no_authority_message(context: Context) -> str:
     """Why nobody can be let in here, and where that can be done."""
     if context.membership.retired(context.site) is not None:
         return RETIRED_HERE
-    able = [named(context.membership, each.site) for each in authorities(context.membership)]
-    where = f"let devices in on {', '.join(able[:NAMED_AT_MOST])}" if able else "no device is one at present"
+    able = [site_label(context.membership, each.site) for each in authorities(context.membership)]
+    where = f"let devices in on {', '.join(able[:MAX_NAMED])}" if able else "no device is one at present"
     return f"this device is no authority of the mesh: {where}"
 
 
@@ -159,7 +163,7 @@ def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...
     # Pairing negotiates no features; void records follow on the first sync link.
     unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
-    return _that_fit([*introduction_of(context, tx, site_id_of(public_key)), *others])
+    return _that_fit([*load_introduction(context, tx, site_id_of(public_key)), *others])
 
 
 def _that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:

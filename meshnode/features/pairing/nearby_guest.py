@@ -13,22 +13,22 @@ from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView, NearbyDeviceView
 from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
-from meshnode.features.pairing.nearby_handshake import BUSY, Ask, endpoint_config, visit_over
+from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
-from meshnode.home.interfaces import guard_of, selection_of
-from meshnode.home.lock import lock_alone
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
+from meshnode.home.lock import acquire_lock
 from meshnode.model.formatting import quoted
 from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
-from meshnode.net.mdns.announcement_cache import Sighting
+from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
 from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointIdentity, Link
-from meshnode.runtime.bootstrap import SEED_BYTES, check_name, settle_joined
+from meshnode.runtime.bootstrap import SEED_BYTES, check_name, initialize_joined_home
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import Bell
-from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, End, NearbyEnds
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 DIAL_S = 4.0  # seconds for one address to answer: there may be others
 SETTLE_S = 1.0  # seconds that a name is looked for on: another device may have the same
@@ -40,8 +40,8 @@ class Nearby:
     def __init__(self, config: Config | None = None) -> None:
         settings = Config() if config is None else config
         self._off = "" if settings.mdns_enabled else "mdns_enabled is false in config.toml"
-        self._seen: dict[bytes, Sighting] = {}
-        self._changed = Bell()
+        self._seen: dict[bytes, DiscoveredSite] = {}
+        self._changed = ChangeNotifier()
         self._discovery = Discovery(
             None,
             open_attestation=attestation_opener(NO_MESH, lambda _site: None),
@@ -49,8 +49,8 @@ class Nearby:
             on_gone=self._gone,
             on_notice=lambda _kind, _site, _text: None,
             random=random.random,
-            scan=lambda: selection_of(settings),
-            guard=guard_of(settings),
+            scan=lambda: select_interfaces(settings),
+            guard=make_wifi_guard(settings),
         )
 
     @classmethod
@@ -65,7 +65,7 @@ class Nearby:
         finally:
             await nearby._discovery.stop()
 
-    def _saw(self, sighting: Sighting) -> None:
+    def _saw(self, sighting: DiscoveredSite) -> None:
         if sighting.nearby:
             self._seen[sighting.site] = sighting
         else:
@@ -84,7 +84,7 @@ class Nearby:
         """Those that are open now, by name."""
         return sorted(map(_view, self._seen.values()), key=lambda each: (each.name.casefold(), each.site))
 
-    async def find(self, named: str, timeout_s: float) -> Sighting:
+    async def find(self, named: str, timeout_s: float) -> DiscoveredSite:
         """The open device of this name, short id or site id; PairingError where there is none in time."""
         loop = asyncio.get_running_loop()
         end, settled = loop.time() + timeout_s, 0.0
@@ -99,9 +99,9 @@ class Nearby:
             settled = (settled or now + SETTLE_S) if found else 0.0
             if now >= end and not found:
                 raise PairingError(self._nobody(named))
-            await Bell.wait(rung, max(0.0, (settled or end) - now))
+            await ChangeNotifier.wait(rung, max(0.0, (settled or end) - now))
 
-    def _named(self, named: str) -> list[Sighting]:
+    def _named(self, named: str) -> list[DiscoveredSite]:
         ids = [each for each in self._seen.values() if named in (short_text(each.site), site_text(each.site))]
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
@@ -121,7 +121,7 @@ async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDev
 
 
 async def pair_nearby(
-    home: Home | str | os.PathLike[str], where: str, *, ask: Ask, name: str = "", timeout_s: float = 30.0
+    home: Home | str | os.PathLike[str], where: str, *, ask: Confirm, name: str = "", timeout_s: float = 30.0
 ) -> JoinView:
     """Become a member of the mesh of a nearby device that was opened; afterwards `Node(home)` runs this device.
 
@@ -133,13 +133,13 @@ async def pair_nearby(
     check_name(called)
     device.refuse_founded()
     device.prepare()
-    with await lock_alone(device.lock_path, "pair"):
+    with await acquire_lock(device.lock_path, "pair"):
         device.begin(JOINING)  # refuses too: somebody else may have been faster
         key = device.write_site_key(secrets.token_bytes(SEED_BYTES))
         return await _pair(device, key, called, where, ask, timeout_s)
 
 
-async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Ask, timeout_s: float) -> JoinView:
+async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float) -> JoinView:
     addresses, expected = await _where(home.config, where, timeout_s)
     endpoint = await Endpoint.create(
         "",
@@ -153,12 +153,12 @@ async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Ask, timeo
     try:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
-        ends = NearbyEnds(End(link.public_key, link.spki), End(key.public_key, link.own_spki))
+        ends = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        welcome, host_name = await visit_over(link, ends, ask, name=name, nonce=nonce, now_ms=wall_ms)
+        welcome, host_name = await run_guest(link, ends, ask, name=name, nonce=nonce, now_ms=wall_ms)
     finally:
         await endpoint.close(CloseCode.DONE, "")
-    settle_joined(home, key, welcome.at(host, Address(at.host, welcome.port).text()), name)
+    initialize_joined_home(home, key, welcome.at(host, Address(at.host, welcome.port).text()), name)
     return JoinView(
         site=site_text(key.site),
         short=short_text(key.site),
@@ -195,7 +195,7 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
     raise PairingError(f"the other device cannot be reached (tried {tried}): is it still open to pairing?")
 
 
-def _view(sighting: Sighting) -> NearbyDeviceView:
+def _view(sighting: DiscoveredSite) -> NearbyDeviceView:
     return NearbyDeviceView(
         name=sighting.name,
         site=site_text(sighting.site),

@@ -9,11 +9,18 @@ from dataclasses import dataclass
 from typing import Any, Protocol
 
 from meshnode.errors import CloseCode, MeshError, PairingError, ProtocolError
-from meshnode.features.pairing.frame_stream import CeremonyFrames, LinkClosedError, PairingLink
-from meshnode.features.pairing.nearby_protocol import Agreed, Comparison, Guest, Host, Named, Welcome
+from meshnode.features.pairing.frame_stream import FrameStream, LinkClosedError, PairingLink
+from meshnode.features.pairing.nearby_protocol import (
+    CodeComparison,
+    Guest,
+    GuestConfirmed,
+    GuestIdentified,
+    Host,
+    Welcome,
+)
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
 from meshnode.net.quic.endpoint import ALPN_NEARBY, EndpointConfig
-from meshnode.wire.pairing_code import NearbyEnds
+from meshnode.wire.pairing_code import NearbyParties
 
 # Reasons of a close that the other side tells its person by; whatever else comes is told as a lost link.
 DECLINED, BUSY, TOO_LATE, REFUSED = "declined", "busy", "not confirmed in time", "nearby pairing refused"
@@ -24,7 +31,7 @@ _FRAMES = 4  # frames taken from the other side; the ceremony has three each way
 _RETIRED = "it was retired from the mesh and cannot come back with its old key"
 _UNABLE = "this device may not let it in"
 
-Ask = Callable[[Comparison], Awaitable[bool]]
+Confirm = Callable[[CodeComparison], Awaitable[bool]]
 """Shows the digits to the person here and returns their word; cancelled where the other side left meanwhile."""
 
 
@@ -34,18 +41,18 @@ def endpoint_config() -> EndpointConfig:
     return EndpointConfig(alpns=(ALPN_NEARBY,), handshakes=STRANGERS, pairing_s=pairing_s)
 
 
-class NearbyDesk(Protocol):
+class NearbyStore(Protocol):
     """The host's store; each call is one transaction on the writer."""
 
-    async def nearby_refusal(self, public_key: bytes) -> CloseCode | None:
+    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
         """Why this site could not be let in whatever people say."""
 
-    async def let_in(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
         """Vouch for it; the records that it begins with."""
 
 
 @dataclass(frozen=True, slots=True)
-class Visit:
+class HostResult:
     """How one guest's ceremony ended at the host."""
 
     name: str
@@ -55,7 +62,7 @@ class Visit:
 
 
 @dataclass(frozen=True, slots=True)
-class Hosting:
+class HostContext:
     """What the host brings along."""
 
     mesh_id: bytes
@@ -66,54 +73,54 @@ class Hosting:
     turn: Callable[[], bool] = lambda: True  # whether the guest that revealed its nonce is the one that is compared
 
 
-def host_over(
-    link: PairingLink, ends: NearbyEnds, desk: NearbyDesk, hosting: Hosting, ask: Ask
-) -> Coroutine[Any, Any, Visit]:
+def run_host(
+    link: PairingLink, ends: NearbyParties, desk: NearbyStore, hosting: HostContext, ask: Confirm
+) -> Coroutine[Any, Any, HostResult]:
     """Listen at once; awaiting the result runs the host's side. The link is closed at the end."""
-    return _host(link, CeremonyFrames(link, HELLO_BYTES, _FRAMES), ends, desk, hosting, ask)
+    return _host(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, desk, hosting, ask)
 
 
 async def _host(
-    link: PairingLink, frames: CeremonyFrames, ends: NearbyEnds, desk: NearbyDesk, hosting: Hosting, ask: Ask
-) -> Visit:
+    link: PairingLink, frames: FrameStream, ends: NearbyParties, desk: NearbyStore, hosting: HostContext, ask: Confirm
+) -> HostResult:
     host, compared = Host(ends, hosting.nonce, hosting.name), False
     code, reason = CloseCode.NOT_AUTHENTICATED, CLOSED
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            assert isinstance(host.receive_untrusted(await frames.next()), Named)
-            refused = await desk.nearby_refusal(ends.guest.public_key)
+            assert isinstance(host.receive_untrusted(await frames.next()), GuestIdentified)
+            refused = await desk.nearby_rejection_reason(ends.guest.public_key)
             if refused is not None:
                 code, reason = refused, REFUSED
-                return Visit(host.guest_name, False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE)
+                return HostResult(host.guest_name, False, reason=_RETIRED if refused is CloseCode.RETIRED else _UNABLE)
             frames.send(host.opened())
             comparison = host.receive_untrusted(await frames.next())
-            assert isinstance(comparison, Comparison)
+            assert isinstance(comparison, CodeComparison)
             if not hosting.turn():
                 code, reason = CloseCode.LIMIT, BUSY
-                return Visit(host.guest_name, False, reason="another one was faster")
+                return HostResult(host.guest_name, False, reason="another one was faster")
             frames.send(host.revealed())
             compared = True
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
             if not await _both_agree(frames, host, ask(comparison)):
                 reason = DECLINED
-                return Visit(host.guest_name, True, reason="declined here")
+                return HostResult(host.guest_name, True, reason="declined here")
             deadline.reschedule(None)  # what is on disk counts, however long that takes
-            records = await desk.let_in(ends.guest.public_key, host.guest_name)
+            records = await desk.grant_access(ends.guest.public_key, host.guest_name)
             if isinstance(records, CloseCode):
                 code, reason = records, REFUSED
-                return Visit(host.guest_name, True, reason=_UNABLE)
+                return HostResult(host.guest_name, True, reason=_UNABLE)
             frames.send(host.welcome(hosting.mesh_id, hosting.founder, records, hosting.port))
             code, reason = CloseCode.DONE, ""
             await _until_closed(frames)
-            return Visit(host.guest_name, True, joined=True)
+            return HostResult(host.guest_name, True, joined=True)
     except ProtocolError as error:
         code, reason = error.code, str(error)
-        return Visit(host.guest_name, compared, reason=f"it broke the protocol: {error}")
+        return HostResult(host.guest_name, compared, reason=f"it broke the protocol: {error}")
     except LinkClosedError as error:
-        return Visit(host.guest_name, compared, reason=_left(error))
+        return HostResult(host.guest_name, compared, reason=_left(error))
     except TimeoutError:
         reason = TOO_LATE
-        return Visit(host.guest_name, compared, reason="nobody confirmed in time")
+        return HostResult(host.guest_name, compared, reason="nobody confirmed in time")
     except MeshError:
         code, reason = CloseCode.INTERNAL, "internal error"
         raise
@@ -121,14 +128,14 @@ async def _host(
         link.close(code, reason)
 
 
-async def _both_agree(frames: CeremonyFrames, host: Host, asking: Awaitable[bool]) -> bool:
+async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) -> bool:
     """Whether the person here said yes; returns with yes once the guest's has too."""
     person, heard, agreed = asyncio.ensure_future(asking), asyncio.ensure_future(frames.next()), False
     try:
         while True:
             await asyncio.wait({each for each in (person, heard) if not each.done()}, return_when="FIRST_COMPLETED")
             if heard.done():
-                agreed = isinstance(host.receive_untrusted(heard.result()), Agreed)
+                agreed = isinstance(host.receive_untrusted(heard.result()), GuestConfirmed)
                 heard = asyncio.ensure_future(frames.next())
             if person.done() and (agreed or not person.result()):
                 return person.result()
@@ -136,18 +143,18 @@ async def _both_agree(frames: CeremonyFrames, host: Host, asking: Awaitable[bool
         await _let_go(person, heard)
 
 
-async def _until_closed(frames: CeremonyFrames) -> None:
+async def _until_closed(frames: FrameStream) -> None:
     """The guest closes once it has the welcome; where it does not, it still may have it."""
     with suppress(LinkClosedError, ProtocolError, TimeoutError):
         async with asyncio.timeout(HANDSHAKE_S):
             await frames.next()
 
 
-async def visit_over(
-    link: PairingLink, ends: NearbyEnds, ask: Ask, *, name: str, nonce: bytes, now_ms: Callable[[], int]
+async def run_guest(
+    link: PairingLink, ends: NearbyParties, ask: Confirm, *, name: str, nonce: bytes, now_ms: Callable[[], int]
 ) -> tuple[Welcome, str]:
     """Run the guest's side: the mesh, and what the host calls itself. PairingError says what to do where it fails."""
-    frames, guest = CeremonyFrames(link, FRAME_BYTES, _FRAMES), Guest(ends, nonce, name)
+    frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(ends, nonce, name)
     code, reason = CloseCode.NOT_AUTHENTICATED, "pairing given up"
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
@@ -156,7 +163,7 @@ async def visit_over(
             assert isinstance(step, bytes)
             frames.send(step)
             comparison = guest.receive_untrusted(await frames.next(), now_ms())
-            assert isinstance(comparison, Comparison)
+            assert isinstance(comparison, CodeComparison)
             deadline.reschedule(asyncio.get_running_loop().time() + NEARBY_CONFIRM_S)
             welcome = await _welcomed(frames, guest, ask(comparison), now_ms)
             if welcome is None:
@@ -177,7 +184,7 @@ async def visit_over(
 
 
 async def _welcomed(
-    frames: CeremonyFrames, guest: Guest, asking: Awaitable[bool], now_ms: Callable[[], int]
+    frames: FrameStream, guest: Guest, asking: Awaitable[bool], now_ms: Callable[[], int]
 ) -> Welcome | None:
     """The host's welcome, once the person here said yes; None where they said no."""
     person, heard, told = asyncio.ensure_future(asking), asyncio.ensure_future(frames.next()), False

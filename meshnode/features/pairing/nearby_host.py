@@ -16,15 +16,22 @@ import msgspec
 
 from meshnode.api.views.pairing import CandidateView, NearbyView
 from meshnode.errors import CloseCode, MeshError, NotFoundError
-from meshnode.features.pairing.nearby_handshake import BUSY, Hosting, NearbyDesk, Visit, endpoint_config, host_over
-from meshnode.features.pairing.nearby_protocol import Comparison
-from meshnode.home.interfaces import addresses_of
+from meshnode.features.pairing.nearby_handshake import (
+    BUSY,
+    HostContext,
+    HostResult,
+    NearbyStore,
+    endpoint_config,
+    run_host,
+)
+from meshnode.features.pairing.nearby_protocol import CodeComparison
+from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import short_text, site_text
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, End, NearbyEnds
+from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
 
@@ -37,7 +44,7 @@ class Around(Protocol):
         """Where it listens for `ssp/1`."""
 
     @property
-    def desk(self) -> NearbyDesk:
+    def desk(self) -> NearbyStore:
         """The store."""
 
     def announce_nearby(self, port: int) -> str:
@@ -77,7 +84,7 @@ class PairingMode:
         )
         port = self._endpoint.port
         self._expiry = asyncio.get_running_loop().call_later(ttl_ms / 1000, self._expire)
-        announced, addresses = self._around.announce_nearby(port), addresses_of(self._settings.config, port)
+        announced, addresses = self._around.announce_nearby(port), reachable_addresses(self._settings.config, port)
         self._show(state="open", until_ms=wall_ms() + ttl_ms, addresses=addresses, announced=announced)
 
     def answer(self, code: str, yes: bool) -> NearbyView:
@@ -105,8 +112,8 @@ class PairingMode:
         if self._compared or self.view.state != "open":
             link.close(CloseCode.LIMIT, BUSY)
             return
-        ends = NearbyEnds(End(self._settings.key.public_key, link.own_spki), End(link.public_key, link.spki))
-        hosting = Hosting(
+        ends = NearbyParties(Party(self._settings.key.public_key, link.own_spki), Party(link.public_key, link.spki))
+        hosting = HostContext(
             self._settings.mesh_id,
             self._founder,
             self._settings.name,
@@ -114,7 +121,7 @@ class PairingMode:
             self._around.port,
             lambda: self._turn(link),
         )
-        ceremony = host_over(link, ends, self._around.desk, hosting, lambda comparison: self._ask(link, comparison))
+        ceremony = run_host(link, ends, self._around.desk, hosting, lambda comparison: self._ask(link, comparison))
         self._begin(self._host(ceremony)).add_done_callback(lambda _: ceremony.close())  # it may never have begun
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
@@ -131,20 +138,20 @@ class PairingMode:
         self._endpoint.keep(link)
         return True
 
-    async def _host(self, ceremony: Coroutine[Any, Any, Visit]) -> None:
+    async def _host(self, ceremony: Coroutine[Any, Any, HostResult]) -> None:
         try:
             visit = await ceremony
         except MeshError as error:
-            visit = Visit("", True, reason=str(error))
+            visit = HostResult("", True, reason=str(error))
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="a nearby ceremony")
-            visit = Visit("", True, reason="internal error: the node's log says more")
+            visit = HostResult("", True, reason="internal error: the node's log says more")
         if visit.joined:
             await self._around.joined()
         if visit.compared:
             await self._shut("joined" if visit.joined else "closed", visit.reason)
 
-    async def _ask(self, link: Link, comparison: Comparison) -> bool:
+    async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
         who = CandidateView(
             site=site_text(link.site), short=short_text(link.site), name=comparison.name, since_ms=wall_ms()
         )

@@ -10,23 +10,23 @@ from dataclasses import dataclass
 from enum import Enum, auto
 
 from meshnode.errors import PairingError, ProtocolError
-from meshnode.features.pairing.invite_protocol import admitting_untrusted
+from meshnode.features.pairing.invite_protocol import verify_admission_untrusted
 from meshnode.model.site import site_id_of
-from meshnode.runtime.bootstrap import Found
+from meshnode.runtime.bootstrap import JoinedMesh
 from meshnode.wire.frame_decoder import decode_nearby_untrusted
 from meshnode.wire.frames import NearHello, NearOpen, NearReveal, NearWelcome, NearYes, encode_frame
-from meshnode.wire.pairing_code import NearbyEnds, Role, commitment, comparison_code, reveals
+from meshnode.wire.pairing_code import NearbyParties, Role, commitment, comparison_code, matches_commitment
 
 
 @dataclass(frozen=True, slots=True)
-class Named:
+class GuestIdentified:
     """The guest said what it calls itself: may it go on?"""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
-class Comparison:
+class CodeComparison:
     """What a person compares with the other screen; the name is what the other side calls itself."""
 
     code: str
@@ -34,7 +34,7 @@ class Comparison:
 
 
 @dataclass(frozen=True, slots=True)
-class Agreed:
+class GuestConfirmed:
     """The person at the guest said that the digits are equal."""
 
 
@@ -50,7 +50,7 @@ class _Hosting(Enum):
 class Host:
     """The member's side."""
 
-    def __init__(self, ends: NearbyEnds, nonce: bytes, name: str) -> None:
+    def __init__(self, ends: NearbyParties, nonce: bytes, name: str) -> None:
         self._ends = ends
         self._nonce = nonce
         self._name = name
@@ -58,21 +58,21 @@ class Host:
         self._committed = b""
         self.guest_name = ""
 
-    def receive_untrusted(self, cbor: bytes) -> Named | Comparison | Agreed:
+    def receive_untrusted(self, cbor: bytes) -> GuestIdentified | CodeComparison | GuestConfirmed:
         """One frame of the guest's; ProtocolError where it is not the one that is due."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _Hosting.HELLO and isinstance(frame, NearHello):
             self._state = _Hosting.NAMED
             self._committed, self.guest_name = frame.commit, frame.name
-            return Named(frame.name)
+            return GuestIdentified(frame.name)
         if self._state is _Hosting.REVEAL and isinstance(frame, NearReveal):
-            if not reveals(self._ends, Role.GUEST, self._committed, frame.nonce):
+            if not matches_commitment(self._ends, Role.GUEST, self._committed, frame.nonce):
                 raise ProtocolError("another nonce was revealed than was committed to")
             self._state = _Hosting.COMPARED
-            return Comparison(comparison_code(self._ends, self._nonce, frame.nonce), self.guest_name)
+            return CodeComparison(comparison_code(self._ends, self._nonce, frame.nonce), self.guest_name)
         if self._state is _Hosting.COMPARED and isinstance(frame, NearYes):
             self._state = _Hosting.AGREED
-            return Agreed()
+            return GuestConfirmed()
         raise ProtocolError("a nearby frame that is not due")
 
     def opened(self) -> bytes:
@@ -111,15 +111,15 @@ class Welcome:
     records: tuple[bytes, ...]
     port: int
 
-    def at(self, host: bytes, address: str) -> Found:
+    def at(self, host: bytes, address: str) -> JoinedMesh:
         """What to settle in."""
-        return Found(self.mesh_id, self.founder, host, self.records, address)
+        return JoinedMesh(self.mesh_id, self.founder, host, self.records, address)
 
 
 class Guest:
     """The new device's side. It believes `near-welcome` only after its person said yes, and if the records hold."""
 
-    def __init__(self, ends: NearbyEnds, nonce: bytes, name: str) -> None:
+    def __init__(self, ends: NearbyParties, nonce: bytes, name: str) -> None:
         self._ends = ends
         self._nonce = nonce
         self._name = name
@@ -139,7 +139,7 @@ class Guest:
         self._state = _Visiting.AGREED
         return encode_frame(NearYes())
 
-    def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | Comparison | Welcome:
+    def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | CodeComparison | Welcome:
         """One frame of the host's: the next frame to send, the digits, or the mesh. ProtocolError or PairingError."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _Visiting.OPEN and isinstance(frame, NearOpen):
@@ -147,10 +147,10 @@ class Guest:
             self._committed, self.host_name = frame.commit, frame.name
             return encode_frame(NearReveal(nonce=self._nonce))
         if self._state is _Visiting.REVEAL and isinstance(frame, NearReveal):
-            if not reveals(self._ends, Role.HOST, self._committed, frame.nonce):
+            if not matches_commitment(self._ends, Role.HOST, self._committed, frame.nonce):
                 raise ProtocolError("another nonce was revealed than was committed to")
             self._state = _Visiting.COMPARED
-            return Comparison(comparison_code(self._ends, frame.nonce, self._nonce), self.host_name)
+            return CodeComparison(comparison_code(self._ends, frame.nonce, self._nonce), self.host_name)
         if self._state is _Visiting.AGREED and isinstance(frame, NearWelcome):
             self._state = _Visiting.DONE
             return self._welcomed_untrusted(frame, now_ms)
@@ -158,7 +158,7 @@ class Guest:
 
     def _welcomed_untrusted(self, frame: NearWelcome, now_ms: int) -> Welcome:
         own, host = self._ends.guest.public_key, self._ends.host.public_key
-        membership = admitting_untrusted(frame.records, frame.mesh, frame.founder, site_id_of(own), now_ms)
+        membership = verify_admission_untrusted(frame.records, frame.mesh, frame.founder, site_id_of(own), now_ms)
         if not membership.is_peer(site_id_of(host), host):
             raise PairingError("the other device's records do not make it a member of its mesh: pair with another one")
         return Welcome(frame.mesh, frame.founder, frame.records, frame.port)

@@ -6,7 +6,7 @@ import hmac
 from dataclasses import dataclass, field
 
 from meshnode.codec import cbor, ed25519
-from meshnode.codec.digest import derive_key, keyed
+from meshnode.codec.digest import derive_key, keyed_hash
 from meshnode.model.site import SiteKey
 
 NONCE_BYTES = 16
@@ -16,7 +16,7 @@ _KEY_CONTEXT = "meshnode 2026 invite v1"
 
 
 @dataclass(frozen=True, slots=True)
-class Ends:
+class PairingParties:
     """What both sides know of this link before a frame was sent: from the invite and from TLS, never from frames."""
 
     mesh_id: bytes
@@ -26,7 +26,7 @@ class Ends:
     joiner_spki: bytes
 
 
-def transcript(ends: Ends, nonce_i: bytes, nonce_j: bytes) -> bytes:
+def transcript(ends: PairingParties, nonce_i: bytes, nonce_j: bytes) -> bytes:
     """T: everything that a proof is bound to, so that none can be used on another link, by another key or twice."""
     return cbor.encode(
         [
@@ -44,12 +44,12 @@ def transcript(ends: Ends, nonce_i: bytes, nonce_j: bytes) -> bytes:
 
 def joiner_mac(secret: bytes, t: bytes) -> bytes:
     """The joiner's proof that it holds the invite's secret."""
-    return keyed(derive_key(_KEY_CONTEXT, secret), t + b"joiner")
+    return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"joiner")
 
 
 def inviter_mac(secret: bytes, t: bytes) -> bytes:
     """The inviter's proof that it holds the invite's secret."""
-    return keyed(derive_key(_KEY_CONTEXT, secret), t + b"inviter")
+    return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"inviter")
 
 
 def joiner_signature(key: SiteKey, t: bytes) -> bytes:
@@ -61,7 +61,7 @@ def joiner_signature(key: SiteKey, t: bytes) -> bytes:
 class Proof:
     """What the joiner claims in `pair`, with the transcript as the inviter saw it."""
 
-    ends: Ends
+    ends: PairingParties
     transcript: bytes = field(repr=False)
     public_key: bytes
     mac: bytes = field(repr=False)
@@ -75,6 +75,6 @@ class Proof:
         return same_key & same_mac & signed
 
 
-def inviter_proof_holds(secret: bytes, t: bytes, mac: bytes) -> bool:
+def verify_inviter_proof(secret: bytes, t: bytes, mac: bytes) -> bool:
     """Whether `paired` came from who made the invite, on this link."""
     return hmac.compare_digest(mac, inviter_mac(secret, t))

@@ -8,15 +8,15 @@ from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, N
 from meshnode.errors import NotFoundError
 from meshnode.features.pairing import invite_management
 from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.storage import wall_ms
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 LOOK_S = 1.0  # seconds between two looks at an invite that nothing rang for: it may have expired
 _NO_NODE = "no node runs here: start it with `meshnode up`"
 
 
-class LettingIn(Stored):
+class PairingOperations(NodeBase):
     """These operations over a node's storage; the running node refines what needs a network."""
 
     # --- invites
@@ -37,12 +37,12 @@ class LettingIn(Stored):
         while True:
             rung = self.storage.changed.listen()
             view = await self.storage.read(
-                lambda tx: invite_management.invited(tx, self._membership(tx), invite_id, wall_ms())
+                lambda tx: invite_management.invite_status(tx, self._membership(tx), invite_id, wall_ms())
             )
             left = end - loop.time()
             if view.state != seen or left <= 0 or self._ended():
                 return view
-            await Bell.wait(rung, min(left, LOOK_S))
+            await ChangeNotifier.wait(rung, min(left, LOOK_S))
 
     async def invites(self) -> list[OpenInviteView]:
         """Those that somebody may still come in by."""

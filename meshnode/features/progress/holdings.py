@@ -72,8 +72,8 @@ def _groups(tx: Tx, tags: dict[int, bytes]) -> dict[tuple[bytes, bytes], GroupPr
 
 def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
     """Return watermarks that, like acks, pass held events and stop at rejected ones."""
-    groups = watermarks.every(tx)
-    over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNKEPT and group.is_open}
+    groups = watermarks.read_all(tx)
+    over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.is_open}
     return {
         (group.site_no, group.table_no): group.applied
         if group.is_open or group.site_no in over_quota

@@ -12,7 +12,7 @@ from typing import Final
 from meshnode.errors import MeshError
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
-from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import REPORT_BYTES
 from meshnode.runtime.storage import Storage
 from meshnode.util.log_events import LogEvent, log_event
@@ -33,23 +33,23 @@ class ReportExchange:
         self.gossip = Gossip(storage.engine.context.site)
         self._storage = storage
         self._publishing = publishing
-        self._drivers: dict[bytes, PeerDriver] = {}
+        self._drivers: dict[bytes, SessionDriver] = {}
         self._storing = asyncio.Lock()
 
-    def connected(self, driver: PeerDriver) -> None:
+    def connected(self, driver: SessionDriver) -> None:
         """Add a connection after its hello, if the peer supports reports."""
         if FEATURE_PROGRESS in driver.offered.features:
             self._drivers[driver.peer] = driver
             self.gossip.connected(driver.peer)
             self._send(driver)  # at once, so that even a short connection can end with a report
 
-    def disconnected(self, driver: PeerDriver) -> None:
+    def disconnected(self, driver: SessionDriver) -> None:
         """Remove a connection, unless a newer one has replaced it."""
         if self._drivers.get(driver.peer) is driver:
             del self._drivers[driver.peer]
             self.gossip.disconnected(driver.peer)
 
-    def receive_untrusted(self, driver: PeerDriver, frame: Progress) -> None:
+    def receive_untrusted(self, driver: SessionDriver, frame: Progress) -> None:
         """Take a peer's frame. Raises ProtocolError if it exceeds a limit."""
         if self._drivers.get(driver.peer) is driver:
             self.gossip.receive_untrusted(driver.peer, frame)
@@ -99,7 +99,7 @@ class ReportExchange:
         busy = [self._send(driver) for driver in list(self._drivers.values())]
         return any(busy)
 
-    def _send(self, driver: PeerDriver) -> bool:
+    def _send(self, driver: SessionDriver) -> bool:
         """Send a peer at most one frame. Return whether there may be more to send."""
         if driver.link.control_backlog > REPORT_BYTES:
             return True

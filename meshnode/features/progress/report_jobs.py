@@ -59,7 +59,7 @@ def _verify_untrusted(context: Context, tx: Tx, arrival: Arrival) -> SignedRepor
         return parse_report_untrusted(arrival.data)
     except EnvelopeError as error:
         kind = "malformed" if isinstance(error, MalformedError) else "bad-signature"
-        context.surface(tx, kind, arrival.peer, f"dropped a progress report: {error}")
+        context.record_notice(tx, kind, arrival.peer, f"dropped a progress report: {error}")
         return None
 
 

@@ -16,7 +16,7 @@ from meshnode.model.policy import DAY_MS
 from meshnode.model.progress_report import GroupProgress, Report
 from meshnode.model.scope import Scope
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,7 +25,7 @@ class ReportedLag:
 
     behind: int  # events and records that the report does not confirm
     ahead: int  # groups and records in which the member has more
-    told: Mapping[GroupName, Told]  # its applied watermarks
+    told: Mapping[GroupName, PeerWatermark]  # its applied watermarks
     tables: frozenset[tuple[str, str]]  # those that it replicates in full
 
 
@@ -67,7 +67,7 @@ class ReportReader:
                 # Watermarks trail the events, so equal content counts as an equal watermark.
                 mark = self._watermark(theirs) if missing or has_more else self._applied.get((site, *table), ZERO)
                 if mark > ZERO and not theirs.held:
-                    told[site, *table] = Told(mark, stored.received_ms)
+                    told[site, *table] = PeerWatermark(mark, stored.received_ms)
         return ReportedLag(behind, ahead, told, frozenset(tables))
 
     def _missing(self, ours: GroupProgress, theirs: GroupProgress, days: float) -> int:

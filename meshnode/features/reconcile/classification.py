@@ -7,12 +7,12 @@ from dataclasses import dataclass, field
 from enum import IntEnum
 from typing import Final
 
-from meshnode.features.reconcile.range_search import Found, Narrowing
+from meshnode.features.reconcile.range_search import OneSidedItems, RangeSearch
 from meshnode.wire import comparison as words
-from meshnode.wire.comparison import Agreement, EventName, RowName, TableTold
+from meshnode.wire.comparison import Agreement, EventName, RowName, TableDescriptor
 
 
-class Kind(IntEnum):
+class DifferenceKind(IntEnum):
     """Why two sides differ in something, from the least to the worst."""
 
     POLICY = 1  # a side does not take it, or not any more: class, scope, the standing of its author
@@ -28,10 +28,10 @@ class Kind(IntEnum):
 
 
 _BY_CODE: Final = {
-    words.HORIZON: Kind.HORIZON,
-    words.POLICY: Kind.POLICY,
-    words.SCHEMA: Kind.SCHEMA,
-    words.WAITED_FOR: Kind.PENDING,
+    words.HORIZON: DifferenceKind.HORIZON,
+    words.POLICY: DifferenceKind.POLICY,
+    words.SCHEMA: DifferenceKind.SCHEMA,
+    words.WAITED_FOR: DifferenceKind.PENDING,
 }
 
 
@@ -41,12 +41,12 @@ class Difference:
 
     table: int
     key: bytes
-    kind: Kind = Kind.POLICY
+    kind: DifferenceKind = DifferenceKind.POLICY
     what: str = ""
     ours: list[EventName] = field(default_factory=list)  # events that only this side has
     theirs: list[EventName] = field(default_factory=list)  # events that only the other side has
 
-    def worsen(self, kind: Kind, what: str) -> None:
+    def worsen(self, kind: DifferenceKind, what: str) -> None:
         """Something more was found in the row; the worst of it names it."""
         if kind > self.kind or not self.what:
             self.kind, self.what = kind, what
@@ -62,7 +62,7 @@ class Divergence:
     """Items of events that are missing for no reason: those that only this side has, those that only the other has."""
 
 
-def divergence(narrowed: Narrowing, agreement: Agreement) -> Divergence:
+def classify_differences(narrowed: RangeSearch, agreement: Agreement) -> Divergence:
     """What was narrowed down, by rows."""
     found = Divergence()
     rows: dict[tuple[int, bytes], Difference] = {}
@@ -74,24 +74,24 @@ def divergence(narrowed: Narrowing, agreement: Agreement) -> Divergence:
             elif isinstance(name, EventName) and name.table < len(agreement.tables):
                 row = rows.setdefault((name.table, name.key), Difference(name.table, name.key))
                 kind = _add_event(row, name, side.why.get(item, words.UNEXPLAINED), ours=ours)
-                if kind is Kind.FAULT and name.state != words.DAMAGED:
+                if kind is DifferenceKind.FAULT and name.state != words.DAMAGED:
                     found.missing[0 if ours else 1].append(item)
     _add_rows(rows, narrowed, agreement)
     found.differences = sorted(rows.values(), key=lambda each: (-each.kind, each.table, each.key))
     return found
 
 
-def _add_event(row: Difference, name: EventName, code: int, *, ours: bool) -> Kind:
+def _add_event(row: Difference, name: EventName, code: int, *, ours: bool) -> DifferenceKind:
     (row.ours if ours else row.theirs).append(name)
     where = "here" if ours else "there"
     if name.state == words.DAMAGED:
-        kind, what = Kind.FAULT, f"the bytes of an event cannot be read {where}"
+        kind, what = DifferenceKind.FAULT, f"the bytes of an event cannot be read {where}"
     elif code != words.UNEXPLAINED:
         kind, what = _BY_CODE[code], f"an event is only {where}: {_excuse(code, 'there' if ours else 'here')}"
     elif name.state == words.PENDING:
-        kind, what = Kind.PENDING, f"an event is only {where}, still on its way"
+        kind, what = DifferenceKind.PENDING, f"an event is only {where}, still on its way"
     else:
-        kind, what = Kind.FAULT, f"an event is only {where}"
+        kind, what = DifferenceKind.FAULT, f"an event is only {where}"
     row.worsen(kind, what)
     return kind
 
@@ -105,7 +105,7 @@ def _excuse(code: int, where: str) -> str:
     }[code]
 
 
-def _add_rows(rows: dict[tuple[int, bytes], Difference], narrowed: Narrowing, agreement: Agreement) -> None:
+def _add_rows(rows: dict[tuple[int, bytes], Difference], narrowed: RangeSearch, agreement: Agreement) -> None:
     ours, theirs = _rows_of(narrowed.ours), _rows_of(narrowed.theirs)
     for at in sorted(ours.keys() | theirs.keys()):
         if at in rows or at[0] >= len(agreement.tables):
@@ -116,7 +116,7 @@ def _add_rows(rows: dict[tuple[int, bytes], Difference], narrowed: Narrowing, ag
         row.worsen(kind, what)
 
 
-def _rows_of(side: Found) -> dict[tuple[int, bytes], tuple[RowName, int]]:
+def _rows_of(side: OneSidedItems) -> dict[tuple[int, bytes], tuple[RowName, int]]:
     found = {}
     for item in side.items:
         name = side.names.get(item)
@@ -125,32 +125,36 @@ def _rows_of(side: Found) -> dict[tuple[int, bytes], tuple[RowName, int]]:
     return found
 
 
-def _row_kind(one: RowName | None, other: RowName | None, codes: Iterable[int]) -> tuple[Kind, str]:
+def _row_kind(one: RowName | None, other: RowName | None, codes: Iterable[int]) -> tuple[DifferenceKind, str]:
     named = [each for each in (one, other) if each is not None]
     excuses = [_BY_CODE[code] for code in codes if code != words.UNEXPLAINED]
     if excuses:
         return max(excuses), f"the rows differ, by what is {_word(max(excuses))}"
     if any(each.set == words.FROZEN for each in named):
-        return Kind.HORIZON, "the rows differ, and reach below a horizon"
+        return DifferenceKind.HORIZON, "the rows differ, and reach below a horizon"
     if one is None or other is None:
-        return Kind.FAULT, f"the row is only {'here' if other is None else 'there'}, and nothing says why"
+        return DifferenceKind.FAULT, f"the row is only {'here' if other is None else 'there'}, and nothing says why"
     if one.clocks != other.clocks:
-        return Kind.FAULT, "the rows have other clocks, though the events are the same"
+        return DifferenceKind.FAULT, "the rows have other clocks, though the events are the same"
     states = {one.state, other.state}
     if words.MISSING in states:
         where = "here" if one.state == words.MISSING else "there"
-        return Kind.FAULT, f"the row is missing from its table {where}"
+        return DifferenceKind.FAULT, f"the row is missing from its table {where}"
     if words.WITHHELD in states:
         where = "here" if one.state == words.WITHHELD else "there"
-        return Kind.SCHEMA, f"the row is withheld {where}: constraints of the table differ"
-    return Kind.FAULT, "the rows hold other values, though events and clocks are the same"
+        return DifferenceKind.SCHEMA, f"the row is withheld {where}: constraints of the table differ"
+    return DifferenceKind.FAULT, "the rows hold other values, though events and clocks are the same"
 
 
-def _word(kind: Kind) -> str:
-    return {Kind.POLICY: "not taken", Kind.HORIZON: "not kept", Kind.SCHEMA: "no such table"}.get(kind, "on its way")
+def _word(kind: DifferenceKind) -> str:
+    return {
+        DifferenceKind.POLICY: "not taken",
+        DifferenceKind.HORIZON: "not kept",
+        DifferenceKind.SCHEMA: "no such table",
+    }.get(kind, "on its way")
 
 
-def schema_note(own: TableTold, theirs: TableTold) -> str:
+def schema_note(own: TableDescriptor, theirs: TableDescriptor) -> str:
     """How a table is another on either side, empty where it is the same."""
     if not own.key and not theirs.key:
         return "no table on either side"

@@ -10,51 +10,53 @@ from typing import Any
 
 from meshnode.errors import CloseCode, ProtocolError, TransportError
 from meshnode.features.reconcile import table_negotiation
-from meshnode.features.reconcile.local_side import Side
-from meshnode.features.reconcile.range_search import Ask, Narrowing
-from meshnode.features.reconcile.scan_task import Reading, answered, within_skew
-from meshnode.features.reconcile.table_negotiation import ToldTables
-from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.features.reconcile.local_side import LocalSide
+from meshnode.features.reconcile.range_search import Query, RangeSearch
+from meshnode.features.reconcile.scan_task import ScanTask, answer_request, within_skew
+from meshnode.features.reconcile.table_negotiation import AdvertisedTables
+from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARE_IDLE_S, COMPARE_SCAN_S, COMPARE_WAIT_S
 from meshnode.runtime.storage import Storage
 from meshnode.wire import comparison as words
-from meshnode.wire.comparison import CANNOT_READ, ID_BYTES, NONCE_BYTES, Agreement, TableTold, agree, paired
-from meshnode.wire.frames import Compare, CompareAsk, CompareEnd, CompareFrame, CompareTell
+from meshnode.wire.comparison import CANNOT_READ, ID_BYTES, NONCE_BYTES, Agreement, TableDescriptor, agree, match_tables
+from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
     """One comparison that came to its end."""
 
-    narrowed: Narrowing
+    narrowed: RangeSearch
     agreement: Agreement
-    pairs: Sequence[tuple[TableTold, TableTold]]  # of the agreed tables, ours and theirs
-    own: ToldTables
+    pairs: Sequence[tuple[TableDescriptor, TableDescriptor]]  # of the agreed tables, ours and theirs
+    own: AdvertisedTables
     refused: Sequence[tuple[str, str, bool]]  # schema, name and whether it is this side that does not take it whole
 
 
-class Asking:
+class ComparisonInitiator:
     """One comparison that this node asks for."""
 
-    def __init__(self, storage: Storage, driver: PeerDriver, only: tuple[str, str] | None, reading: Reading) -> None:
+    def __init__(
+        self, storage: Storage, driver: SessionDriver, only: tuple[str, str] | None, reading: ScanTask
+    ) -> None:
         self.id = secrets.token_bytes(ID_BYTES)
         self.driver = driver
         self._storage = storage
         self._only = only
         self._reading = reading
-        self._side: Side | None = None
+        self._side: LocalSide | None = None
         self._no = 0
-        self._answer: asyncio.Future[Compare | CompareTell] | None = None
+        self._answer: asyncio.Future[Compare | CompareResponse] | None = None
         self._over = False
         self._left_s = COMPARE_WAIT_S
 
-    def heard_untrusted(self, frame: CompareFrame) -> None:
+    def on_frame_untrusted(self, frame: CompareFrame) -> None:
         """The peer's word; what was not asked for is a protocol-error."""
         if isinstance(frame, CompareEnd):
             todo = ": run `meshnode doctor` there" if frame.reason == CANNOT_READ else ""
             self.lost(f"the other side ended the comparison: {frame.reason}{todo}")
             return
-        if self._answer is None or self._answer.done() or isinstance(frame, CompareAsk):
+        if self._answer is None or self._answer.done() or isinstance(frame, CompareRequest):
             raise ProtocolError("an answer that nobody asked for")
         self._answer.set_result(frame)
 
@@ -74,16 +76,16 @@ class Asking:
     async def run(self) -> Outcome:
         """Compare; TransportError where the peer does not go through with it."""
         offered, only = self.driver.offered.scope, self._only
-        own = await self._storage.read(lambda tx: table_negotiation.tell(tx, offered, only=only))
+        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, only=only))
         nonce = secrets.token_bytes(NONCE_BYTES)
         told = await self._exchange(Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._idle_s)
         if not isinstance(told, Compare):
             raise self._broke("it did not say what it has")
         theirs = told.tables
-        chosen = await self._storage.read(lambda tx: table_negotiation.taken(tx, offered, theirs))
+        chosen = await self._storage.read(lambda tx: table_negotiation.accepted_tables(tx, offered, theirs))
         names = {(each.schema, each.name) for each in own.tables}
         chosen = [each for each in chosen if only is None or tuple(theirs[each][:2]) in names]
-        every = list(paired(own.tables, theirs).values())
+        every = list(match_tables(own.tables, theirs).values())
         pairs = [every[each] for each in chosen]
         agreement = agree(
             (nonce, told.nonce),
@@ -91,7 +93,7 @@ class Asking:
             pairs,
             thinned=own.thinned or told.thinned,
         )
-        narrowed = Narrowing(chosen)
+        narrowed = RangeSearch(chosen)
         await self.narrow(narrowed, agreement)
         told_names = {(each.schema, each.name) for each in theirs}
         refused = [(*name, False) for name in sorted(names - told_names)]
@@ -99,7 +101,7 @@ class Asking:
             refused += [(*name, True) for name in sorted(told_names - {(each.schema, each.name) for each, _ in pairs})]
         return Outcome(narrowed, agreement, pairs, own, refused)
 
-    async def narrow(self, narrowed: Narrowing, agreement: Agreement) -> None:
+    async def narrow(self, narrowed: RangeSearch, agreement: Agreement) -> None:
         """Go on until there is nothing to ask any more."""
         while (step := narrowed.step()) is not None:
             own = asyncio.ensure_future(self._own(step.own, agreement))
@@ -112,18 +114,18 @@ class Asking:
                 own.cancel()
                 theirs.cancel()
 
-    async def _own(self, ask: Ask, agreement: Agreement) -> tuple[Any, ...]:
+    async def _own(self, ask: Query, agreement: Agreement) -> tuple[Any, ...]:
         if self._side is None:
             self._side = await self._reading.side(agreement, self.driver)
-        return await answered(self._storage, self.driver, self._side, ask)
+        return await answer_request(self._storage, self.driver, self._side, ask)
 
-    async def _their(self, ask: Ask) -> tuple[Any, ...]:
+    async def _their(self, ask: Query) -> tuple[Any, ...]:
         if not ask.of and ask.what != words.TABLES:
             return ()
         self._no += 1
-        question = CompareAsk(self.id, self._no, ask.what, ask.of)
+        question = CompareRequest(self.id, self._no, ask.what, ask.of)
         told = await self._exchange(question, COMPARE_SCAN_S if ask.what == words.TABLES else self._idle_s)
-        if not isinstance(told, CompareTell) or (told.no, told.what) != (self._no, ask.what):
+        if not isinstance(told, CompareResponse) or (told.no, told.what) != (self._no, ask.what):
             raise self._broke("its answer is to another question")
         return told.of
 
@@ -132,7 +134,7 @@ class Asking:
         """How long an answer is waited for: each may be slow, and not all of them."""
         return max(min(COMPARE_IDLE_S, self._left_s), 0.0)
 
-    async def _exchange(self, frame: CompareFrame, seconds: float) -> Compare | CompareTell:
+    async def _exchange(self, frame: CompareFrame, seconds: float) -> Compare | CompareResponse:
         if self._over:
             raise TransportError("the link ended while the two were compared")
         loop = asyncio.get_running_loop()

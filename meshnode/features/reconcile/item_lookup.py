@@ -8,8 +8,8 @@ from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.backfill_requests import covers
 from meshnode.errors import CodecError, EnvelopeError
-from meshnode.features.reconcile.scan_queries import ComparedRow, ComparedTable, encoded_clocks
-from meshnode.features.reconcile.scanner import Place, Sorting, open_table
+from meshnode.features.reconcile.scan_queries import ComparedRow, ComparedTable, encode_clocks
+from meshnode.features.reconcile.scanner import ItemLocation, RowClassifier, open_table
 from meshnode.limits import EVENT_BYTES
 from meshnode.model.hlc import Hlc, hlc_of_rank, rank_bytes
 from meshnode.model.membership import Membership
@@ -23,13 +23,13 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination
-from meshnode.store.tables.eligibility import open_destination
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.wire import comparison as words
 from meshnode.wire.comparison import Agreement, EventName, Name, RowName
 
 
-class Naming:
+class ItemLookup:
     """Over one snapshot."""
 
     def __init__(self, tx: Tx, agreement: Agreement, stream: Stream, membership: Membership, taken: Sequence[bool]):
@@ -42,12 +42,12 @@ class Naming:
         numbers = TableNumbers()
         self._entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
         self._tables: dict[int, ComparedTable | None] = {}
-        self._destinations: dict[int, Destination | None] = {}
+        self._destinations: dict[int, ReplicatedTable | None] = {}
         self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
 
     # --- what an item is
 
-    def name(self, place: Place) -> Name | None:
+    def name(self, place: ItemLocation) -> Name | None:
         """None for what is not here any more."""
         if place.set == words.EVENTS:
             return self._event(place)
@@ -55,7 +55,7 @@ class Naming:
         row = table.row(place.key) if table is not None else None
         return None if row is None else self._row(place.table, row)
 
-    def _event(self, place: Place) -> EventName | None:
+    def _event(self, place: ItemLocation) -> EventName | None:
         found = self._tx.execute(
             "SELECT site_no, physical, logical, event FROM meshnode_log WHERE position = ?", (place.position,)
         ).fetchone()
@@ -81,7 +81,7 @@ class Naming:
             row.key,
             hlc_of_rank(row.lowest),
             hlc_of_rank(row.highest),
-            words.item_of(self._agreement.key, encoded_clocks(row)),
+            words.item_of(self._agreement.key, encode_clocks(row)),
             row.state,
         )
 
@@ -92,7 +92,7 @@ class Naming:
 
     # --- why it is not here
 
-    def why_untrusted(self, name: Name) -> int:
+    def explain_missing_untrusted(self, name: Name) -> int:
         """Why this side does not have what the other named; the name is what the other made of it."""
         if name.table >= len(self._entries) or not self._taken[name.table]:
             return words.POLICY
@@ -110,7 +110,7 @@ class Naming:
             return words.HORIZON
         row = table.row(name.key)
         # The row is here in another state: that state was named for itself, unless it has moved on.
-        moved = row is not None and Sorting(self._agreement, name.table).set_of(row) is None
+        moved = row is not None and RowClassifier(self._agreement, name.table).set_of(row) is None
         return words.WAITED_FOR if moved else words.UNEXPLAINED
 
     def _why_event(self, name: EventName) -> int:
@@ -152,7 +152,7 @@ class Naming:
         """Whether it names a row of the table as it is here; without a table here it would be held."""
         if name.table not in self._destinations:
             entry = self._entries[name.table]
-            found = open_destination(self._tx, entry) if entry.registered else ""
+            found = open_replicated_table(self._tx, entry) if entry.registered else ""
             self._destinations[name.table] = None if isinstance(found, str) else found
         destination = self._destinations[name.table]
         if destination is None:
@@ -193,7 +193,7 @@ class _Delivery:
     def owes(self, position: int, site_no: int, entry: TableEntry) -> bool:
         """Whether the event of a position has not been acknowledged yet, as far as this side knows."""
         at = self._outbound
-        if at is None or position in self._staged or resend_queue.holds(self._tx, self._stream, position):
+        if at is None or position in self._staged or resend_queue.contains(self._tx, self._stream, position):
             return True
         others = at.cursor if at.offer_cursor is None else at.offer_cursor
         if position > (at.cursor if site_no == self._own_no else others):

@@ -7,9 +7,9 @@ from typing import Any, Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import stream_of
-from meshnode.features.reconcile.item_lookup import Naming
-from meshnode.features.reconcile.scanner import Place, Scan
-from meshnode.features.reconcile.table_negotiation import Crossing
+from meshnode.features.reconcile.item_lookup import ItemLookup
+from meshnode.features.reconcile.scanner import ItemLocation, Scan
+from meshnode.features.reconcile.table_negotiation import ReplicatedTables
 from meshnode.limits import COMPARED_BYTES
 from meshnode.model.membership import Membership
 from meshnode.model.scope import Scope
@@ -26,7 +26,7 @@ PLACES: Final = 65_536  # items whose places are remembered to be named: against
 _NOWHERE: Final = -1  # the number of a peer that nothing is stored about
 
 
-class Side:
+class LocalSide:
     """Answers with what the store holds, over any snapshot; what moved since it was read shows as a difference."""
 
     def __init__(self, scan: Scan, peer: bytes, path: str, offered: Scope) -> None:
@@ -34,7 +34,7 @@ class Side:
         self._peer = peer
         self._path = path
         self._offered = offered
-        self._places: dict[bytes, Place] = {}
+        self._places: dict[bytes, ItemLocation] = {}
 
     def answer_untrusted(self, tx: Tx, what: str, of: Sequence[Any], membership: Membership) -> tuple[Any, ...]:
         """The answers to one question but `again`; of what does not fit, the first entries."""
@@ -47,7 +47,7 @@ class Side:
                 return self._items(tx, of)
         naming = self._naming(tx, membership)
         if what == words.WHY:
-            return tuple(naming.why_untrusted(each) for each in of)
+            return tuple(naming.explain_missing_untrusted(each) for each in of)
         self._find(tx, of)
         return _fitting(naming, [self._places.get(each) for each in of])
 
@@ -62,7 +62,7 @@ class Side:
             self._remember(found)
         return tuple(b"".join(found) for found in lists)
 
-    def _remember(self, found: dict[bytes, Place]) -> None:
+    def _remember(self, found: dict[bytes, ItemLocation]) -> None:
         if len(self._places) + len(found) > PLACES:
             self._places.clear()
         self._places.update(found)
@@ -78,15 +78,15 @@ class Side:
             known.update({item: found[item] for found in lists for item in items if item in found})
         self._remember(known)
 
-    def _naming(self, tx: Tx, membership: Membership) -> Naming:
+    def _naming(self, tx: Tx, membership: Membership) -> ItemLookup:
         stream = Stream(self._peer, SiteNumbers().find(tx, self._peer) or _NOWHERE, self._path)
-        crossing, numbers = Crossing(tx, self._offered), TableNumbers()
+        crossing, numbers = ReplicatedTables(tx, self._offered), TableNumbers()
         tables = self._scan.agreement.tables
         taken = [crossing.whole(numbers.entry(tx, each.schema, each.name)) for each in tables]
-        return Naming(tx, self._scan.agreement, stream, membership, taken)
+        return ItemLookup(tx, self._scan.agreement, stream, membership, taken)
 
 
-def _fitting(naming: Naming, places: Sequence[Place | None]) -> tuple[Name | None, ...]:
+def _fitting(naming: ItemLookup, places: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
     names: list[Name | None] = []
     size = 0
     for place in places:
@@ -98,7 +98,7 @@ def _fitting(naming: Naming, places: Sequence[Place | None]) -> tuple[Name | Non
     return tuple(names)
 
 
-def send_again(context: Context, peer: bytes, path: str, positions: Sequence[int]) -> int:
+def queue_resend(context: Context, peer: bytes, path: str, positions: Sequence[int]) -> int:
     """Put these events into the peer's re-offer set: they go out first, as far as the policy lets them."""
     with context.transaction() as tx:
         resend_queue.add(tx, stream_of(context, tx, peer, path), resend_queue.EVENT, positions, waiting=False)

@@ -17,12 +17,12 @@ from meshnode.errors import ProtocolError
 from meshnode.limits import COMPARE_NAMED, COMPARE_NAMES_BYTES, COMPARED_BYTES, COMPARED_ITEMS, COMPARED_RANGES
 from meshnode.wire import comparison as words
 from meshnode.wire.comparison import ITEM_BYTES, Name, Range, TableTotals, name_bytes
-from meshnode.wire.range_tree import DEPTH, divided, unpack_totals
+from meshnode.wire.range_tree import DEPTH, subranges, unpack_totals
 
 LISTED: Final = 32  # items of both sides in a range from which on it is listed rather than divided
 
 
-class Ask(NamedTuple):
+class Query(NamedTuple):
     """One question; an empty one needs no answer."""
 
     what: str
@@ -32,12 +32,12 @@ class Ask(NamedTuple):
 class Step(NamedTuple):
     """What the own side is asked, and what the peer is."""
 
-    own: Ask
-    theirs: Ask
+    own: Query
+    theirs: Query
 
 
 @dataclass(slots=True)
-class Found:
+class OneSidedItems:
     """What one side alone has: items by set, what they are, and why the other does not have them."""
 
     items: dict[bytes, None] = field(default_factory=dict)
@@ -46,14 +46,14 @@ class Found:
     names_bytes: int = 0
 
 
-class Narrowing:
+class RangeSearch:
     """One comparison, as the side that opened it sees it."""
 
     def __init__(self, tables: Sequence[int]) -> None:
         self.own_totals: tuple[TableTotals, ...] = ()
         self.their_totals: tuple[TableTotals, ...] = ()
-        self.ours = Found()
-        self.theirs = Found()
+        self.ours = OneSidedItems()
+        self.theirs = OneSidedItems()
         self.left_out = 0  # ranges and items that differ beyond what is looked into
         self.steps = 0
         self._tables: tuple[int, ...] | None = tuple(tables)
@@ -81,22 +81,24 @@ class Narrowing:
         if self._lists:
             return _both(words.ITEMS, self._fitting())
         if any(self._unnamed):
-            return Step(*(Ask(words.NAMES, _first(each)) for each in self._unnamed))
+            return Step(*(Query(words.NAMES, _first(each)) for each in self._unnamed))
         if any(self._unexplained):
             # Each is asked why it does not have what the other named.
             ours, theirs = self._unexplained
-            return Step(Ask(words.WHY, self._named(self.theirs, theirs)), Ask(words.WHY, self._named(self.ours, ours)))
+            return Step(
+                Query(words.WHY, self._named(self.theirs, theirs)), Query(words.WHY, self._named(self.ours, ours))
+            )
         if any(self._again):
-            return Step(*(Ask(words.AGAIN, tuple(each[:COMPARED_RANGES])) for each in self._again))
+            return Step(*(Query(words.AGAIN, tuple(each[:COMPARED_RANGES])) for each in self._again))
         return None
 
-    def send_again(self, ours: Iterable[bytes], theirs: Iterable[bytes]) -> None:
+    def request_resend(self, ours: Iterable[bytes], theirs: Iterable[bytes]) -> None:
         """Have these events, of those that one side alone has, sent to the other."""
         self._again[0].extend(ours)
         self._again[1].extend(theirs)
 
     @property
-    def _sides(self) -> tuple[Found, Found]:
+    def _sides(self) -> tuple[OneSidedItems, OneSidedItems]:
         return self.ours, self.theirs
 
     def _fitting(self) -> list[Range]:
@@ -110,7 +112,7 @@ class Narrowing:
             chosen.append(wanted)
         return chosen
 
-    def _named(self, side: Found, waiting: deque[bytes]) -> tuple[Name, ...]:
+    def _named(self, side: OneSidedItems, waiting: deque[bytes]) -> tuple[Name, ...]:
         """Names whose bytes fit one question, at least one."""
         chosen: list[Name] = []
         size = 0
@@ -158,7 +160,7 @@ class Narrowing:
 
     def _take_ranges(self, own: tuple[bytes, ...], theirs: tuple[bytes, ...]) -> None:
         for ours, told in zip(own, theirs, strict=False):
-            children = divided(self._ranges.popleft())
+            children = subranges(self._ranges.popleft())
             for child, one, other in zip(children, unpack_totals(ours), unpack_totals(told), strict=True):
                 if one == other:
                     continue
@@ -178,7 +180,7 @@ class Narrowing:
             self._add(self.ours, 0, [each for each in one if each not in other])
             self._add(self.theirs, 1, [each for each in other if each not in one])
 
-    def _add(self, side: Found, which: int, items: Sequence[bytes]) -> None:
+    def _add(self, side: OneSidedItems, which: int, items: Sequence[bytes]) -> None:
         items = [each for each in items if each not in side.items]  # in two ranges only if the peer says so
         room = max(COMPARE_NAMED - len(side.items), 0)
         self.left_out += len(items[room:])
@@ -194,7 +196,7 @@ class Narrowing:
 
 
 def _both(what: str, of: Iterable[Any]) -> Step:
-    asked = Ask(what, tuple(of))
+    asked = Query(what, tuple(of))
     return Step(asked, asked)
 
 
@@ -210,7 +212,7 @@ def _unpacked(packed: bytes) -> dict[bytes, None]:
     return dict.fromkeys(packed[at : at + ITEM_BYTES] for at in range(0, len(packed), ITEM_BYTES))
 
 
-def _take_names(side: Found, asked: Ask, waiting: deque[bytes], names: Sequence[Name | None]) -> int:
+def _take_names(side: OneSidedItems, asked: Query, waiting: deque[bytes], names: Sequence[Name | None]) -> int:
     """Keep what fits; how many items were left out since their names do not."""
     left_out = 0
     for item, name in zip(asked.of, names, strict=False):
@@ -225,7 +227,7 @@ def _take_names(side: Found, asked: Ask, waiting: deque[bytes], names: Sequence[
     return left_out
 
 
-def _check_length_untrusted(asked: Ask, told: Sequence[Any]) -> None:
+def _check_length_untrusted(asked: Query, told: Sequence[Any]) -> None:
     """An answer has an entry for each of what was asked, or for the first of them, at least one."""
     whole = asked.what == words.TABLES
     most = 1 if asked.what == words.AGAIN else len(asked.of)

@@ -17,7 +17,7 @@ from meshnode.model.hlc import RANK_BYTES, Rank
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import Affinity
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.queries import presentable
 from meshnode.wire.comparison import ABSENT, MISSING, SHOWN, WITHHELD
 
@@ -32,7 +32,7 @@ LoggedRow: TypeAlias = tuple[int, int, "int | bytes", "int | bytes", bytes]
 _Groups: TypeAlias = list[tuple[Rank, list[str]]]
 
 
-def logged(tx: Tx, first: int, last: int) -> Any:
+def scan_log(tx: Tx, first: int, last: int) -> Any:
     """A cursor over the events from one position up to another; those that named no row are left out."""
     return tx.execute(
         "SELECT position, table_no, physical, logical, event FROM meshnode_log"
@@ -70,7 +70,7 @@ class ComparedRow(NamedTuple):
 class ComparedTable:
     """The rows of one table, over these columns alone."""
 
-    def __init__(self, tx: Tx, destination: Destination, columns: Sequence[str]) -> None:
+    def __init__(self, tx: Tx, destination: ReplicatedTable, columns: Sequence[str]) -> None:
         self._tx = tx
         self.destination = destination
         self._columns = columns
@@ -175,7 +175,7 @@ def pages(table: ComparedTable) -> Iterator[list[ComparedRow]]:
         after = page[-1].key
 
 
-def encoded(table: int, rows: Sequence[ComparedRow]) -> list[bytes]:
+def encode_rows(table: int, rows: Sequence[ComparedRow]) -> list[bytes]:
     """The one encoding of each row, of which its item is made: MessagePack in its shortest forms, floats of 64 bits."""
     try:
         return [_encode((table, row)) for row in rows]
@@ -183,7 +183,7 @@ def encoded(table: int, rows: Sequence[ComparedRow]) -> list[bytes]:
         return [_encode((table, _presentable(row))) for row in rows]
 
 
-def encoded_clocks(row: ComparedRow) -> bytes:
+def encode_clocks(row: ComparedRow) -> bytes:
     """The clocks alone."""
     return _encode((row.tombstone, row.groups))
 
@@ -192,7 +192,7 @@ def _presentable(row: ComparedRow) -> ComparedRow:
     return row if isinstance(row.shown, int) else row._replace(shown=tuple(map(presentable, row.shown)))
 
 
-def _key_reader(destination: Destination) -> Callable[[bytes], Any]:
+def _key_reader(destination: ReplicatedTable) -> Callable[[bytes], Any]:
     """What makes of key bytes the value of the key column, of several a tuple; None of an earlier primary key."""
     names = [column.name for column in destination.key]
 

@@ -8,10 +8,10 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final
 
-from meshnode.features.reconcile.local_side import Side, send_again
-from meshnode.features.reconcile.range_search import Ask
+from meshnode.features.reconcile.local_side import LocalSide, queue_resend
+from meshnode.features.reconcile.range_search import Query
 from meshnode.features.reconcile.scanner import Scan
-from meshnode.features.replication.session_driver import PeerDriver
+from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.model.hlc import Hlc, beyond_skew
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.wire import comparison as words
@@ -28,7 +28,7 @@ class _Over(Exception):
     """Raised within a reading thread: nobody waits for it any more."""
 
 
-class Reading:
+class ScanTask:
     """One reading of the log and the rows, which can be given up."""
 
     def __init__(self, storage: Storage, alone: asyncio.Semaphore, on_items: OnItems) -> None:
@@ -37,13 +37,13 @@ class Reading:
         self._on_items = on_items
         self.over = False
 
-    async def side(self, agreement: Agreement, driver: PeerDriver) -> Side:
+    async def side(self, agreement: Agreement, driver: SessionDriver) -> LocalSide:
         """Read everything that was agreed on; one reading at a time in this node."""
         offered = driver.offered.scope
         async with self._alone:
             with suppress(_Over):
-                scan = await self._storage.read_apart(lambda tx: Scan(tx, agreement, self._breathe))
-                return Side(scan, driver.peer, PATH, offered)
+                scan = await self._storage.read_isolated(lambda tx: Scan(tx, agreement, self._breathe))
+                return LocalSide(scan, driver.peer, PATH, offered)
         raise asyncio.CancelledError
 
     def _breathe(self, items: int) -> None:
@@ -53,18 +53,18 @@ class Reading:
         time.sleep(BREATH_S)
 
 
-async def answered(storage: Storage, driver: PeerDriver, side: Side, ask: Ask) -> tuple[Any, ...]:
+async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSide, ask: Query) -> tuple[Any, ...]:
     """What this node's side answers; what is sent again is a write, everything else only reads."""
     if ask.what == words.AGAIN:
         peer, positions = driver.peer, side.positions(ask.of)
-        count = await storage.write(lambda engine: send_again(engine.context, peer, PATH, positions), peer)
+        count = await storage.write(lambda engine: queue_resend(engine.context, peer, PATH, positions), peer)
         driver.log_grew()
         return (count,)
     if not ask.of and ask.what != words.TABLES:
         return ()
     snapshot = storage.engine.context.snapshot
     assert snapshot is not None
-    return await storage.read_apart(lambda tx: side.answer_untrusted(tx, ask.what, ask.of, snapshot.membership))
+    return await storage.read_isolated(lambda tx: side.answer_untrusted(tx, ask.what, ask.of, snapshot.membership))
 
 
 def within_skew(theirs: Hlc, own: Hlc) -> Hlc:

@@ -21,7 +21,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.sqlite.u64 import from_sql
-from meshnode.store.tables.eligibility import open_destination
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.wire.comparison import (
     EVENTS,
     FROZEN,
@@ -46,7 +46,7 @@ Breath = Callable[[int], None]
 """Called every slice with how many items were read; raises to end it."""
 
 
-class Place(NamedTuple):
+class ItemLocation(NamedTuple):
     """Where an item is: an event's position, or a row's key in a table of the agreement."""
 
     set: int
@@ -132,9 +132,9 @@ class Scan:
         """The sums of the ranges that one is divided into."""
         return self._trees[wanted.set].children(wanted)
 
-    def items(self, tx: Tx, wanted: Sequence[Range]) -> list[dict[bytes, Place]]:
+    def items(self, tx: Tx, wanted: Sequence[Range]) -> list[dict[bytes, ItemLocation]]:
         """What the first of these ranges hold now, at least one of them and as many as fit one answer."""
-        lists: list[dict[bytes, Place]] = []
+        lists: list[dict[bytes, ItemLocation]] = []
         marks = {each: bytearray(LEAVES) for each in SETS}
         owners: dict[tuple[int, int], int] = {}
         size = 0
@@ -152,7 +152,7 @@ class Scan:
                 of[item] = place
         return lists
 
-    def _marked(self, tx: Tx, marks: dict[int, bytearray]) -> Iterator[tuple[bytes, Place]]:
+    def _marked(self, tx: Tx, marks: dict[int, bytearray]) -> Iterator[tuple[bytes, ItemLocation]]:
         if any(marks[EVENTS]):
             yield from self._events_in(tx, marks[EVENTS])
         rows = bytearray(one | other for one, other in zip(marks[ROWS], marks[FROZEN], strict=True))
@@ -164,7 +164,7 @@ class Scan:
 
     def _read_events(self, tx: Tx, chosen: Chosen, sums: _Sums, breath: Breath) -> None:
         key = self.agreement.key
-        cursor = scan_queries.logged(tx, 1, self._last)
+        cursor = scan_queries.scan_log(tx, 1, self._last)
         while page := cursor.fetchmany(SLICE):
             rows, tables = chosen.of(page)
             items = items_of(key, map(bytes_of, rows))
@@ -176,16 +176,16 @@ class Scan:
             self._positions.extend(rows[at][0] for at in self._events.add(items))
             breath(len(page))
 
-    def _events_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, Place]]:
+    def _events_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, ItemLocation]]:
         chosen = Chosen(tx, self.agreement)
         for slice_no in self._events.slices(leaves):
             following = slice_no + 1
             last = self._positions[following] - 1 if following < len(self._positions) else self._last
-            for row in scan_queries.logged(tx, self._positions[slice_no], last):
+            for row in scan_queries.scan_log(tx, self._positions[slice_no], last):
                 table = chosen.table_of(row)
                 item = item_of(self.agreement.key, bytes_of(row))
                 if table is not None and leaves[leaf_of(item)]:
-                    yield item, Place(EVENTS, table, row[0])
+                    yield item, ItemLocation(EVENTS, table, row[0])
 
     # --- rows
 
@@ -193,10 +193,10 @@ class Scan:
         source = open_table(tx, self.agreement, table)
         if source is None:
             return
-        set_of = Sorting(self.agreement, table).set_of
+        set_of = RowClassifier(self.agreement, table).set_of
         unsaid = 0
         for page in scan_queries.pages(source):
-            items = items_of(self.agreement.key, scan_queries.encoded(table, page))
+            items = items_of(self.agreement.key, scan_queries.encode_rows(table, page))
             sets = list(map(set_of, page))
             if sets.count(ROWS) == len(sets):
                 sums[ROWS].add(table, items)
@@ -211,7 +211,7 @@ class Scan:
                 unsaid = 0
         breath(unsaid)
 
-    def _rows_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, Place]]:
+    def _rows_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, ItemLocation]]:
         sources: dict[int, ComparedTable | None] = {}
         for slice_no in self._rows.slices(leaves):
             table, first = self._keys[slice_no]
@@ -220,11 +220,11 @@ class Scan:
             source = sources[table]
             if source is None:
                 continue
-            rows, set_of = source.between(first, self._end_of(slice_no)), Sorting(self.agreement, table).set_of
-            for row, data in zip(rows, scan_queries.encoded(table, rows), strict=True):
+            rows, set_of = source.between(first, self._end_of(slice_no)), RowClassifier(self.agreement, table).set_of
+            for row, data in zip(rows, scan_queries.encode_rows(table, rows), strict=True):
                 set_no, item = set_of(row), item_of(self.agreement.key, data)
                 if set_no is not None and leaves[leaf_of(item)]:
-                    yield item, Place(set_no, table, key=row.key)
+                    yield item, ItemLocation(set_no, table, key=row.key)
 
     def _end_of(self, slice_no: int) -> bytes | None:
         """The key that the next slice of the same table begins with."""
@@ -283,7 +283,7 @@ def bytes_of(row: LoggedRow) -> bytes:
     return row[4] if type(row[4]) is bytes else b""
 
 
-class Sorting:
+class RowClassifier:
     """Tells the sets of a table's rows apart."""
 
     def __init__(self, agreement: Agreement, table: int) -> None:
@@ -306,7 +306,7 @@ def open_table(tx: Tx, agreement: Agreement, table: int) -> ComparedTable | None
     agreed = agreement.tables[table]
     if not agreed.rows:
         return None
-    destination = open_destination(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
+    destination = open_replicated_table(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
     if isinstance(destination, str) or any(name not in destination.columns for name in agreed.columns):
         return None
     return ComparedTable(tx, destination, agreed.columns)

@@ -14,8 +14,14 @@ from meshnode.api.views.common import Values, table_text
 from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
 from meshnode.codec import cbor
 from meshnode.errors import CodecError, TransportError, UsageError
-from meshnode.features.reconcile.classification import Difference, Divergence, Kind, divergence, schema_note
-from meshnode.features.reconcile.initiator import Asking, Outcome
+from meshnode.features.reconcile.classification import (
+    Difference,
+    DifferenceKind,
+    Divergence,
+    classify_differences,
+    schema_note,
+)
+from meshnode.features.reconcile.initiator import ComparisonInitiator, Outcome
 from meshnode.features.replication.network import Network
 from meshnode.model.formatting import clock_text
 from meshnode.model.hlc import Hlc
@@ -28,9 +34,9 @@ from meshnode.store.delivery.resend_queue import count as reoffers_of
 from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire import comparison as words
-from meshnode.wire.comparison import EventName, TableTold, TableTotals
+from meshnode.wire.comparison import EventName, TableDescriptor, TableTotals
 from meshnode.wire.stream_state import PATH
 
 ROWS_NAMED: Final = 200  # rows that a report names
@@ -84,7 +90,7 @@ class Verification:
         end = loop.time() + RELINK_S
         while self._network.driver_to(self._site) is None and loop.time() < end:
             rung = self._storage.changed.listen()
-            await Bell.wait(rung, LOOK_S)
+            await ChangeNotifier.wait(rung, LOOK_S)
         return self._network.driver_to(self._site) is not None
 
     async def _once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
@@ -101,7 +107,7 @@ class Verification:
             self._tell(VerifyProgress(state="waiting"))
             outcome = await asking.run()
             self._tell(VerifyProgress(state="comparing", items=progress.items))
-            found = divergence(outcome.narrowed, outcome.agreement)
+            found = classify_differences(outcome.narrowed, outcome.agreement)
             report = _report(self._site, self._name, outcome, found)
             ours, theirs = found.missing
             if not repair or not (ours or theirs):
@@ -116,7 +122,7 @@ class Verification:
 def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
     """The one member that was named, and what it calls itself."""
     (member,) = members
-    heard = peers.all_heard(tx)
+    heard = peers.read_all(tx)
     return member.site, heard[member.site].name if member.site in heard else member.name
 
 
@@ -140,10 +146,10 @@ class _Progress:
 # --- repair
 
 
-async def _repair(storage: Storage, asking: Asking, outcome: Outcome, found: Divergence) -> None:
+async def _repair(storage: Storage, asking: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
     """Have what is missing sent both ways, and wait until it came, for a while."""
     narrowed, peer = outcome.narrowed, asking.driver.peer
-    narrowed.send_again(*found.missing)
+    narrowed.request_resend(*found.missing)
     await asking.narrow(narrowed, outcome.agreement)
     wanted = [name for name in map(narrowed.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
 
@@ -151,7 +157,7 @@ async def _repair(storage: Storage, asking: Asking, outcome: Outcome, found: Div
         sites = SiteNumbers()
         stream = Stream(peer, sites.find(tx, peer) or 0, PATH)
         here = (
-            (number := sites.find(tx, each.site)) is not None and event_log.holds(tx, number, each.hlc, each.id)
+            (number := sites.find(tx, each.site)) is not None and event_log.contains(tx, number, each.hlc, each.id)
             for each in wanted
         )
         staged = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
@@ -164,7 +170,7 @@ async def _repair(storage: Storage, asking: Asking, outcome: Outcome, found: Div
         left = end - loop.time()
         if await storage.read(settled) or left <= 0:
             return
-        await Bell.wait(rung, min(left, LOOK_S))
+        await ChangeNotifier.wait(rung, min(left, LOOK_S))
 
 
 # --- the report
@@ -174,7 +180,7 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
     narrowed, agreement = outcome.narrowed, outcome.agreement
     counts = Counter(each.kind.text for each in found.differences)
     if found.moved:
-        counts[Kind.PENDING.text] += found.moved
+        counts[DifferenceKind.PENDING.text] += found.moved
     tables = [
         _table(*pair, own, theirs)
         for pair, own, theirs in zip(outcome.pairs, narrowed.own_totals, narrowed.their_totals, strict=True)
@@ -184,7 +190,7 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
         ComparedTableView(
             table=table_text(schema, name),
             compared=False,
-            kind=Kind.POLICY.text,
+            kind=DifferenceKind.POLICY.text,
             note=f"does not cross whole {'here' if here else 'there'}",
         )
         for schema, name, here in outcome.refused
@@ -195,7 +201,7 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
         name=name,
         up_to=(agreement.bound.physical, agreement.bound.logical),
         equal=not counts and not narrowed.left_out,
-        fault=bool(counts[Kind.FAULT.text] or narrowed.left_out),
+        fault=bool(counts[DifferenceKind.FAULT.text] or narrowed.left_out),
         counts={kind: number for kind, number in counts.items() if number},
         rows=[_row(each, texts) for each in found.differences[:ROWS_NAMED]],
         rows_more=max(len(found.differences) - ROWS_NAMED, 0),
@@ -206,12 +212,12 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
     )
 
 
-def _table(own: TableTold, theirs: TableTold, here: TableTotals, there: TableTotals) -> ComparedTableView:
+def _table(own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, there: TableTotals) -> ComparedTableView:
     note, kind = schema_note(own, theirs), ""
     if note and (own.key or theirs.key):
-        kind = Kind.SCHEMA.text
+        kind = DifferenceKind.SCHEMA.text
     if own.horizon != theirs.horizon:
-        kind = kind or Kind.HORIZON.text
+        kind = kind or DifferenceKind.HORIZON.text
         note = "; ".join(filter(None, [note, _horizons(own.horizon, theirs.horizon)]))
     rows_here, rows_there = (sum(each.sets[at].size for at in (words.ROWS, words.FROZEN)) for each in (here, there))
     return ComparedTableView(

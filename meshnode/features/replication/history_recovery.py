@@ -8,7 +8,7 @@ from typing import Final
 RECOVERY_S: Final = 30.0  # seconds at most that a restored node waits for its own history before it authors again
 
 
-class OwnHistory:
+class HistoryRecovery:
     """Over one run of the network; `now_s` is any clock that only goes forward."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:

@@ -14,8 +14,8 @@ from meshnode.api.views.common import GroupView, LaggingView, table_text
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.site import site_text
 from meshnode.store.delivery.backlog import Allows
-from meshnode.store.log.stalled_groups import HOLE, Lagging
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.store.log.stalled_groups import HOLE, StalledGroup
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 GROUPS_SHOWN: Final = 100  # of this node, and of one peer half of it on each side: the largest gaps
 BEHIND: Final = "behind"
@@ -31,7 +31,7 @@ class Difference(NamedTuple):
     group: GroupName
     side: str  # of the peer
     applied: Hlc | None
-    told: Told | None
+    told: PeerWatermark | None
 
     @property
     def gap_ms(self) -> int | None:
@@ -52,7 +52,11 @@ class PeerGroups:
 
 
 def peer_groups(
-    applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, Told], wants: Allows, takes: Allows, name_of: _Names
+    applied: Mapping[GroupName, Hlc],
+    told: Mapping[GroupName, PeerWatermark],
+    wants: Allows,
+    takes: Allows,
+    name_of: _Names,
 ) -> PeerGroups:
     """A peer against this node, within what it may get and what this node takes; `applied` are our watermarks."""
     behind, ahead = list(_behind(applied, told, wants)), list(_ahead(applied, told, takes))
@@ -66,9 +70,9 @@ def peer_groups(
 
 
 def lagging_views(
-    here: Iterable[Lagging],
+    here: Iterable[StalledGroup],
     applied: Mapping[GroupName, Hlc],
-    told: Mapping[bytes, Mapping[GroupName, Told]],
+    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]],
     takes: Allows,
     name_of: _Names,
 ) -> list[LaggingView]:
@@ -83,19 +87,23 @@ def lagging_views(
             if word.hlc > applied.get(group, ZERO) and group not in views and takes(*group[1:]):
                 best[group] = max(best.get(group, (ZERO, b"")), (word.hlc, peer))
     for group, (known, peer) in best.items():
-        lagging = Lagging(group, applied.get(group, ZERO), known, MISSING)
+        lagging = StalledGroup(group, applied.get(group, ZERO), known, MISSING)
         views[group] = _lagging_view(lagging, name_of, told_by=name_of(peer))
     return sorted(views.values(), key=lambda view: (*_largest_first(view.gap_ms), view.table, view.site))
 
 
-def _behind(applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, Told], wants: Allows) -> Iterable[Difference]:
+def _behind(
+    applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], wants: Allows
+) -> Iterable[Difference]:
     for group, hlc in applied.items():
         word = told.get(group)
         if (word is None or word.hlc < hlc) and wants(*group[1:]):
             yield Difference(group, BEHIND, hlc, word)
 
 
-def _ahead(applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, Told], takes: Allows) -> Iterable[Difference]:
+def _ahead(
+    applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], takes: Allows
+) -> Iterable[Difference]:
     for group, word in told.items():
         ours = applied.get(group)
         if (ours is None or ours < word.hlc) and takes(*group[1:]):
@@ -124,7 +132,7 @@ def _group_view(difference: Difference, name_of: _Names) -> GroupView:
     )
 
 
-def _lagging_view(lagging: Lagging, name_of: _Names, told_by: str = "") -> LaggingView:
+def _lagging_view(lagging: StalledGroup, name_of: _Names, told_by: str = "") -> LaggingView:
     site, schema, table = lagging.group
     nothing = lagging.applied == ZERO
     return LaggingView(

@@ -12,22 +12,22 @@ from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
-from meshnode.api.views.common import HOW_TO_CHOOSE
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT
 from meshnode.engine.delivery.policy import PolicyChange
 from meshnode.errors import CloseCode, TransportError
 from meshnode.features.clock.monitor import ClockMonitor
 from meshnode.features.discovery.dial_state import Attempt
-from meshnode.features.discovery.peer_discovery import Finder
-from meshnode.features.pairing.invite_handshake import UnknownInvites, invite_over
-from meshnode.features.pairing.proofs import NONCE_BYTES, Ends
+from meshnode.features.discovery.peer_discovery import PeerDiscovery
+from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter
+from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties
 from meshnode.features.progress.report_exchange import ReportExchange
-from meshnode.features.reconcile.coordinator import Comparisons
-from meshnode.features.replication.history_recovery import OwnHistory
-from meshnode.features.replication.peer_status import Heard
-from meshnode.features.replication.retirement_notification import Farewell
-from meshnode.features.replication.session_driver import Ending, Hooks, PeerDriver, heard_on
+from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+from meshnode.features.replication.history_recovery import HistoryRecovery
+from meshnode.features.replication.peer_status import PeerState
+from meshnode.features.replication.retirement_notification import RetirementNotifier
+from meshnode.features.replication.session_driver import Hooks, SessionDriver, SessionEnd, live_peer_state
 from meshnode.features.replication.store_jobs import StoreJobs
-from meshnode.features.replication.stored_peers import remembered
+from meshnode.features.replication.stored_peers import load_stored_peers
 from meshnode.home.config import Config
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
@@ -45,12 +45,12 @@ from meshnode.net.quic.endpoint import (
 )
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.sync.effects import PeerHello
-from meshnode.sync.handshake import Greeting
+from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.util.tasks import Background
+from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURES
-from meshnode.wire.stream_state import Committed
+from meshnode.wire.stream_state import CommitResult
 
 BOOT_BYTES = 8  # profile §8
 REPLACED_S = 10.0  # seconds that a link waits for the jobs of the one it replaces
@@ -70,7 +70,7 @@ class Network:
         self.publishing = settings.publishing
         self._storage = storage
         self._boot = secrets.token_bytes(BOOT_BYTES)
-        self.comparisons = Comparisons(storage)
+        self.comparisons = ComparisonCoordinator(storage)
         self._reports = ReportExchange(storage, lambda: self.publishing)
         self._hooks = Hooks(
             self._started,
@@ -79,25 +79,25 @@ class Network:
             self._moved,
             self._ended,
             self._rolled_back,
-            self.comparisons.heard_untrusted,
+            self.comparisons.on_frame_untrusted,
             self._own_end,
             self._reports.receive_untrusted,
         )
-        self._drivers: dict[Link, PeerDriver] = {}
-        self._leaving: set[PeerDriver] = set()  # their links ended, jobs of theirs may still be under way
-        self._heard: dict[bytes, Heard] = {}
+        self._drivers: dict[Link, SessionDriver] = {}
+        self._leaving: set[SessionDriver] = set()  # their links ended, jobs of theirs may still be under way
+        self._heard: dict[bytes, PeerState] = {}
         self._met: set[bytes] = set()  # sites that know us: no introduction for them
         self._unknown_to: set[bytes] = set()  # sites that turned us away as strangers: an old copy of them was restored
         self._introduction: tuple[bytes, ...] = ()
         self._answer_until = 0  # pairing is answered until then
         self._generation = -1
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
-        self._own_history = OwnHistory(time.monotonic)
+        self._own_history = HistoryRecovery(time.monotonic)
         self._clock = ClockMonitor(storage, self.clock_changed)
         self._unknown = UnknownInvites(wall_ms)
-        self._background = Background()
+        self._background = BackgroundTasks()
         self._spawn = self._background.spawn
-        self._finder = Finder(
+        self._finder = PeerDiscovery(
             settings,
             self._boot,
             key_of=lambda site: self._membership.key_of(site),
@@ -114,7 +114,7 @@ class Network:
     async def start(self) -> None:
         """Listen, announce, dial. TransportError where the port cannot be used; then nothing runs."""
         self._endpoint = await self._listen()
-        kept = await self._storage.read(remembered)
+        kept = await self._storage.read(load_stored_peers)
         self._met = set(kept.met)
         self._answer_until = kept.answer_until
         await self.membership_changed()
@@ -131,7 +131,7 @@ class Network:
             cause = error.__cause__
             if self.settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
                 raise
-            await self.jobs.surface(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
+            await self.jobs.record_notice(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
             return await self._create_endpoint(0)
         await self.jobs.over(PORT_TAKEN)
         return endpoint
@@ -153,7 +153,7 @@ class Network:
         """Say goodbye to everybody and give the port back; jobs under way finish."""
         await self._reports.flush()
         for driver in list(self._drivers.values()):
-            driver.goodbye(code, reason)
+            driver.send_bye(code, reason)
         await self._finder.stop()
         await self.comparisons.stop()
         drivers = [*self._drivers.values(), *self._leaving]  # one may have come meanwhile
@@ -170,7 +170,7 @@ class Network:
         return self._endpoint.port
 
     @property
-    def finder(self) -> Finder:
+    def finder(self) -> PeerDiscovery:
         """Discovery and dialing."""
         return self._finder
 
@@ -180,12 +180,14 @@ class Network:
         return self._endpoint.reception.handshaking
 
     @property
-    def heard(self) -> dict[bytes, Heard]:
+    def heard(self) -> dict[bytes, PeerState]:
         """What is known of each peer beyond the database, as it is now: any thread may read it."""
         for driver in self.live():
             self._remember(driver)
         current = self._reports.gossip.current_sites()
-        return self._heard | {site: replace(self._heard.get(site, Heard()), report_current=True) for site in current}
+        return self._heard | {
+            site: replace(self._heard.get(site, PeerState()), report_current=True) for site in current
+        }
 
     # --- what the node tells
 
@@ -221,7 +223,7 @@ class Network:
         """Other settings say whom to dial, and where this node shows itself."""
         await self._finder.follow(config)
 
-    def driver_to(self, site: bytes) -> PeerDriver | None:
+    def driver_to(self, site: bytes) -> SessionDriver | None:
         """The link to a site, once it greeted."""
         found = [each for each in self.live() if each.peer == site and each.session.hello is not None]
         return found[0] if found else None
@@ -230,7 +232,7 @@ class Network:
         """Another policy is in force: what hellos say of it takes a new link (profile §8), the rest is told here."""
         for driver in list(self._drivers.values()):
             if change.scope:
-                driver.goodbye(CloseCode.DONE, "its scope is another now: a new link follows")
+                driver.send_bye(CloseCode.DONE, "its scope is another now: a new link follows")
                 self._finder.again(driver.peer)
             else:
                 driver.policy_changed(widened=not change.narrowed)
@@ -241,7 +243,7 @@ class Network:
         """Replace every link except that to `keep`: their hellos, timers and watermarks date from the wrong clock."""
         for driver in list(self._drivers.values()):
             if driver.peer != keep:
-                driver.goodbye(CloseCode.DONE, "reconnecting after a clock change")
+                driver.send_bye(CloseCode.DONE, "reconnecting after a clock change")
                 self._finder.again(driver.peer)
         await self.membership_changed()
         self.log_grew()
@@ -290,12 +292,12 @@ class Network:
             self._spawn(self._pair(link, self._ceremony(link)))
             return
         if self._membership.retired(link.site) is not None:
-            self._spawn(Farewell(link).say(self.jobs.proof_of_end))
+            self._spawn(RetirementNotifier(link).say(self.jobs.retirement_proof))
             return
         if sum(driver.peer == link.site for driver in self._leaving) >= LEAVING_LINKS:
             link.close(CloseCode.LIMIT, "work of earlier links is still under way here")
             return
-        greeting = Greeting(
+        greeting = HelloInfo(
             site=self.settings.key.site,
             name=self.settings.name,
             software=self.settings.software,
@@ -306,7 +308,7 @@ class Network:
         )
         session = Session(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
-        driver = PeerDriver(link, session, self.jobs, self._hooks, wall_ms)
+        driver = SessionDriver(link, session, self.jobs, self._hooks, wall_ms)
         driver.publish(self.publishing)
         driver.linked(self._linked_to())  # known before the first word on this link
         self._drivers[link] = driver
@@ -322,7 +324,7 @@ class Network:
         pairs = ((own, peer), (peer, own))
         return peer in self._met or any(one in by_site and by_site[one].vouched_by == other for one, other in pairs)
 
-    async def _started(self, driver: PeerDriver) -> None:
+    async def _started(self, driver: SessionDriver) -> None:
         """Let the jobs of a link that this one replaces end first: two sessions of one stream only cost reconnects."""
         if driver.link.closed:
             return  # it ended before this ran: it is one of those that leave, and is no longer a link to anybody
@@ -333,25 +335,25 @@ class Network:
                 async with asyncio.timeout(REPLACED_S):
                     await asyncio.gather(*leaving)
 
-    def _greeted(self, driver: PeerDriver, greeted: PeerHello) -> None:
+    def _greeted(self, driver: SessionDriver, greeted: PeerHello) -> None:
         hello = greeted.hello
         self._spawn(self._clock.on_hello(greeted))
         self._met.add(driver.peer)
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us:
             self._came_from(driver)
-        self._heard[driver.peer] = Heard(newest=hello.max_hlc.get(driver.peer))
+        self._heard[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
         self._tell_links()
         self._reports.connected(driver)
         self._moved(driver)
 
-    def _came_from(self, driver: PeerDriver) -> None:
+    def _came_from(self, driver: SessionDriver) -> None:
         """Its datagrams come from there, since it dialed or since it moved: there it can be dialed too."""
         address = parse_address(driver.link.remote_address)
-        self._finder.came_from(driver.peer, address)
+        self._finder.record_inbound_address(driver.peer, address)
         self._dial_worked(driver.peer, address)
 
-    def _committed(self, driver: PeerDriver, result: Committed) -> None:
+    def _committed(self, driver: SessionDriver, result: CommitResult) -> None:
         if result.answered:
             self.answered()
         if result.membership_changed or self._storage.engine.context.generation != self._generation:
@@ -362,10 +364,10 @@ class Network:
                     other.log_grew()
         self._moved(driver)
 
-    def _moved(self, _driver: PeerDriver) -> None:
+    def _moved(self, _driver: SessionDriver) -> None:
         self._storage.changed.ring()
 
-    def _ended(self, driver: PeerDriver, ending: Ending) -> None:
+    def _ended(self, driver: SessionDriver, ending: SessionEnd) -> None:
         self._remember(driver)
         self.comparisons.ended(driver)
         self._reports.disconnected(driver)
@@ -394,20 +396,20 @@ class Network:
         self.turned_away_by.add(peer)
         if self._membership.retired(self.settings.key.site) is None and first:
             text = f"{short_text(peer)} says that this device was retired, and has not shown by whom"
-            self._spawn(self.jobs.said_retired(peer, text))
+            self._spawn(self.jobs.record_retirement_claim(peer, text))
             self._finder.again(peer)
 
-    def _own_end(self, _driver: PeerDriver) -> None:
+    def _own_end(self, _driver: SessionDriver) -> None:
         """It has shown them."""
         self._spawn(self.membership_changed())
 
-    async def _left(self, driver: PeerDriver) -> None:
+    async def _left(self, driver: SessionDriver) -> None:
         await driver.stopped()
         self._leaving.discard(driver)
         if driver.session.hello is not None and not self._background.stopped:
             await self.jobs.seen(driver.peer)
 
-    def _rolled_back(self, driver: PeerDriver) -> None:
+    def _rolled_back(self, driver: SessionDriver) -> None:
         """A peer knows later events of this device than are here: nothing is authored until it answered (§8)."""
         self._own_history.claimed(driver.peer)
 
@@ -425,8 +427,11 @@ class Network:
         self.publishing = False
         for driver in self.live():
             driver.publish(False)
-        text = f"{short_text(peer)} saw another copy of this node alive, so neither offers anything: {HOW_TO_CHOOSE}"
-        self._spawn(self.jobs.twin_seen(text))
+        text = (
+            f"{short_text(peer)} saw another copy of this node alive, so neither offers anything: "
+            f"{IDENTITY_CHOICE_HINT}"
+        )
+        self._spawn(self.jobs.record_duplicate_identity(text))
 
     async def resumed(self) -> None:
         """The owner said that this copy is the device: publish, but author nothing before its own history came back."""
@@ -440,7 +445,7 @@ class Network:
 
     def _ceremony(self, link: Link) -> Coroutine[None, None, bytes | None]:
         """Attached before this returns: the joiner's first frame may already be on its way."""
-        ends = Ends(
+        ends = PairingParties(
             mesh_id=self.settings.mesh_id,
             inviter=self.settings.key.site,
             inviter_spki=link.own_spki,
@@ -448,7 +453,7 @@ class Network:
             joiner_spki=link.spki,
         )
         nonce = secrets.token_bytes(NONCE_BYTES)
-        return invite_over(link, ends, self.jobs, name=self.settings.name, nonce=nonce, unknown=self._unknown)
+        return run_inviter(link, ends, self.jobs, name=self.settings.name, nonce=nonce, unknown=self._unknown)
 
     async def _pair(self, link: Link, ceremony: Coroutine[None, None, bytes | None]) -> None:
         if await ceremony is not None:
@@ -495,7 +500,7 @@ class Network:
             logger, logging.INFO, LogEvent.DIAL_FAILED, peer=short_text(site or b""), address=address, reason=reason
         )
         if site is not None:
-            self._heard[site] = replace(self._heard.get(site, Heard()), note=reason)
+            self._heard[site] = replace(self._heard.get(site, PeerState()), note=reason)
 
     # --- the rest
 
@@ -506,17 +511,17 @@ class Network:
     def _members(self) -> list[bytes]:
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
-    def live(self) -> list[PeerDriver]:
+    def live(self) -> list[SessionDriver]:
         """One for each site that there is a link to."""
         return [driver for link, driver in self._drivers.items() if link.live and not link.closed]
 
-    def _remember(self, driver: PeerDriver) -> None:
-        self._heard[driver.peer] = heard_on(driver, self._heard.get(driver.peer, Heard()))
+    def _remember(self, driver: SessionDriver) -> None:
+        self._heard[driver.peer] = live_peer_state(driver, self._heard.get(driver.peer, PeerState()))
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
         if kind == "twin" and site == self.settings.key.site and self.publishing:
             self._stop_publishing(site)  # it answered a dial of this very node
-        self._spawn(self.jobs.surface(kind, site, text))
+        self._spawn(self.jobs.record_notice(kind, site, text))
 
     def _over(self, kind: str) -> None:
         self._spawn(self.jobs.over(kind))

@@ -9,7 +9,7 @@ from math import inf
 import msgspec
 
 from meshnode.api.views.common import BehindView, LaggingView, PeerView, WaitResult
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CorruptStateError
 from meshnode.features.progress.report_lag import ReportReader
 from meshnode.features.progress.report_store import StoredReport
@@ -22,39 +22,41 @@ from meshnode.model.site import short_text, site_text
 from meshnode.store.delivery import peer_watermarks, peers, policies
 from meshnode.store.delivery.backlog import Backlog, backlog, groups_ahead, groups_rejected, sites_ahead
 from meshnode.store.log import watermarks
-from meshnode.store.log.stalled_groups import lagging
+from meshnode.store.log.stalled_groups import find_stalled_groups
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.stream_state import PATH, GroupName, Told
+from meshnode.wire.stream_state import PATH, GroupName, PeerWatermark
 
 
 @dataclass(frozen=True, slots=True)
-class Heard:
+class PeerState:
     """What a running node knows of one peer beyond the database; kept after its link ended."""
 
     linked: bool = False
     address: str | None = None
     opened_by_us: bool | None = None
     note: str = ""
-    told: Mapping[GroupName, Told] = field(default_factory=dict)  # its watermarks on the last link; else those on disk
+    told: Mapping[GroupName, PeerWatermark] = field(
+        default_factory=dict
+    )  # its watermarks on the last link; else those on disk
     newest: Hlc | None = None  # its newest own event, as its hello said; None once it told its watermarks
     awaits_backlog: bool = False  # its newest events may have come ahead of others
-    offered: Filter | None = None  # what it asked for; None: as its last hello on disk has it
+    offered: PeerFilter | None = None  # what it asked for; None: as its last hello on disk has it
     links: frozenset[bytes] = frozenset()  # whom it says it is linked to
     stopped: str = ""  # why our stream to it stands still
     report_current: bool = False  # connected peers have no newer progress report of it
 
 
 @dataclass(frozen=True, slots=True)
-class Mesh:
+class MeshSnapshot:
     """What views of the other members are made of: one snapshot of the store, and what a running node heard."""
 
     tx: Tx
     membership: Membership
     own: bytes
-    heard: Mapping[bytes, Heard]
+    heard: Mapping[bytes, PeerState]
     rows: Mapping[bytes, peers.PeerRow]
     applied: Mapping[GroupName, Hlc]  # our watermarks
-    told: Mapping[bytes, Mapping[GroupName, Told]]  # by peer, of members' groups
+    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer, of members' groups
     policy: Policy
     classes: Mapping[tuple[str, str], TableClass]  # of the tables that are not simply shared
     now_ms: int
@@ -62,7 +64,7 @@ class Mesh:
 
     def report_of(self, site: bytes) -> StoredReport | None:
         """Return another active member's progress report. For a connected member only its acks count."""
-        if site == self.own or self.heard.get(site, Heard()).linked or self.membership.retired(site) is not None:
+        if site == self.own or self.heard.get(site, PeerState()).linked or self.membership.retired(site) is not None:
             return None
         return self.reports.get(site)
 
@@ -86,14 +88,16 @@ class Mesh:
 
     def takes(self, schema: str, table: str) -> bool:
         """Whether this node takes every event of a table: in any other one it can be behind nobody."""
-        return self.policy.takes_whole(schema, table, self.class_of(schema, table))
+        return self.policy.accepts_full_history(schema, table, self.class_of(schema, table))
 
     def gives(self, schema: str, table: str) -> bool:
         """Whether this node lets every event of a table out: in any other one nobody can be behind it."""
         return self.policy.days(self.class_of(schema, table)) == inf
 
 
-def read_mesh(tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, Heard], now_ms: int) -> Mesh:
+def read_mesh(
+    tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, PeerState], now_ms: int
+) -> MeshSnapshot:
     """Read what all views share."""
     words = {}
     for site in membership.by_site:
@@ -107,15 +111,17 @@ def read_mesh(tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, 
     applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     policy, classes = policies.read(tx), policies.classes(tx)
     reports = ReportReader(tx, membership, applied, now_ms)
-    return Mesh(tx, membership, own, heard, peers.all_heard(tx), applied, words, policy, classes, now_ms, reports)
+    return MeshSnapshot(
+        tx, membership, own, heard, peers.read_all(tx), applied, words, policy, classes, now_ms, reports
+    )
 
 
-def offered_to(tx: Tx, site: bytes, heard: Heard) -> Filter:
+def offered_to(tx: Tx, site: bytes, heard: PeerState) -> PeerFilter:
     """What a peer asked for: on its last link, or before, as it is on disk."""
-    return heard.offered or Filter(peers.scope_of(tx, site))
+    return heard.offered or PeerFilter(peers.scope_of(tx, site))
 
 
-def peer_views(mesh: Mesh) -> list[PeerView]:
+def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
     """The other members in site order."""
     kept = peers.addresses(mesh.tx)
     return [
@@ -123,13 +129,13 @@ def peer_views(mesh: Mesh) -> list[PeerView]:
     ]
 
 
-def lagging_now(mesh: Mesh) -> list[LaggingView]:
+def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
     """The groups that this node itself is behind in, the largest gaps first."""
-    return lagging_views(lagging(mesh.tx, mesh.own), mesh.applied, mesh.told, mesh.takes, mesh.name_of)
+    return lagging_views(find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.told, mesh.takes, mesh.name_of)
 
 
-def _peer_view(mesh: Mesh, member: Member, addresses: Sequence[str]) -> PeerView:
-    tx, row, heard = mesh.tx, mesh.rows.get(member.site), mesh.heard.get(member.site, Heard())
+def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> PeerView:
+    tx, row, heard = mesh.tx, mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
     note, stuck = heard.stopped or heard.note, bool(heard.stopped)
     open_with, groups = Backlog(), PeerGroups()
     try:
@@ -173,7 +179,7 @@ def _peer_view(mesh: Mesh, member: Member, addresses: Sequence[str]) -> PeerView
     )
 
 
-def _with_report(mesh: Mesh, site: bytes, view: PeerView) -> PeerView:
+def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
     """Replace the figures from a member's acks with those from its report, if that is newer or confirms more."""
     stored = mesh.report_of(site)
     if stored is None or view.stuck:
@@ -181,7 +187,7 @@ def _with_report(mesh: Mesh, site: bytes, view: PeerView) -> PeerView:
     lag = mesh.reports.lag(stored)
     ahead = lag.ahead
     if not mesh.reports.overrides_acks(stored):
-        ahead = max(ahead, _ahead(mesh, site, mesh.heard.get(site, Heard())))
+        ahead = max(ahead, _ahead(mesh, site, mesh.heard.get(site, PeerState())))
         if (lag.behind, ahead) >= (view.behind + view.unconfirmed, view.ahead):
             return view
     groups = peer_groups(mesh.applied, lag.told, lambda *table: table in lag.tables, mesh.takes, mesh.name_of)
@@ -200,7 +206,7 @@ def _with_report(mesh: Mesh, site: bytes, view: PeerView) -> PeerView:
     )
 
 
-def _ahead(mesh: Mesh, site: bytes, heard: Heard) -> int:
+def _ahead(mesh: MeshSnapshot, site: bytes, heard: PeerState) -> int:
     """Groups that this node takes in which the peer told of later events, and whether it authored something else."""
     newest = {} if heard.newest is None else {site: heard.newest}
     words = heard.told or mesh.told[site]

@@ -15,7 +15,7 @@ READ_S = 2.0  # seconds that the retired site gets to read it
 WHY = "the site is retired"
 
 
-class Farewell:
+class RetirementNotifier:
     """Attached to a link when it is made: its first word says that the other side listens."""
 
     def __init__(self, link: Link) -> None:

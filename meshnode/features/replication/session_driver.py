@@ -14,15 +14,15 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from typing import Protocol
 
-from meshnode.engine.core.signature_verification import Checked
-from meshnode.engine.delivery.peer_filter import Filter
+from meshnode.engine.core.signature_verification import VerificationResult
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import CloseCode, CorruptStateError, MeshError, ProtocolError
-from meshnode.features.replication.peer_status import Heard
+from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.verify_ahead import VerifyAhead, verified
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
 from meshnode.net.quic.link import Link
-from meshnode.net.quic.protocols import FULL_THERE, TOO_MANY_PEERS
+from meshnode.net.quic.protocols import PEER_FULL, TOO_MANY_PEERS
 from meshnode.sync.effects import (
     Advance,
     Answer,
@@ -46,14 +46,14 @@ from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import CompareFrame, Hello, Progress, Request
 from meshnode.wire.stream_state import (
-    Advanced,
-    Committed,
+    AdvanceResult,
+    CommitResult,
     GroupName,
     LinkState,
     OutboundStream,
-    Received,
+    PeerWatermark,
+    ReceivedFrame,
     StagedFrame,
-    Told,
 )
 
 NOTICE_PAUSE_S = 1.0  # seconds between two writes of what one link surfaced
@@ -67,33 +67,35 @@ class Jobs(Protocol):
 
     async def open_link(self, peer: bytes) -> LinkState: ...
 
-    def advance(self, peer: bytes, job: Advance, offered: Filter) -> Awaitable[Advanced | None]: ...
+    def advance(self, peer: bytes, job: Advance, offered: PeerFilter) -> Awaitable[AdvanceResult | None]: ...
 
-    async def resend(self, peer: bytes, job: Resend, offered: Filter) -> tuple[StagedFrame, ...] | None: ...
+    async def resend(self, peer: bytes, job: Resend, offered: PeerFilter) -> tuple[StagedFrame, ...] | None: ...
 
     async def open_epoch(self, peer: bytes, job: NewEpoch) -> OutboundStream | None: ...
 
-    async def queue_answer(self, peer: bytes, request: Request, offered: Filter) -> bool: ...
+    async def queue_answer(self, peer: bytes, request: Request, offered: PeerFilter) -> bool: ...
 
-    def verify(self, frame: Received) -> Future[Sequence[Checked]]: ...
+    def verify(self, frame: ReceivedFrame) -> Future[Sequence[VerificationResult]]: ...
 
-    async def receive(self, peer: bytes, job: Commit, checked: Mapping[int, Sequence[Checked]]) -> Committed | None: ...
+    async def receive(
+        self, peer: bytes, job: Commit, checked: Mapping[int, Sequence[VerificationResult]]
+    ) -> CommitResult | None: ...
 
     async def introduce(self, peer: bytes, public_key: bytes, shown: tuple[bytes, ...]) -> bool: ...
 
     async def own_end(self, peer: bytes, shown: tuple[bytes, ...]) -> bool: ...
 
-    async def ask_own_history(self, peer: bytes, *, everything: bool) -> tuple[bytes, ...]: ...
+    async def request_own_history(self, peer: bytes, *, everything: bool) -> tuple[bytes, ...]: ...
 
     async def surface_all(self, peer: bytes, noticed: Mapping[str, tuple[int, str]]) -> None: ...
 
     async def heard(self, peer: bytes, hello: Hello, clock_offset_ms: int) -> None: ...
 
-    async def told(self, peer: bytes, told: Mapping[GroupName, Told], *, anew: bool) -> None: ...
+    async def told(self, peer: bytes, told: Mapping[GroupName, PeerWatermark], *, anew: bool) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class SessionEnd:
     """How a link ended."""
 
     code: CloseCode | None
@@ -118,7 +120,7 @@ class Ending:
         if self.code is CloseCode.RETIRED and not self.local:
             return "it says that this device was retired"
         if self.code is CloseCode.LIMIT and self.reason == TOO_MANY_PEERS and not self.local:
-            return FULL_THERE
+            return PEER_FULL
         return f"the last link ended: {self.reason or self.code.name.lower().replace('_', ' ')}"
 
 
@@ -126,24 +128,24 @@ class Ending:
 class Hooks:
     """What the node wants to hear of a link."""
 
-    started: Callable[[PeerDriver], Awaitable[None]]  # it is the one link to its site now; returns when it may open
-    greeted: Callable[[PeerDriver, PeerHello], None]
-    committed: Callable[[PeerDriver, Committed], None]  # after a commit that may concern others
-    moved: Callable[[PeerDriver], None]  # something settled or was told: whoever waits looks again
-    ended: Callable[[PeerDriver, Ending], None]
-    rolled_back: Callable[[PeerDriver], None]  # a peer knows later events of this site than are here
-    compared: Callable[[PeerDriver, CompareFrame], None]  # a frame of a comparison; ProtocolError ends the link
-    own_end: Callable[[PeerDriver], None]  # a peer showed that this device was retired
-    progress: Callable[[PeerDriver, Progress], None]  # ProtocolError ends the link
+    started: Callable[[SessionDriver], Awaitable[None]]  # it is the one link to its site now; returns when it may open
+    greeted: Callable[[SessionDriver, PeerHello], None]
+    committed: Callable[[SessionDriver, CommitResult], None]  # after a commit that may concern others
+    moved: Callable[[SessionDriver], None]  # something settled or was told: whoever waits looks again
+    ended: Callable[[SessionDriver, SessionEnd], None]
+    rolled_back: Callable[[SessionDriver], None]  # a peer knows later events of this site than are here
+    compared: Callable[[SessionDriver, CompareFrame], None]  # a frame of a comparison; ProtocolError ends the link
+    own_end: Callable[[SessionDriver], None]  # a peer showed that this device was retired
+    progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
 
 
-class PeerDriver:
+class SessionDriver:
     """One live link and its session, from `start` until the link ends."""
 
     def __init__(self, link: Link, session: Session, jobs: Jobs, hooks: Hooks, now_ms: Callable[[], int]) -> None:
         self.link = link
         self.session = session
-        self.offered = Filter()  # until the hello said what the peer wants
+        self.offered = PeerFilter()  # until the hello said what the peer wants
         self.clock_offset_ms = 0
         self.farewell = ""  # why the peer said it leaves
         self._fault = ""  # what failed at this end: for its owner, and nothing to a peer
@@ -179,9 +181,9 @@ class PeerDriver:
             self._started = True
             self._spawn(self._open())
 
-    def goodbye(self, code: CloseCode, reason: str) -> None:
+    def send_bye(self, code: CloseCode, reason: str) -> None:
         """Leave politely."""
-        self._carry_out(self.session.goodbye(code, reason))
+        self._carry_out(self.session.send_bye(code, reason))
         if not self.link.closed:
             self.link.close(code, reason)
 
@@ -252,9 +254,9 @@ class PeerDriver:
             if timer is not None:
                 timer.cancel()
         self._over.set()
-        self.session.goodbye(code or CloseCode.DONE, reason)  # no further effect of a job may be carried out
+        self.session.send_bye(code or CloseCode.DONE, reason)  # no further effect of a job may be carried out
         self._ahead.begin(())
-        ending = Ending(code, self._fault or self.farewell or reason, local)
+        ending = SessionEnd(code, self._fault or self.farewell or reason, local)
         self._say(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
         self._hooks.ended(self, ending)
 
@@ -303,7 +305,7 @@ class PeerDriver:
             self.link.close(error.code, str(error))
 
     def _greet(self, effect: PeerHello) -> None:
-        self.offered = Filter(scope=effect.scope, features=effect.features)
+        self.offered = PeerFilter(scope=effect.scope, features=effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
         self.link.boot = effect.hello.boot
         self._spawn(self._jobs.heard(self.peer, effect.hello, effect.clock_offset_ms))
@@ -325,18 +327,18 @@ class PeerDriver:
             case RolledBack(claimed, everything):
                 if claimed is not None:
                     self._hooks.rolled_back(self)
-                self.requests(await self._jobs.ask_own_history(self.peer, everything=everything))
+                self.requests(await self._jobs.request_own_history(self.peer, everything=everything))
             case _:
                 await self._send_job(self._sent(effect))
 
-    async def _commit(self, job: Commit, begun: dict[int, Future[Sequence[Checked]]]) -> None:
+    async def _commit(self, job: Commit, begun: dict[int, Future[Sequence[VerificationResult]]]) -> None:
         result = await self._jobs.receive(self.peer, job, await verified(begun))
         self._carry_out(self.session.committed(result, self._now_ms()))
         self._bound()
         if result is not None:
             self._hooks.committed(self, result)
 
-    async def _advanced(self, asked: Awaitable[Advanced | None]) -> list[Effect]:
+    async def _advanced(self, asked: Awaitable[AdvanceResult | None]) -> list[Effect]:
         return self.session.advanced(await asked, self._now_ms())
 
     async def _send_job(self, job: Awaitable[list[Effect]]) -> None:
@@ -398,7 +400,9 @@ class PeerDriver:
             self._spawn(self._store_told())
 
     async def _store_told(self) -> None:
-        while (told := self.session.take_told()) or not self._told_before:  # its first word counts, an empty one too
+        while (
+            told := self.session.drain_peer_watermarks()
+        ) or not self._told_before:  # its first word counts, an empty one too
             anew, self._told_before = not self._told_before, True
             await self._jobs.told(self.peer, told, anew=anew)
             with suppress(TimeoutError):
@@ -448,7 +452,7 @@ class PeerDriver:
             self.link.close(CloseCode.INTERNAL, "internal error")
 
 
-def heard_on(driver: PeerDriver, before: Heard) -> Heard:
+def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
     """What is known of a peer by now, on its live link."""
     greeted = driver.session.hello is not None
     return replace(
@@ -458,7 +462,7 @@ def heard_on(driver: PeerDriver, before: Heard) -> Heard:
         opened_by_us=driver.link.opened_by_us,
         note="",
         told=dict(driver.session.peer_watermarks),
-        newest=None if driver.session.peer_told else before.newest,
+        newest=None if driver.session.peer_sent_watermarks else before.newest,
         awaits_backlog=driver.session.awaits_backlog,
         offered=driver.offered if greeted else None,
         links=driver.session.peer_links or frozenset(),

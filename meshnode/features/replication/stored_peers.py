@@ -10,7 +10,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 @dataclass(frozen=True, slots=True)
-class Remembered:
+class StoredPeers:
     """As it was when the last run ended."""
 
     met: frozenset[bytes]
@@ -18,6 +18,6 @@ class Remembered:
     answer_until: int  # pairing is answered until then
 
 
-def remembered(tx: Tx) -> Remembered:
+def load_stored_peers(tx: Tx) -> StoredPeers:
     """Read it."""
-    return Remembered(frozenset(peers.all_heard(tx)), peers.addresses(tx), invite_store.answered_until(tx) or 0)
+    return StoredPeers(frozenset(peers.read_all(tx)), peers.addresses(tx), invite_store.answered_until(tx) or 0)

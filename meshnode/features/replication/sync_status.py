@@ -10,14 +10,14 @@ from meshnode.api.views.replication import AskedView, FrontierView, RequestView,
 from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.bundles.bundle_format import BUNDLE_PATH
-from meshnode.features.replication.peer_status import Heard, offered_to
+from meshnode.features.replication.peer_status import PeerState, offered_to
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
 from meshnode.model.scope import WILDCARD
 from meshnode.model.site import short_text, site_text
-from meshnode.runtime.site_lookup import known_of, site_called
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery import frontier, outbound_stream, peers
-from meshnode.store.delivery.backfills import Wanted
+from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.log import history_requests, notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import WHAT_SITE, Request, encode_frame
@@ -29,8 +29,8 @@ if TYPE_CHECKING:  # of no use to who only reads
 _KINDS: Final = {
     outbound_stream.EVENTS: "events",
     outbound_stream.RECORDS: "records",
-    outbound_stream.EVENTS_AGAIN: "events again",
-    outbound_stream.RECORDS_AGAIN: "records again",
+    outbound_stream.EVENTS_RESENT: "events again",
+    outbound_stream.RECORDS_RESENT: "records again",
     outbound_stream.ANSWERED: "answered",
     outbound_stream.LIVE: "live events",
     outbound_stream.OFFERED: "offered",
@@ -38,23 +38,25 @@ _KINDS: Final = {
 _ERRORS: Final = ("unreadable-state", "request-limit", "frontier-full")  # notices about the delivery to one peer
 
 
-def others_named(tx: Tx, membership: Membership, own: bytes, named: str | None) -> list[Member]:
+def select_peers(tx: Tx, membership: Membership, own: bytes, named: str | None) -> list[Member]:
     """The other members, or the one of this site id (short or long) or name; an error where none or several are."""
     members = [member for member in membership.members() if member.site != own]
     if named is None:
         return members
-    wanted = site_called(named, known_of(tx, members), "other member")
+    wanted = find_site(named, named_sites(tx, members), "other member")
     return [member for member in members if member.site == wanted]
 
 
-def sync_states(tx: Tx, members: Sequence[Member], heard: Mapping[bytes, Heard], now_ms: int) -> list[SyncStateView]:
+def sync_states(
+    tx: Tx, members: Sequence[Member], heard: Mapping[bytes, PeerState], now_ms: int
+) -> list[SyncStateView]:
     """The streams to and from each member, in site order: those of links, and of bundles where there were any."""
-    rows = peers.all_heard(tx)
+    rows = peers.read_all(tx)
     tables = ("meshnode_outbound", "meshnode_inbound")
     bundled = {each.peer for name in tables for each in outbound_stream.streams(tx, name) if each.path == BUNDLE_PATH}
     views = []
     for each in members:
-        name, told = rows[each.site].name if each.site in rows else each.name, heard.get(each.site, Heard())
+        name, told = rows[each.site].name if each.site in rows else each.name, heard.get(each.site, PeerState())
         views += [
             _view(tx, each, path, name, told, now_ms)
             for path in (PATH, BUNDLE_PATH)
@@ -79,11 +81,11 @@ def frontier_views(tx: Tx, membership: Membership, own: bytes, wanted: Sequence[
     ]
 
 
-def ask_members(
+def request_from_members(
     context: Context, members: Sequence[Member], table: tuple[str, str] | None, linked: frozenset[bytes]
 ) -> list[AskedView]:
     """Ask these members for a table, or for everything: durable until each has answered."""
-    from meshnode.engine.core.backfill_requests import table_request, withdraw_from  # of no use to who only reads
+    from meshnode.engine.core.backfill_requests import cancel_peer_request, table_request  # of no use to who only reads
 
     schema, name = table or (WILDCARD, WILDCARD)
     asked = []
@@ -95,7 +97,7 @@ def ask_members(
             raise UsageError(f"table {entry.text!r} does not come in here: its class or the scope keeps it out")
         for member in members:
             number = context.sites.number(tx, member.site)
-            withdraw_from(tx, number, schema, name)
+            cancel_peer_request(tx, number, schema, name)
             request = table_request(context, schema, name, covering=True)
             history_requests.add_request(tx, request.id, number, encode_frame(request))
             asked.append(_asked(member, request, member.site in linked))
@@ -113,7 +115,7 @@ def _asked(member: Member, request: Request, linked: bool) -> AskedView:
     )
 
 
-def _view(tx: Tx, member: Member, path: str, name: str, heard: Heard, now_ms: int) -> SyncStateView:
+def _view(tx: Tx, member: Member, path: str, name: str, heard: PeerState, now_ms: int) -> SyncStateView:
     state = sync_state(tx, member.site, path, offered_to(tx, member.site, heard), now_ms, heard.links)
     if path == PATH and heard.stopped and heard.stopped not in state.faults:
         state.faults.append(heard.stopped)
@@ -148,7 +150,7 @@ def _view(tx: Tx, member: Member, path: str, name: str, heard: Heard, now_ms: in
     )
 
 
-def _last_error(tx: Tx, member: Member, heard: Heard, state: SyncState) -> str:
+def _last_error(tx: Tx, member: Member, heard: PeerState, state: SyncState) -> str:
     return state.faults[-1] if state.faults else heard.note or notices.latest_of(tx, member.site, _ERRORS)
 
 
@@ -158,7 +160,7 @@ def _what(request: Request) -> str:
     return f"table {_table(request.schema, request.table)}"
 
 
-def _wanted(wanted: Wanted) -> str:
+def _wanted(wanted: BackfillSelector) -> str:
     return f"site {short_text(wanted.author)}" if wanted.author else f"table {_table(wanted.schema, wanted.name)}"
 
 

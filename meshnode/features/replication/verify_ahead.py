@@ -10,19 +10,21 @@ import asyncio
 from collections.abc import Callable, Iterable, Sequence
 from concurrent.futures import Future
 
-from meshnode.engine.core.signature_verification import Checked
+from meshnode.engine.core.signature_verification import VerificationResult
 from meshnode.wire.frames import Batch, Live
-from meshnode.wire.stream_state import Received
+from meshnode.wire.stream_state import ReceivedFrame
 
 
 class VerifyAhead:
     """The frames of one link that are being verified; it holds no more of them than the session holds."""
 
-    def __init__(self, verify: Callable[[Received], Future[Sequence[Checked]]]) -> None:
+    def __init__(self, verify: Callable[[ReceivedFrame], Future[Sequence[VerificationResult]]]) -> None:
         self._verify = verify
-        self._begun: dict[bytes, Future[Sequence[Checked]]] = {}  # by digest: an epoch later its number is another's
+        self._begun: dict[
+            bytes, Future[Sequence[VerificationResult]]
+        ] = {}  # by digest: an epoch later its number is another's
 
-    def begin(self, queued: Iterable[Received]) -> None:
+    def begin(self, queued: Iterable[ReceivedFrame]) -> None:
         """Verify what waits to be committed; what does not wait any more is given up."""
         before, self._begun = self._begun, {}
         for frame in queued:
@@ -31,15 +33,17 @@ class VerifyAhead:
         for gone in before.values():
             gone.cancel()
 
-    def take(self, frames: Iterable[Received]) -> dict[int, Future[Sequence[Checked]]]:
+    def take(self, frames: Iterable[ReceivedFrame]) -> dict[int, Future[Sequence[VerificationResult]]]:
         """The batches among the frames of one commit, by number; those that nobody began are begun now."""
         return {frame.no: self._of(frame, self._begun) for frame in frames if isinstance(frame.content, Batch | Live)}
 
-    def _of(self, frame: Received, begun: dict[bytes, Future[Sequence[Checked]]]) -> Future[Sequence[Checked]]:
+    def _of(
+        self, frame: ReceivedFrame, begun: dict[bytes, Future[Sequence[VerificationResult]]]
+    ) -> Future[Sequence[VerificationResult]]:
         """What was begun of a frame, or begins now."""
         return begun.pop(frame.digest) if frame.digest in begun else self._verify(frame)
 
 
-async def verified(begun: dict[int, Future[Sequence[Checked]]]) -> dict[int, Sequence[Checked]]:
+async def verified(begun: dict[int, Future[Sequence[VerificationResult]]]) -> dict[int, Sequence[VerificationResult]]:
     """What was found, once all of it is."""
     return {no: each.result() if each.done() else await asyncio.wrap_future(each) for no, each in begun.items()}

@@ -21,11 +21,11 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.rebuild import abandon
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import reopen
-from meshnode.engine.schema.registry import required
+from meshnode.engine.schema.registry import require_table
 from meshnode.errors import NotFoundError, StoreError, UsageError
 from meshnode.features.conflicts import conflict_store
 from meshnode.features.retention import erasure_store
-from meshnode.features.retention.eviction import ask_again
+from meshnode.features.retention.eviction import request_table_history
 from meshnode.features.retention.vacuum import vacuum
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
@@ -36,7 +36,7 @@ from meshnode.store.log.changes import RowChange
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import capture_triggers, row_states
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 
 ERASURE_DUE: Final = "erasure-due"  # a notice that stands until no file holds a trace of a forgotten row
@@ -65,7 +65,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
     try:
         if due == erasure_store.REWRITE:
             vacuum(context)
-            context.transact(lambda tx: erasure_store.note_erasure(tx, erasure_store.EMPTY_WAL))
+            context.transact(lambda tx: erasure_store.record_erasure(tx, erasure_store.EMPTY_WAL))
         context.db.empty_wal(wait_ms)
     except StoreError as error:
         with suppress(StoreError):  # a disk that is full may not even take the notice
@@ -76,7 +76,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
         notices.end(tx, ERASURE_DUE)
 
 
-def go_on_erasing(context: Context, wait_ms: int) -> None:
+def resume_erasure(context: Context, wait_ms: int) -> None:
     """What an earlier run, or a reader in the way, left to be done; told until it is."""
     with context.transaction() as tx:
         due = erasure_store.erasure_due(tx)
@@ -87,22 +87,22 @@ def go_on_erasing(context: Context, wait_ms: int) -> None:
 
 def _tell_due(context: Context, why: str) -> None:
     with context.transaction() as tx:
-        if not notices.stands(tx, ERASURE_DUE):
-            context.surface(tx, ERASURE_DUE, None, why)
+        if not notices.is_active(tx, ERASURE_DUE):
+            context.record_notice(tx, ERASURE_DUE, None, why)
 
 
 def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
     """Take events of the row again, and ask for those that were not kept; returns how many peers are asked."""
     with context.transaction() as tx:
-        entry, destination = required(context, tx, schema, name)
+        entry, destination = require_table(context, tx, schema, name)
         if not held.unforget(tx, destination.no, _key_bytes(destination, key)):
             raise NotFoundError(f"row {str(dict(key))[:100]} of table {entry.text!r} is not forgotten here")
         entry.forgotten = held.any_forgotten(tx, destination.no)
-        return ask_again(context, tx, entry)
+        return request_table_history(context, tx, entry)
 
 
 def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
-    entry, destination = required(context, tx, schema, name)
+    entry, destination = require_table(context, tx, schema, name)
     key_bytes = _key_bytes(destination, key)
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
@@ -114,13 +114,13 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     if shown:
         # Who follows the changes learns that a row of the table is gone, and has to look which.
         gone = RowChange(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
-        changes.append(tx, [changes.row(context.take_change(), destination.no, gone)])
+        changes.append(tx, [changes.row(context.allocate_change(), destination.no, gone)])
     erasure_store.blank_notices(tx, entry.text, _shown_as(key))
-    erasure_store.note_erasure(tx, erasure_store.REWRITE)
+    erasure_store.record_erasure(tx, erasure_store.REWRITE)
     return events
 
 
-def _key_bytes(destination: Destination, key: Mapping[str, KeyValue]) -> bytes:
+def _key_bytes(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bytes:
     if not destination.resolves(key):
         named = ", ".join(column.name for column in destination.key)
         raise UsageError(f"a key of table {destination.text!r} has exactly the columns {named}")
@@ -140,9 +140,9 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
                 held.remove_held(tx, site_no, table_no, 1, len(data))
     event_log.remove(tx, receipts)
     removed_ranges.record(tx, receipts, removed_ranges.FORGOTTEN)
-    replay_bounds.note_removed(tx, context.site, clocks)
+    replay_bounds.record_removed(tx, context.site, clocks)
     abandon(context, tx)
-    held.keep_receipts(tx, receipts.values())
+    held.save_receipts(tx, receipts.values())
     for stream in erasure_store.streams_in_flight(tx, receipts, key_bytes):
         reopen(context, tx, stream)
     return len(receipts)
@@ -152,7 +152,7 @@ def _take_out(
     context: Context,
     tx: Tx,
     entry: TableEntry,
-    destination: Destination,
+    destination: ReplicatedTable,
     key_bytes: bytes,
     key: Mapping[str, KeyValue],
 ) -> bool:

@@ -35,7 +35,7 @@ def erasure_due(tx: Tx) -> str | None:
     return due
 
 
-def note_erasure(tx: Tx, due: str) -> None:
+def record_erasure(tx: Tx, due: str) -> None:
     """Keep what is still to be done."""
     meta.write(tx, _ERASURE, due)
 

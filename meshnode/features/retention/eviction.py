@@ -18,7 +18,7 @@ events back, to no effect.
 
 from __future__ import annotations
 
-from meshnode.engine.core.backfill_requests import ask_anew
+from meshnode.engine.core.backfill_requests import request_tables_again
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.retention import pending_evictions
@@ -50,7 +50,7 @@ def evict(
         context.tables.set_horizon(tx, entry, horizon)
         pending_evictions.start(tx, context.tables.number(tx, entry), everything=everything)
         if warning:
-            context.surface(tx, "evicted-unconfirmed", None, warning, table=entry.text)
+            context.record_notice(tx, "evicted-unconfirmed", None, warning, table=entry.text)
         return _eviction(context, entry, everything=everything)
 
 
@@ -65,7 +65,7 @@ def pending(context: Context) -> list[tuple[TableEntry, Sweep]]:
         ]
 
 
-def evicted(context: Context, schema: str, name: str) -> None:
+def finish_eviction(context: Context, schema: str, name: str) -> None:
     """The sweep came to its end."""
     with context.transaction() as tx:
         pending_evictions.finish(tx, context.tables.number(tx, _registered(context, tx, schema, name)))
@@ -83,7 +83,7 @@ def rehydrate(context: Context, schema: str, name: str) -> int:
     with context.transaction() as tx:
         entry = _registered(context, tx, schema, name)
         drop_horizon(context, tx, entry)
-        return ask_again(context, tx, entry)
+        return request_table_history(context, tx, entry)
 
 
 def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
@@ -96,10 +96,10 @@ def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
     context.behind_schema = True
 
 
-def ask_again(context: Context, tx: Tx, *entries: TableEntry) -> int:
+def request_table_history(context: Context, tx: Tx, *entries: TableEntry) -> int:
     """Request the full history of the tables that the policy accepts. Return the number of peers asked."""
     taken = [each for each in entries if context.policy.takes(each.schema, each.name, each.table_class)]
-    return ask_anew(context, tx, [(each.schema, each.name) for each in taken], covering=False)
+    return request_tables_again(context, tx, [(each.schema, each.name) for each in taken], covering=False)
 
 
 def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep:

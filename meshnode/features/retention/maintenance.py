@@ -14,12 +14,12 @@ from msgspec.structs import replace
 from meshnode.api.views.common import RetentionReport, parse_table, table_text
 from meshnode.engine.members import refetch
 from meshnode.errors import MeshError
-from meshnode.features.replication.peer_status import Mesh
+from meshnode.features.replication.peer_status import MeshSnapshot
 from meshnode.features.retention import disk_space, eviction, risks
-from meshnode.features.retention.erasure import go_on_erasing
+from meshnode.features.retention.erasure import resume_erasure
 from meshnode.features.retention.erasure_store import EMPTY_WAL, erasure_due
 from meshnode.features.retention.sweep import Sweep
-from meshnode.limits import ERASURE_AGAIN_S, ERASURE_WAIT_MS, SCHEMA_LOOK_S
+from meshnode.limits import ERASURE_RETRY_S, ERASURE_WAIT_MS, SCHEMA_POLL_S
 from meshnode.model.hlc import Hlc
 from meshnode.runtime import row_queries
 from meshnode.runtime.engine import Engine
@@ -31,7 +31,7 @@ LOG = logging.getLogger("meshnode.node")
 RETRY_S = 5.0
 
 
-async def keep_house(storage: Storage) -> None:
+async def run_maintenance(storage: Storage) -> None:
     """Until it is cancelled.
 
     Every read notices a schema that the application changed; while nothing else happens, the one here does.
@@ -41,7 +41,7 @@ async def keep_house(storage: Storage) -> None:
     await finish_evictions(storage)
     again = loop.time()
     while True:
-        await asyncio.sleep(SCHEMA_LOOK_S)
+        await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
         except MeshError as error:
@@ -49,14 +49,14 @@ async def keep_house(storage: Storage) -> None:
             continue
         if due is not None and (due == EMPTY_WAL or loop.time() >= again):
             await finish_erasure(storage)
-            again = loop.time() + ERASURE_AGAIN_S
+            again = loop.time() + ERASURE_RETRY_S
 
 
 async def finish_erasure(storage: Storage) -> None:
     """Remove from the files what a forgetting that was cut short, or had a reader in its way, left there."""
     try:
         if await storage.read(erasure_due) is not None:
-            await storage.write(lambda engine: go_on_erasing(engine.context, ERASURE_WAIT_MS))
+            await storage.write(lambda engine: resume_erasure(engine.context, ERASURE_WAIT_MS))
     except MeshError as error:
         _waits("removing the traces of a forgotten row", error)
 
@@ -80,7 +80,7 @@ async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], of
 
 
 async def evict(
-    storage: Storage, read_mesh: Callable[[Tx], Mesh], table: str, before_ms: int, *, everything: bool
+    storage: Storage, read_mesh: Callable[[Tx], MeshSnapshot], table: str, before_ms: int, *, everything: bool
 ) -> RetentionReport:
     """Set a table's horizon, remove the events below it, and shrink the file."""
     schema, name = parse_table(table)
@@ -146,7 +146,7 @@ async def _shrink(
 
 async def _reclaim(storage: Storage, schema: str, name: str, sweep: Sweep) -> None:
     await _run(storage, sweep)
-    await storage.write(lambda engine: eviction.evicted(engine.context, schema, name))
+    await storage.write(lambda engine: eviction.finish_eviction(engine.context, schema, name))
 
 
 async def _run(storage: Storage, sweep: Sweep) -> None:

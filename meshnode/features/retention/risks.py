@@ -4,12 +4,12 @@ from __future__ import annotations
 
 from meshnode.api.views.common import RetirementPreview, table_text
 from meshnode.errors import CorruptStateError
-from meshnode.features.replication.peer_status import Heard, Mesh, offered_to
-from meshnode.model.authorization import named
-from meshnode.model.formatting import counted_text
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to
+from meshnode.model.authorization import site_label
+from meshnode.model.formatting import pluralize
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.membership import Membership
-from meshnode.runtime.site_lookup import known_of, site_called
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery.backlog import backlog
 from meshnode.store.log import clock_ranges, gaps
 from meshnode.store.sqlite import meta
@@ -17,9 +17,9 @@ from meshnode.store.tables import queries
 from meshnode.wire.stream_state import PATH
 
 
-def preview_retirement(mesh: Mesh, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
+def preview_retirement(mesh: MeshSnapshot, subject: str, at_ms: int | None, *, alone: bool) -> RetirementPreview:
     """Return which of this node's events a retirement would revert, and warn if older values may be unrecoverable."""
-    site = site_called(subject, known_of(mesh.tx, mesh.membership.members()))
+    site = find_site(subject, named_sites(mesh.tx, mesh.membership.members()))
     cutoff = max(Hlc(mesh.now_ms, 0), meta.read_clock(mesh.tx)) if at_ms is None else Hlc(at_ms, 0)
     revoked = {site: cutoff} | ({} if alone else dict.fromkeys(_admitted_after(mesh.membership, site, cutoff), ZERO))
     written = [each for author, after in revoked.items() for each in clock_ranges.written_after(mesh.tx, author, after)]
@@ -47,8 +47,8 @@ def _admitted_after(membership: Membership, site: bytes, cutoff: Hlc) -> list[by
     return found
 
 
-def _history_warning(mesh: Mesh, tables: list[str], cause: str, others: list[bytes]) -> str:
-    names = ", ".join(named(mesh.membership, site) for site in others)
+def _history_warning(mesh: MeshSnapshot, tables: list[str], cause: str, others: list[bytes]) -> str:
+    names = ", ".join(site_label(mesh.membership, site) for site in others)
     outlook = f"Unless another member has kept them ({names})," if others else "No other member remains, so"
     return (
         f"this retirement reverts writes to {', '.join(tables)}, and this device may lack the values they replaced "
@@ -56,7 +56,7 @@ def _history_warning(mesh: Mesh, tables: list[str], cause: str, others: list[byt
     )
 
 
-def members_lacking(mesh: Mesh, schema: str, table: str, horizon: Hlc) -> list[bytes]:
+def members_lacking(mesh: MeshSnapshot, schema: str, table: str, horizon: Hlc) -> list[bytes]:
     """Return the members that replicate the table and have not confirmed all of its events below `horizon`."""
     if not mesh.policy.days(mesh.class_of(schema, table)):
         return []
@@ -65,10 +65,10 @@ def members_lacking(mesh: Mesh, schema: str, table: str, horizon: Hlc) -> list[b
     ]
 
 
-def _lacks(mesh: Mesh, member: bytes, schema: str, table: str, horizon: Hlc) -> bool:
+def _lacks(mesh: MeshSnapshot, member: bytes, schema: str, table: str, horizon: Hlc) -> bool:
     """An event is confirmed by the member's watermark, or by its acknowledgement of our stream."""
     try:
-        wants = offered_to(mesh.tx, member, mesh.heard.get(member, Heard())).scope.contains
+        wants = offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains
         stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)
     except CorruptStateError:
         return True
@@ -85,11 +85,11 @@ def _lacks(mesh: Mesh, member: bytes, schema: str, table: str, horizon: Hlc) -> 
     return False
 
 
-def eviction_warning(mesh: Mesh, table: str, lacking: list[bytes]) -> str:
+def eviction_warning(mesh: MeshSnapshot, table: str, lacking: list[bytes]) -> str:
     """Return the warning for evicting events that these members have not confirmed."""
-    names = ", ".join(named(mesh.membership, site) for site in lacking)
+    names = ", ".join(site_label(mesh.membership, site) for site in lacking)
     return (
-        f"{counted_text(len(lacking), 'member')} had not confirmed events evicted from {table}: {names}. Unless "
+        f"{pluralize(len(lacking), 'member')} had not confirmed events evicted from {table}: {names}. Unless "
         "another member supplies those events, they will miss writes and keep deleted rows. `meshnode verify` "
         "compares this device with a member; run `meshnode wait --all` before `evict --all` to avoid this"
     )

@@ -14,12 +14,12 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.limits import BATCH_EVENTS
-from meshnode.merge.covering_set import Needed
+from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.log import event_log, removed_ranges, replay_bounds
-from meshnode.store.log.row_index import FIRST, Gathered
+from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.affinity import acceptance
@@ -50,11 +50,11 @@ class Sweep:
         self._table_no = table_no
         self._choice = choice
         self._why = why
-        self._gathered = Gathered(context.env.random_bytes(_NAME_BYTES).hex())
+        self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
         self._scanned: int | None = 0  # None: everything is gathered
         self._place = FIRST
-        self._needed: dict[bytes, Needed] = {}  # by key, of the rows at `_place`
+        self._needed: dict[bytes, CoveringSet] = {}  # by key, of the rows at `_place`
         self._generation = context.generation
 
     def step(self) -> bool:
@@ -115,18 +115,18 @@ class Sweep:
             if key not in withheld:
                 withheld = {key: _is_withheld(tx, self._table_no, key)}
             if key not in self._needed:
-                self._needed[key] = Needed(acceptance)
+                self._needed[key] = CoveringSet(acceptance)
             if self._choice(event, Row(self._needed[key].needs(event.columns), withheld[key])):
                 chosen[place.position] = len(data)
                 clocks[place.position] = event.site, event.hlc
         # A peer that rejected an event waits for it: without it, its watermark of the author would stand for ever.
-        gone = sorted(chosen.keys() - resend_queue.owed(tx, list(chosen)))
+        gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        replay_bounds.note_removed(tx, self._context.site, [clocks[position] for position in gone])
+        replay_bounds.record_removed(tx, self._context.site, [clocks[position] for position in gone])
         for stream in outbound_stream.streams(tx) if gone else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
-            self._context.forget_known(stream.key)
+            self._context.clear_peer_cache(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
 
 

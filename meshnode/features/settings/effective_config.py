@@ -12,25 +12,25 @@ from meshnode.api.views.settings import SettingView
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 from meshnode.home.config import SETTINGS, Config
-from meshnode.home.config_toml import Said
+from meshnode.home.config_toml import ParsedConfig
 
 DEFAULT, FILE, COMMAND_LINE = "default", "file", "command line"
 
 
 @dataclass(frozen=True, slots=True)
-class InForce:
+class EffectiveConfig:
     """One moment of it."""
 
     config: Config  # in force
-    said: Said  # what `config.toml` says, as it was read last
-    started: Said  # what it said when this run began
+    said: ParsedConfig  # what `config.toml` says, as it was read last
+    started: ParsedConfig  # what it said when this run began
 
     @classmethod
-    def begin(cls, said: Said, given: Config | None = None) -> InForce:
+    def begin(cls, said: ParsedConfig, given: Config | None = None) -> EffectiveConfig:
         """`given` is what a node was started with instead of the file's settings."""
         return cls(given or said.config, said, said)
 
-    def taking(self, said: Said, named: Iterable[str] = ()) -> tuple[InForce, list[str]]:
+    def with_file_config(self, said: ParsedConfig, named: Iterable[str] = ()) -> tuple[EffectiveConfig, list[str]]:
         """With what the file says now, and which settings are another by that.
 
         What is live follows the file where that changed, or where somebody named it; what this run was started with
@@ -81,7 +81,7 @@ class InForce:
         )
 
 
-def digest_of(config: Config) -> str:
+def config_digest(config: Config) -> str:
     """The digest of a snapshot: BLAKE3 of all settings in deterministic CBOR."""
     return blake3_256(cbor.encode(settings_dict(config))).hex()
 

@@ -9,14 +9,14 @@ from typing import Any
 from meshnode.api.views.common import PolicyView
 from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView
 from meshnode.errors import ConfigError, NotFoundError
-from meshnode.features.settings.effective_config import InForce, digest_of
+from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.home.config import POLICY, SETTINGS, Config, PolicyName, PolicyValue
-from meshnode.home.config_file import FileChange, change_settings, load_said, replace_settings
+from meshnode.home.config_file import FileChange, change_settings, load_parsed_config, replace_settings
 from meshnode.model.formatting import quoted
-from meshnode.node.read_only import Reading
+from meshnode.node.read_only import ReadOnlyNode
 
 
-class Configuring(Reading):
+class ConfigOperations(ReadOnlyNode):
     """These operations on a node's `config.toml`, for whoever holds its lock; the running node takes over what changes.
 
     Every change goes this way, whatever verb or call it comes from.
@@ -24,7 +24,7 @@ class Configuring(Reading):
 
     async def config(self) -> ConfigView:
         """Every setting: what is in force, where that comes from, and what waits."""
-        return config_view(str(self.home.config_path), await self._in_force())
+        return config_view(str(self.home.config_path), await self._effective_config())
 
     async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
         """Change some settings, all of them or none."""
@@ -48,31 +48,31 @@ class Configuring(Reading):
 
     # --- for the running node to refine
 
-    async def _in_force(self) -> InForce:
-        return InForce.begin(await asyncio.to_thread(load_said, self.home.config_path))
+    async def _effective_config(self) -> EffectiveConfig:
+        return EffectiveConfig.begin(await asyncio.to_thread(load_parsed_config, self.home.config_path))
 
-    async def _settings_now(self) -> Config:
-        return (await self._in_force()).config
+    async def _current_settings(self) -> Config:
+        return (await self._effective_config()).config
 
     async def _changing(self, change: Callable[[], FileChange], _named: frozenset[str] | None) -> ConfigReceipt:
         """`_named` are the settings that somebody asked for, None for every one that the file names."""
         done = await asyncio.to_thread(change)
         self.home.config = done.after.config
         if self._storage is not None:
-            await self._put_in_force(done.after.config)
+            await self._apply_settings(done.after.config)
         return receipt_of(done)
 
-    async def _put_in_force(self, config: Config) -> None:
+    async def _apply_settings(self, config: Config) -> None:
         """What crosses is kept in the store as well."""
 
 
-def config_view(file: str, force: InForce, site: str = "") -> ConfigView:
+def config_view(file: str, force: EffectiveConfig, site: str = "") -> ConfigView:
     """`site` is that of the node that runs, if one does."""
     return ConfigView(
         file=file,
         running=bool(site),
         site=site,
-        digest=digest_of(force.said.config),
+        digest=config_digest(force.said.config),
         restart_required=force.pending,
         settings=tuple(force.view(name) for name in SETTINGS),
     )
@@ -80,7 +80,7 @@ def config_view(file: str, force: InForce, site: str = "") -> ConfigView:
 
 def receipt_of(done: FileChange, answer: ReloadView | None = None) -> ConfigReceipt:
     """`answer` is the running node's; without one, what is stopped waits for no new start (NEOTH)."""
-    before, after, digest = done.before, done.after.config, digest_of(done.after.config)
+    before, after, digest = done.before, done.after.config, config_digest(done.after.config)
     return ConfigReceipt(
         changed={
             name: BeforeAfter(before=getattr(before, name), after=getattr(after, name))

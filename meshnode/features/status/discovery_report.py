@@ -16,68 +16,68 @@ from meshnode.api.views.discovery import (
     PassedOverView,
     PeerAddressView,
 )
-from meshnode.features.discovery.dial_state import Dialing, DialReason
-from meshnode.features.replication.peer_status import Heard, Mesh
+from meshnode.features.discovery.dial_state import DialReason, DialState
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
 from meshnode.model.member import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import ALLOW, DENY, OFF_LINE
-from meshnode.net.mdns.announcement_status import Seen, Standing
-from meshnode.runtime.base import Stored
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
+from meshnode.runtime.base import NodeBase
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # mDNS is of no use to most verbs
-    from meshnode.features.discovery.snapshot import Surroundings
+    from meshnode.features.discovery.snapshot import DiscoverySnapshot
     from meshnode.home.config import Config
     from meshnode.net.host.interfaces import Interface
 
-_SETTLED = frozenset({Dialing.LINKED, Dialing.OWN})  # what went wrong before is of no interest
+_SETTLED = frozenset({DialState.LINKED, DialState.OWN})  # what went wrong before is of no interest
 OFF = "off"
 IN_NO_MESH = "this device is in no mesh yet, so that nothing in it can be checked"
 SERVICE = "._meshnode._udp.local."
 NO_NODE = "no node runs here: start it with `meshnode up`"
-CUT_OFF = "this node is cut off from others on purpose"
+OFFLINE_MESSAGE = "this node is cut off from others on purpose"
 RETIRED = "it is retired, and nobody dials it"
 
 
-class Discovering(Stored):
+class DiscoveryOperations(NodeBase):
     """`discover` over a node's storage; the running node refines who looks around."""
 
     async def discover(self, *, seconds: float) -> DiscoverView:
         """Who is in sight after so many seconds; nothing is announced or dialed for it."""
-        around, nobody = await self._look_around(seconds)
+        around, nobody = await self._scan_network(seconds)
         heard = self._heard()  # of the event loop
         return await self.storage.read(lambda tx: discover_view(around, self._mesh(tx, heard), nobody))
 
-    async def _look_around(self, seconds: float) -> tuple[Surroundings, str]:
+    async def _scan_network(self, seconds: float) -> tuple[DiscoverySnapshot, str]:
         """What is around, and why nobody is dialed at all, if so: without a running node, this process looks."""
-        from meshnode.features.discovery.snapshot import MeshKeys, look_around
+        from meshnode.features.discovery.snapshot import MeshKeys, browse_once
 
         def read(tx: Tx) -> MeshKeys:
             own, membership = meta.read_bytes(tx, meta.SITE), self._membership(tx)
             return MeshKeys(meta.read_bytes(tx, meta.MESH_ID), own, membership.key_of)
 
-        return await look_around(self.home.config, seconds, await self.storage.read(read)), NO_NODE
+        return await browse_once(self.home.config, seconds, await self.storage.read(read)), NO_NODE
 
 
-async def strangers_around(config: Config, seconds: float) -> DiscoverView:
+async def discover_without_node(config: Config, seconds: float) -> DiscoverView:
     """Who is in sight of a device without a node: strangers, all of them."""
-    from meshnode.features.discovery.snapshot import look_around
+    from meshnode.features.discovery.snapshot import browse_once
 
-    return discover_view(await look_around(config, seconds), None, NO_NODE)
+    return discover_view(await browse_once(config, seconds), None, NO_NODE)
 
 
-def discover_view(around: Surroundings, mesh: Mesh | None, nobody: str) -> DiscoverView:
+def discover_view(around: DiscoverySnapshot, mesh: MeshSnapshot | None, nobody: str) -> DiscoverView:
     """`nobody` says why nobody is dialed at all, if so."""
     members = [] if mesh is None else mesh.others()
     proven: dict[bytes, list[AnnouncementView]] = {member.site: [] for member in members}
     strangers: list[AnnouncementView] = []
     own: list[AnnouncementView] = []
     for seen in around.seen:
-        theirs = proven.get(seen.site or b"") if seen.standing is Standing.VERIFIED else None
-        others = own if seen.standing is Standing.OWN else strangers
-        if mesh is None and seen.standing is Standing.UNKNOWN_SITE:
+        theirs = proven.get(seen.site or b"") if seen.standing is AnnouncementStatus.VERIFIED else None
+        others = own if seen.standing is AnnouncementStatus.OWN else strangers
+        if mesh is None and seen.standing is AnnouncementStatus.UNKNOWN_SITE:
             seen = replace(seen, reason=IN_NO_MESH)
         (others if theirs is None else theirs).append(_announcement(seen))
     return DiscoverView(
@@ -93,7 +93,7 @@ def discover_view(around: Surroundings, mesh: Mesh | None, nobody: str) -> Disco
     )
 
 
-def _interfaces(around: Surroundings) -> list[InterfaceView]:
+def _interfaces(around: DiscoverySnapshot) -> list[InterfaceView]:
     reasons = {interface.name: _unused(interface, around) for interface in around.selection.every}
     return [
         InterfaceView(
@@ -107,7 +107,7 @@ def _interfaces(around: Surroundings) -> list[InterfaceView]:
     ]
 
 
-def _unused(interface: Interface, around: Surroundings) -> str:
+def _unused(interface: Interface, around: DiscoverySnapshot) -> str:
     """Why mDNS does not use an interface, nothing where it does: the table says no other thing than the line above."""
     skipped, name = dict(around.selection.skipped), interface.name
     if name in skipped:
@@ -124,7 +124,7 @@ def _unused(interface: Interface, around: Surroundings) -> str:
     return "loopback, and there are others" if interface.loopback else "more interfaces than mDNS uses at a time"
 
 
-def _announcement(seen: Seen) -> AnnouncementView:
+def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
     return AnnouncementView(
         instance=seen.instance.removesuffix(SERVICE),
         standing=seen.standing.value,
@@ -137,12 +137,12 @@ def _announcement(seen: Seen) -> AnnouncementView:
 
 
 def _member(
-    mesh: Mesh, member: Member, seen: list[AnnouncementView], around: Surroundings, nobody: str
+    mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], around: DiscoverySnapshot, nobody: str
 ) -> FoundMemberView:
-    heard = mesh.heard.get(member.site, Heard())
+    heard = mesh.heard.get(member.site, PeerState())
     retired = member.cutoff is not None
-    reason = around.dialing.get(member.site, DialReason(Dialing.NO_TARGET))
-    against = RETIRED if retired and reason.state is not Dialing.LINKED else nobody
+    reason = around.dialing.get(member.site, DialReason(DialState.NO_TARGET))
+    against = RETIRED if retired and reason.state is not DialState.LINKED else nobody
     return FoundMemberView(
         site=site_text(member.site),
         short=short_text(member.site),
@@ -154,21 +154,21 @@ def _member(
     )
 
 
-def _peer(address: Address, around: Surroundings, nobody: str) -> PeerAddressView:
+def _peer(address: Address, around: DiscoverySnapshot, nobody: str) -> PeerAddressView:
     site = around.owners.get(address)
     return PeerAddressView(
         address=address.text(),
         site="" if site is None else site_text(site),
         short="" if site is None else short_text(site),
-        dial=_dial(around.dialing[address], nobody, Heard()),
+        dial=_dial(around.dialing[address], nobody, PeerState()),
     )
 
 
-def _dial(reason: DialReason, against: str, heard: Heard) -> DialView:
+def _dial(reason: DialReason, against: str, heard: PeerState) -> DialView:
     if against:
-        state = "retired" if against == RETIRED else "cut-off" if against == CUT_OFF else "no-node"
+        state = "retired" if against == RETIRED else "cut-off" if against == OFFLINE_MESSAGE else "no-node"
         return DialView(state=state, why=against)
-    waits = reason.state in (Dialing.WAITING, Dialing.YIELDING)
+    waits = reason.state in (DialState.WAITING, DialState.YIELDING)
     return DialView(
         state=reason.state.value,
         why=dial_words(reason, heard),
@@ -183,7 +183,7 @@ def _dial(reason: DialReason, against: str, heard: Heard) -> DialView:
     )
 
 
-def dial_words(reason: DialReason, heard: Heard) -> str:
+def dial_words(reason: DialReason, heard: PeerState) -> str:
     """The reason as a sentence."""
     words = [_WORDS[reason.state](reason, heard)]
     if reason.failures and reason.state not in _SETTLED:
@@ -199,7 +199,7 @@ def _counted(number: int, one: str, several: str) -> str:
     return f"{number} {one if number == 1 else several}"
 
 
-def _linked(reason: DialReason, heard: Heard) -> str:
+def _linked(reason: DialReason, heard: PeerState) -> str:
     if heard.address is None:
         return "linked"
     by = "" if heard.opened_by_us else ", which dialed this node"
@@ -207,19 +207,19 @@ def _linked(reason: DialReason, heard: Heard) -> str:
     return f"linked at {heard.address}{by}{others if reason.addresses else ''}"
 
 
-_WORDS: Mapping[Dialing, Callable[[DialReason, Heard], str]] = {
-    Dialing.LINKED: _linked,
-    Dialing.DIALING: lambda reason, _: (
+_WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
+    DialState.LINKED: _linked,
+    DialState.DIALING: lambda reason, _: (
         f"is being dialed now, at {_counted(len(reason.addresses), 'address', 'addresses')}"
     ),
-    Dialing.WAITING: lambda reason, _: f"the next attempt is in {math.ceil(reason.in_s)} s",
-    Dialing.YIELDING: lambda reason, _: f"the smaller site dials first: for {reason.in_s:.1f} s more",
-    Dialing.QUEUED: lambda _reason, _heard: "its turn has come, after the attempts that are under way",
-    Dialing.NO_ADDRESS: lambda _reason, _heard: "no address is known: it is not seen here, and none worked before",
-    Dialing.NO_PLACE: lambda _reason, _heard: (
+    DialState.WAITING: lambda reason, _: f"the next attempt is in {math.ceil(reason.in_s)} s",
+    DialState.YIELDING: lambda reason, _: f"the smaller site dials first: for {reason.in_s:.1f} s more",
+    DialState.QUEUED: lambda _reason, _heard: "its turn has come, after the attempts that are under way",
+    DialState.NO_ADDRESS: lambda _reason, _heard: "no address is known: it is not seen here, and none worked before",
+    DialState.NO_PLACE: lambda _reason, _heard: (
         "this node has as many links as it may (max_links), and dials it when a place is free"
     ),
-    Dialing.DOUBLED: lambda _reason, _heard: "one of its addresses is being dialed already",
-    Dialing.OWN: lambda _reason, _heard: "this very node: remove it from peers, or leave it, it does no harm",
-    Dialing.NO_TARGET: lambda _reason, _heard: "it is not dialed yet: it was let in just now",
+    DialState.DOUBLED: lambda _reason, _heard: "one of its addresses is being dialed already",
+    DialState.OWN: lambda _reason, _heard: "this very node: remove it from peers, or leave it, it does no harm",
+    DialState.NO_TARGET: lambda _reason, _heard: "it is not dialed yet: it was let in just now",
 }

@@ -10,15 +10,15 @@ from meshnode.api.views.common import parse_table, table_text
 from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
 from meshnode.codec.digest import blake3_256
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.integrity.check_log import StoredRow, examine
+from meshnode.features.integrity.check_log import StoredRow, check_log_row
 from meshnode.limits import MIB
 from meshnode.model.event import DELETE, UPSERT
 from meshnode.model.formatting import quoted
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
-from meshnode.runtime.site_lookup import known_of, site_called
+from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.log import event_log, removed_ranges, search
-from meshnode.store.log.search import Entry, Wanted
+from meshnode.store.log.search import Entry, LogFilter
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -47,13 +47,13 @@ def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: i
     return EventPage(events=views[::-1], position=found.position, more=found.more)
 
 
-def _wanted(tx: Tx, membership: Membership, query: EventQuery) -> Wanted:
+def _wanted(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
     states = {text: state for state, text in _VERDICT_OF.items()}
     if query.verdict is not None and query.verdict not in states:
         raise UsageError(f"{quoted(query.verdict)} is no verdict of a retained event: there are {', '.join(states)}")
-    return Wanted(
+    return LogFilter(
         None if query.table is None else _table_no(tx, query.table),
-        None if query.site is None else _site_no(tx, site_called(query.site, known_of(tx, membership.members()))),
+        None if query.site is None else _site_no(tx, find_site(query.site, named_sites(tx, membership.members()))),
         query.since_ms,
         query.until_ms,
         None if query.verdict is None else states[query.verdict],
@@ -88,7 +88,7 @@ class _Page:
         site, table, verify = self._site(entry.site_no), self._table(entry.table_no), self._query.verify
         prefix, data = search.event_at(self._tx, entry.position)
         row = StoredRow(site, entry.hlc, prefix, table, data)
-        event, fault = examine(row, self._mesh_id, self._key_of if verify else _no_key)
+        event, fault = check_log_row(row, self._mesh_id, self._key_of if verify else _no_key)
         if verify and event is not None and not fault and self._key_of(event.site) is None:
             fault = "unknown-signer: its author is no member, so its signature cannot be verified"
         return EventView(

@@ -10,9 +10,9 @@ from meshnode.api.views.events import EVENTS_PER_PAGE, EventPage, EventQuery
 from meshnode.errors import UsageError
 from meshnode.features.status.event_pages import event_page, event_page_back
 from meshnode.limits import NOTICE_ROWS
-from meshnode.model.formatting import nearest
+from meshnode.model.formatting import did_you_mean
 from meshnode.model.notice_kinds import NOTICE_KINDS
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.row_queries import notice_view
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
@@ -20,7 +20,7 @@ from meshnode.store.sqlite.database import Tx
 NOTICE_PAGE = 256  # notices read at a time for one follower
 
 
-class Logbook(Stored):
+class LogQueries(NodeBase):
     """These operations over a node's storage."""
 
     async def events(
@@ -51,7 +51,7 @@ class Logbook(Stored):
         while not self._ended():
             rung = self.storage.changed.listen()
             page = await self.storage.read(
-                lambda tx, at=seq: notices.surfaced_after(  # type: ignore[misc]
+                lambda tx, at=seq: notices.recorded_after(  # type: ignore[misc]
                     tx, at, NOTICE_PAGE, kind=kind, everything=everything
                 )
             )
@@ -64,5 +64,5 @@ class Logbook(Stored):
 
 def _known(kind: str | None) -> None:
     if kind is not None and kind not in NOTICE_KINDS:
-        hint = nearest(kind, NOTICE_KINDS) or f": there are {', '.join(sorted(NOTICE_KINDS))}"
+        hint = did_you_mean(kind, NOTICE_KINDS) or f": there are {', '.join(sorted(NOTICE_KINDS))}"
         raise UsageError(f"there is no kind of notice {kind[:40]!r}{hint}")

@@ -18,7 +18,7 @@ from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
 from meshnode.engine.delivery.stream_status import oldest_unacknowledged_ms
 from meshnode.features.conflicts import conflict_store
-from meshnode.features.replication.peer_status import Heard, Mesh, offered_to, peer_views
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.counters import Labels
 from meshnode.model.site import short_text
@@ -28,11 +28,11 @@ from meshnode.store.tables import queries
 from meshnode.wire.stream_state import PATH
 
 if TYPE_CHECKING:  # of no use to verbs that only read
-    from meshnode.features.replication.session_driver import PeerDriver
+    from meshnode.features.replication.session_driver import SessionDriver
 
 PEERS_SHOWN: Final = 256  # the members that a mesh is made for (limits.FRONTIER_SITES)
 Numbers: TypeAlias = dict[Labels, float]
-_NO_HEARD: Final = Heard()
+_NO_HEARD: Final = PeerState()
 
 
 @dataclass(frozen=True, slots=True)
@@ -47,7 +47,7 @@ class LinkNumbers:
     received_bytes: int
 
 
-def link_numbers(driver: PeerDriver) -> LinkNumbers:
+def link_metrics(driver: SessionDriver) -> LinkNumbers:
     """Those of one link, on the event loop."""
     link, session = driver.link, driver.session
     return LinkNumbers(
@@ -61,7 +61,7 @@ def link_numbers(driver: PeerDriver) -> LinkNumbers:
 
 
 @dataclass(frozen=True, slots=True)
-class Now:
+class RuntimeMetrics:
     """What only the running process knows of this moment."""
 
     links: Mapping[bytes, LinkNumbers]
@@ -83,7 +83,7 @@ class Kept:
     lag_ms: dict[str, int]  # by site id: how old the first event is that the peer has not acknowledged
 
 
-def kept(mesh: Mesh) -> Kept:
+def read_stored_metrics(mesh: MeshSnapshot) -> Kept:
     """Read it; as cheap as a status."""
     tx = mesh.tx
     events, held = queries.event_counts(tx)
@@ -101,13 +101,15 @@ def kept(mesh: Mesh) -> Kept:
         rows=sum(view.rows for view in tables),
         tables=len(tables),
         notices=queries.notice_count(tx),
-        conflicts=conflict_store.open_ones(tx),
+        conflicts=conflict_store.count_open(tx),
         peers=peers,
         lag_ms=lag_ms,
     )
 
 
-def metrics_of(kept: Kept, database: Path, meter: Meter | None = None, now: Now | None = None) -> list[MetricView]:
+def collect_metrics(
+    kept: Kept, database: Path, meter: Meter | None = None, now: RuntimeMetrics | None = None
+) -> list[MetricView]:
     """All metrics, in a fixed order; without a running node those of the store alone."""
     found = [
         labelled("meshnode_build_info", GAUGE, "The program.", ["version"], {(SOFTWARE.partition("/")[2],): 1}),
@@ -182,7 +184,7 @@ def _of_peers(kept: Kept) -> Iterator[MetricView]:
     )
 
 
-def _of_links(meter: Meter, now: Now) -> Iterator[MetricView]:
+def _of_links(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
     yield single("meshnode_links", GAUGE, "Live links.", len(now.links))
     yield single("meshnode_handshaking", GAUGE, "Connections of strangers.", now.handshaking)
     links = dict(sorted(now.links.items())[:PEERS_SHOWN])
@@ -215,7 +217,7 @@ def _of_links(meter: Meter, now: Now) -> Iterator[MetricView]:
     yield _counts("meshnode_link_ends_total", "Links that ended.", ["code", "by"], meter.link_ends.read())
 
 
-def _of_work(meter: Meter, now: Now) -> Iterator[MetricView]:
+def _of_work(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
     waiting: Numbers = {("own",): float(now.jobs[0]), ("peers",): float(now.jobs[1])}
     yield labelled("meshnode_writer_waiting_jobs", GAUGE, "Writing jobs that wait their turn.", ["lane"], waiting)
     yield single("meshnode_reader_jobs", GAUGE, "Queries that wait or run.", meter.reads)

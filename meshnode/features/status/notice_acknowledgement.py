@@ -6,12 +6,12 @@ from collections.abc import Sequence
 
 from meshnode.api.views.common import AcknowledgedView
 from meshnode.errors import NotFoundError
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.engine import Engine
 from meshnode.store.log import notices
 
 
-class Acknowledging(Stored):
+class NoticeOperations(NodeBase):
     """This operation over a node's storage."""
 
     async def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:

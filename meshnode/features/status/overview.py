@@ -9,12 +9,12 @@ from meshnode.api.views.common import ConflictCounts, Status
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.clock.service import clock_warning
 from meshnode.features.conflicts import conflict_store
-from meshnode.features.members.roster import warnings_of
+from meshnode.features.members.roster import membership_warnings
 from meshnode.features.pairing import invite_management, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN
-from meshnode.features.replication.peer_status import Mesh, lagging_now, peer_views
+from meshnode.features.replication.peer_status import MeshSnapshot, lagging_groups, peer_views
 from meshnode.home.directory import Home
-from meshnode.home.move_marker import moved, moved_text
+from meshnode.home.move_marker import moved_text, read_move_marker
 from meshnode.model.site import mesh_tag, short_text, site_text
 from meshnode.runtime import row_queries
 from meshnode.store.sqlite import meta
@@ -24,10 +24,10 @@ from meshnode.store.tables import queries
 SOFTWARE: Final = f"meshnode/{__version__}"
 
 
-def status_of(mesh: Mesh, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
+def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
     """`incarnation` is that beside the key, None where it cannot be read (profile §8)."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
-    lagging, gone = lagging_now(mesh), moved(home)
+    lagging, gone = lagging_groups(mesh), read_move_marker(home)
     tables = row_queries.table_views(tx)
     events, waiting = queries.event_counts(tx)
     return Status(
@@ -53,14 +53,14 @@ def status_of(mesh: Mesh, home: Home, incarnation: bytes | None, *, encrypted: b
         unusable={view.table: view.unusable for view in tables if view.unusable},
         open_invites=invite_store.open_count(tx, mesh.now_ms),
         expired_invites=invite_store.expired_count(tx, mesh.now_ms),
-        asking=invite_management.asking(tx, mesh.now_ms),
+        asking=invite_management.pending_candidates(tx, mesh.now_ms),
         conflicts=_unresolved(tx),
         publishing=may_publish(tx, incarnation) and gone is None,
         moved="" if gone is None else moved_text(gone),
         notices=row_queries.notice_views(tx),
         warnings=[
             *filter(None, [clock_warning(tx, mesh.membership, mesh.now_ms)]),
-            *warnings_of(home, mesh.membership, site),
+            *membership_warnings(home, mesh.membership, site),
         ],
         lagging=lagging[:GROUPS_SHOWN],
         lagging_more=max(len(lagging) - GROUPS_SHOWN, 0),
@@ -69,5 +69,5 @@ def status_of(mesh: Mesh, home: Home, incarnation: bytes | None, *, encrypted: b
 
 def _unresolved(tx: Tx) -> ConflictCounts:
     """How many are open."""
-    certain, possible = conflict_store.open_ones(tx)
+    certain, possible = conflict_store.count_open(tx)
     return ConflictCounts(certain=certain, possible=possible)

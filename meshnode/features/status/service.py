@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 
 from meshnode.api.interface import ROWS_PER_PAGE
-from meshnode.api.json_values import checked_values
+from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import (
     CheckReport,
     PeerView,
@@ -21,19 +21,19 @@ from meshnode.api.views.metrics import MetricView
 from meshnode.api.views.replication import FrontierView, SyncStateView
 from meshnode.errors import UsageError
 from meshnode.features.replication import sync_status
-from meshnode.features.replication.peer_status import Heard, peer_views
-from meshnode.features.status.metrics import kept, metrics_of
-from meshnode.features.status.overview import status_of
+from meshnode.features.replication.peer_status import PeerState, peer_views
+from meshnode.features.status.metrics import collect_metrics, read_stored_metrics
+from meshnode.features.status.overview import read_status
 from meshnode.features.tables.change_feed import ChangeFeed
-from meshnode.features.tables.explain import explanation
+from meshnode.features.tables.explain import explain_row
 from meshnode.runtime import row_queries
-from meshnode.runtime.base import Stored
+from meshnode.runtime.base import NodeBase
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 
-class Telling(Stored, ChangeFeed):
+class StatusQueries(NodeBase, ChangeFeed):
     """The operations that only read; nothing of them waits for the writer."""
 
     async def status(self) -> Status:
@@ -44,7 +44,9 @@ class Telling(Stored, ChangeFeed):
     async def metrics(self) -> list[MetricView]:
         """What the store says; a node that runs has more."""
         heard = self._heard()  # of the event loop
-        return metrics_of(await self.storage.read(lambda tx: kept(self._mesh(tx, heard))), self.home.database_path)
+        return collect_metrics(
+            await self.storage.read(lambda tx: read_stored_metrics(self._mesh(tx, heard))), self.home.database_path
+        )
 
     async def peers(self) -> list[PeerView]:
         """The other members."""
@@ -58,12 +60,12 @@ class Telling(Stored, ChangeFeed):
     async def get(self, table: str, key: Values) -> RowView | None:
         """One live row."""
         schema, name = parse_table(table)
-        return await self.storage.read(lambda tx: row_queries.one_row(tx, schema, name, checked_values(key)))
+        return await self.storage.read(lambda tx: row_queries.one_row(tx, schema, name, validate_values(key)))
 
     async def explain(self, table: str, key: Values) -> RowExplanation | None:
         """Why one row is as it is."""
         schema, name = parse_table(table)
-        return await self.storage.read(lambda tx: explanation(tx, schema, name, checked_values(key)))
+        return await self.storage.read(lambda tx: explain_row(tx, schema, name, validate_values(key)))
 
     async def rows(
         self,
@@ -78,9 +80,9 @@ class Telling(Stored, ChangeFeed):
         if before is not None:
             if after is not None:
                 raise UsageError("rows are read beyond a key or below one, not both")
-            below = checked_values(before)
+            below = validate_values(before)
             return await self.storage.read(lambda tx: row_queries.row_page_back(tx, schema, name, limit, below))
-        beyond = None if after is None else checked_values(after)
+        beyond = None if after is None else validate_values(after)
         return await self.storage.read(lambda tx: row_queries.row_page(tx, schema, name, limit, beyond))
 
     async def digest(self, table: str | None = None) -> list[TableDigest]:
@@ -98,7 +100,7 @@ class Telling(Stored, ChangeFeed):
             raise UsageError("the node was opened for reading only")
         from meshnode.features.integrity.service import check_report  # of no use to most verbs
 
-        return await self.storage.read_apart(
+        return await self.storage.read_isolated(
             lambda tx: check_report(tx, self.storage.file.sqlite, self._membership(tx))
         )
 
@@ -118,7 +120,7 @@ class Telling(Stored, ChangeFeed):
 
     # --- the rest
 
-    def _status(self, tx: Tx, heard: Mapping[bytes, Heard]) -> Status:
-        return status_of(
+    def _status(self, tx: Tx, heard: Mapping[bytes, PeerState]) -> Status:
+        return read_status(
             self._mesh(tx, heard), self.home, self._incarnation(), encrypted=self.storage.file.key is not None
         )

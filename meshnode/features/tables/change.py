@@ -106,7 +106,7 @@ class Change(Generic[T]):
     @property
     def taken_back(self) -> bool:
         """Whether writes of somebody who may not write were taken out of the row (profile §9)."""
-        return self.view.op == changes.TAKEN_BACK
+        return self.view.op == changes.PURGED
 
     def __repr__(self) -> str:
         who = "here" if self.local else f"by {(self.site or '')[:8] or 'somebody'}"

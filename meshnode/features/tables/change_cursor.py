@@ -18,7 +18,7 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 ROWS_AT_ONCE: Final = 16  # clocks of rows read at a time: their keys may be a megabyte each
 _ANOTHER_COPY: Final = -1
@@ -35,43 +35,43 @@ class RowPlace(NamedTuple):
     key_bytes: bytes
 
 
-class Place(NamedTuple):
+class ChangeCursor(NamedTuple):
     """How far a subscriber is."""
 
     seq: int  # the changes up to here are told
     rows: RowPlace | None = None
 
 
-def begin(tx: Tx, since: int | None) -> Place:
+def begin(tx: Tx, since: int | None) -> ChangeCursor:
     """Beyond the changes up to `since`; with None, beyond those there are."""
     newest = queries.last_change(tx)
     if since is None:
-        return Place(newest)
+        return ChangeCursor(newest)
     # A number of another, newer copy of this node: everything may be news, and nothing goes beyond it.
-    return Place(since if since <= newest else _ANOTHER_COPY)
+    return ChangeCursor(since if since <= newest else _ANOTHER_COPY)
 
 
-def every_row() -> Place:
+def snapshot_cursor() -> ChangeCursor:
     """Where somebody begins who has nothing: with every row."""
-    return Place(_ANOTHER_COPY)
+    return ChangeCursor(_ANOTHER_COPY)
 
 
-def read_on(tx: Tx, place: Place, wanted: Wanted, limit: int) -> tuple[list[ChangeView], Place]:
+def read_next_page(tx: Tx, place: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
     """What comes next of these tables, and where to go on then; the same place where there is nothing."""
-    if place.rows is None and is_kept(tx, place.seq):
+    if place.rows is None and is_retained(tx, place.seq):
         page = queries.changes_since(tx, place.seq, limit, PAGE_BYTES)
         own = meta.read_bytes(tx, meta.SITE)
         told = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
-        return told, Place(page[-1].seq) if page else place
+        return told, ChangeCursor(page[-1].seq) if page else place
     return _rows_on(tx, place.seq, place.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
 
 
-def is_kept(tx: Tx, seq: int) -> bool:
+def is_retained(tx: Tx, seq: int) -> bool:
     """Whether the change sequence still reaches back to what follows `seq`."""
     return queries.oldest_change(tx) <= seq + 1
 
 
-def _rows_on(tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int) -> tuple[list[ChangeView], Place]:
+def _rows_on(tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
     """The next rows as if each had just changed, all under the number that the subscriber came with.
 
     Only the last one carries the new number: whoever stops before it and goes on from what it saw gets all rows again.
@@ -80,18 +80,20 @@ def _rows_on(tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int) -> tu
     room, place = PAGE_BYTES, rows
     for at, view in _rows(tx, seq, rows, wanted, ROWS_AT_ONCE):
         if len(told) >= limit or room <= 0:
-            return told, Place(seq, place)
+            return told, ChangeCursor(seq, place)
         told.append(view)
         room -= len(at.key_bytes) + values_size(view.columns)
         place = at
     if told:
         told[-1] = msgspec.structs.replace(told[-1], seq=rows.seq)
-    return told, Place(rows.seq)
+    return told, ChangeCursor(rows.seq)
 
 
 def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> Iterator[tuple[RowPlace, ChangeView]]:
     """Every row that there ever was: what went away meanwhile, deleted or withheld, is told too."""
-    registered = [(found.no, entry) for entry, found in queries.registered_tables(tx) if isinstance(found, Destination)]
+    registered = [
+        (found.no, entry) for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)
+    ]
     for number, entry in sorted(registered, key=lambda each: each[0]):
         if number < place.table_no or not wanted(entry.text):
             continue
@@ -100,7 +102,7 @@ def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> It
             yield place._replace(table_no=number, key_bytes=stored.key_bytes), _row_as_change(entry.text, stored, seq)
 
 
-def _row_as_change(table: str, stored: queries.Stored, seq: int) -> ChangeView:
+def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeView:
     row = stored.row
     if row is None:
         op = changes.WITHHOLD if stored.state.exists else changes.DELETE

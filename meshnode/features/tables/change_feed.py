@@ -11,7 +11,7 @@ from meshnode.errors import NotFoundError
 from meshnode.features.tables import change_cursor
 from meshnode.model.formatting import quoted
 from meshnode.runtime import row_queries
-from meshnode.runtime.base import refuse_no_number
+from meshnode.runtime.base import check_sequence_number
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 
@@ -49,7 +49,7 @@ class ChangeFeed:
         self: Host, *, since: int | None, table: str | None, with_rows: bool = False
     ) -> AsyncIterator[ChangePage]:
         """The same, as they are read; `with_rows`, each with its row as it is in the same snapshot."""
-        refuse_no_number(since)
+        check_sequence_number(since)
         if self._ended():
             return
         named = None if table is None else table_text(*parse_table(table))
@@ -64,7 +64,7 @@ class ChangeFeed:
             page, place = ahead if ahead and ahead[1] != place else await storage.read(partial(read, place))
             if page:
                 yield page
-            told = place == before or (known is not None and place == change_cursor.Place(known))
+            told = place == before or (known is not None and place == change_cursor.ChangeCursor(known))
             with storage.ahead.standing(partial(read, place)) as standing:
                 while told and not self._ended():
                     await storage.changed.wait(rung, self._poll_s())
@@ -75,8 +75,8 @@ class ChangeFeed:
 
 
 def _read_page(
-    table: str | None, with_rows: bool, at: change_cursor.Place, tx: Tx
-) -> tuple[ChangePage, change_cursor.Place]:
-    found, then = change_cursor.read_on(tx, at, lambda text: table in (None, text), CHANGE_PAGE)
+    table: str | None, with_rows: bool, at: change_cursor.ChangeCursor, tx: Tx
+) -> tuple[ChangePage, change_cursor.ChangeCursor]:
+    found, then = change_cursor.read_next_page(tx, at, lambda text: table in (None, text), CHANGE_PAGE)
     rows = row_queries.rows_of(tx, found) if with_rows else [None] * len(found)
     return list(zip(found, rows, strict=True)), then

@@ -18,7 +18,7 @@ _EVENT: Final = slice(32, 64)
 _TAKEN_OUT: Final = "it is not in the table: something other than this node took it out"
 
 
-def explanation(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation | None:
+def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation | None:
     """One row, live, deleted or withheld; None where nothing was ever heard of it."""
     table = queries.Table(tx, schema, name)
     stored = table.find(key)

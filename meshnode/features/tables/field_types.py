@@ -23,7 +23,7 @@ _SHOWN_CHARACTERS: Final = 60  # of a value that does not fit
 
 
 @dataclass(frozen=True, slots=True)
-class Kind:
+class FieldCodec:
     """One type of a field: how its values are kept. Both ways raise ValueError that says what is wrong."""
 
     name: str  # as a program writes it
@@ -33,19 +33,19 @@ class Kind:
     read: Callable[[Any], Any]
 
 
-def kept(value: Any) -> Scalar:
+def to_column_value(value: Any) -> Scalar:
     """Any value that a column can hold, by its own type; ValueError says why there is none."""
     if value is None:
         return None
-    for kind in KINDS:
+    for kind in FIELD_CODECS:
         if isinstance(value, kind):
-            return KINDS[kind].write(value)
+            return FIELD_CODECS[kind].write(value)
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise ValueError(f"{shown(value)} is a {type(value).__name__}, and a column holds {NAMES}")
+    raise ValueError(f"{format_value(value)} is a {type(value).__name__}, and a column holds {SUPPORTED_TYPES_TEXT}")
 
 
-def shown(value: Any) -> str:
+def format_value(value: Any) -> str:
     """A value as a message has it."""
     text = repr(value)
     return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"
@@ -84,7 +84,7 @@ def _write_float(value: Any) -> float:
         raise ValueError(f"{value!r} is no number that can be kept (SSP/1 §2): use None where there is none")
     exact = _float(value)
     if exact != value:
-        raise ValueError(f"{shown(value)} is no 64-bit float: keep it as text, or as an int")
+        raise ValueError(f"{format_value(value)} is no 64-bit float: keep it as text, or as an int")
     return exact
 
 
@@ -151,7 +151,7 @@ def _read_datetime(value: Any) -> datetime:
             return moment.astimezone(UTC)
     except (ValueError, OverflowError):
         pass
-    raise ValueError(f"{shown(value)} is no ISO-8601 time with its zone")
+    raise ValueError(f"{format_value(value)} is no ISO-8601 time with its zone")
 
 
 def _write_decimal(value: Any) -> str:
@@ -178,7 +178,7 @@ def _as_it_is(value: Any) -> Any:
 
 
 def _no(name: str, value: Any) -> ValueError:
-    return ValueError(f"{shown(value)} is no {name}")
+    return ValueError(f"{format_value(value)} is no {name}")
 
 
 _ANY: Final = frozenset(Affinity)
@@ -186,16 +186,16 @@ _WHOLE: Final = frozenset({Affinity.INTEGER, Affinity.NUMERIC, Affinity.BLOB})  
 _NUMBER: Final = _ANY - {Affinity.TEXT}
 _TEXT: Final = frozenset({Affinity.TEXT, Affinity.BLOB})  # where "007" stays what it is
 
-ANYTHING: Final = Kind("Any", "BLOB", _ANY, kept, _as_it_is)
+ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _as_it_is)
 """Of a field that has no type: whatever is written, and what SQL shows of it."""
 
-KINDS: Final[Mapping[type, Kind]] = {  # bool before int, of which it is a kind
-    bool: Kind("bool", "INTEGER", _WHOLE, _write_bool, _read_bool),
-    int: Kind("int", "INTEGER", _WHOLE, _write_int, _read_int),
-    float: Kind("float", "REAL", _NUMBER, _write_float, _read_float),
-    str: Kind("str", "TEXT", _TEXT, _write_str, _read_str),
-    bytes: Kind("bytes", "BLOB", _ANY, _write_bytes, _read_bytes),
-    datetime: Kind("datetime", "TEXT", _ANY, _write_datetime, _read_datetime),
-    Decimal: Kind("Decimal", "TEXT", _TEXT, _write_decimal, _read_decimal),
+FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool before int, of which it is a kind
+    bool: FieldCodec("bool", "INTEGER", _WHOLE, _write_bool, _read_bool),
+    int: FieldCodec("int", "INTEGER", _WHOLE, _write_int, _read_int),
+    float: FieldCodec("float", "REAL", _NUMBER, _write_float, _read_float),
+    str: FieldCodec("str", "TEXT", _TEXT, _write_str, _read_str),
+    bytes: FieldCodec("bytes", "BLOB", _ANY, _write_bytes, _read_bytes),
+    datetime: FieldCodec("datetime", "TEXT", _ANY, _write_datetime, _read_datetime),
+    Decimal: FieldCodec("Decimal", "TEXT", _TEXT, _write_decimal, _read_decimal),
 }
-NAMES: Final = ", ".join(kind.name for kind in KINDS.values()) + " or None"
+SUPPORTED_TYPES_TEXT: Final = ", ".join(kind.name for kind in FIELD_CODECS.values()) + " or None"

@@ -14,7 +14,7 @@ from typing import Any, Final, NamedTuple, Protocol, TypeAlias
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import BehindError, ClosedError, UsageError
-from meshnode.features.tables.field_types import kept
+from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.home.database_file import DatabaseFile
 from meshnode.runtime.storage import Storage
@@ -22,7 +22,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
 from meshnode.store.tables import queries
 from meshnode.store.tables.queries import presentable
-from meshnode.util.notifier import Bell
+from meshnode.util.notifier import ChangeNotifier
 
 LIVE_ROWS: Final = 100_000  # of one result: it is in memory, for as long as the query lives
 LOOK_S: Final = 0.5  # seconds between two looks at what is not of the mesh: other programs ring no bell
@@ -86,7 +86,7 @@ async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> Asy
             took = loop.time() - began
             if result is not None:
                 yield result
-            await Bell.wait(rung, LOOK_S if query.reads_others else None)
+            await ChangeNotifier.wait(rung, LOOK_S if query.reads_others else None)
             if not host._ended():
                 await asyncio.sleep(max(REST_S, took))  # what is written meanwhile is told with it
     finally:
@@ -195,10 +195,10 @@ def _kept(sql: str, params: Params) -> Any:
         raise UsageError(f"a query is the text of a SELECT, not {sql!r}")
     try:
         if isinstance(params, Mapping):
-            return {name: kept(value) for name, value in params.items()}
+            return {name: to_column_value(value) for name, value in params.items()}
         if isinstance(params, str | bytes) or not isinstance(params, Sequence):
             raise UsageError(f"the parameters of {short_sql(sql)} are a list of them, or a mapping of their names")
-        return tuple(map(kept, params))
+        return tuple(map(to_column_value, params))
     except ValueError as error:
         raise UsageError(f"a parameter of {short_sql(sql)}: {error}") from error
 

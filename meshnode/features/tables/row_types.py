@@ -17,9 +17,15 @@ import msgspec
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import RowError, UsageError
-from meshnode.features.tables.field_types import ANYTHING, KINDS, NAMES, Kind, kept
+from meshnode.features.tables.field_types import (
+    ANY_CODEC,
+    FIELD_CODECS,
+    SUPPORTED_TYPES_TEXT,
+    FieldCodec,
+    to_column_value,
+)
 from meshnode.model.event import Scalar
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 
 T = TypeVar("T")
 
@@ -32,7 +38,7 @@ class Field:
 
     name: str  # of the attribute
     column: str
-    kind: Kind
+    kind: FieldCodec
     optional: bool  # None is a value of it
     default: Callable[[], Any] | None  # None: it has none
 
@@ -82,7 +88,7 @@ class RowType(Generic[T]):
         if field is None:
             if self.fields:
                 raise RowError(self.table, column, f"{self.python.__name__} has no such field")
-            return self._written(column, kept, value)
+            return self._written(column, to_column_value, value)
         if value is None:
             if not field.optional:
                 raise RowError(self.table, column, f"it is {field.kind.name}, and None is no value of that")
@@ -139,7 +145,7 @@ class RowType(Generic[T]):
 
     # --- and the table
 
-    def check(self, destination: Destination) -> None:
+    def check(self, destination: ReplicatedTable) -> None:
         """RowError where the table cannot keep such rows: a column is missing, or changes what is put into it."""
         columns = {**{column.name: column for column in destination.key}, **destination.columns}
         for field in self.fields:
@@ -188,8 +194,10 @@ def _field(python: type, name: str, column: str, hint: Any, default: Callable[[]
         optional = type(None) in typing.get_args(hint)
     else:
         parts, optional = [hint], hint is Any
-    kind = ANYTHING if parts == [Any] else KINDS.get(parts[0]) if len(parts) == 1 else None
+    kind = ANY_CODEC if parts == [Any] else FIELD_CODECS.get(parts[0]) if len(parts) == 1 else None
     if kind is None:
         shown = getattr(hint, "__name__", None) or str(hint)
-        raise UsageError(f"field {name!r} of {python.__name__} is {shown}, and a column holds {NAMES} (SSP/1 §2)")
+        raise UsageError(
+            f"field {name!r} of {python.__name__} is {shown}, and a column holds {SUPPORTED_TYPES_TEXT} (SSP/1 §2)"
+        )
     return Field(name, column, kind, optional, default)

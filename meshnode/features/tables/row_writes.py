@@ -11,13 +11,13 @@ from meshnode.api.views.common import Receipt
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context
-from meshnode.engine.schema.registry import required
+from meshnode.engine.schema.registry import require_table
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.where import EVERY_ROW, Condition, matching_keys
 from meshnode.model.event import Event, Scalar
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.definition import Destination
+from meshnode.store.tables.definition import ReplicatedTable
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
 """Which row: the value of the key column, or a mapping of all of them."""
@@ -47,7 +47,7 @@ class Write:
     condition: Condition = EVERY_ROW
 
 
-def named_key(destination: Destination, key: Key) -> dict[str, Any]:
+def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
     """A key with the names of its columns; UsageError for a single value where there are several."""
     if isinstance(key, Mapping):
         return dict(key)
@@ -88,7 +88,7 @@ class _Plan:
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
         self._tx = tx
-        self._tables: dict[tuple[str, str], tuple[Destination, queries.Table]] = {}
+        self._tables: dict[tuple[str, str], tuple[ReplicatedTable, queries.Table]] = {}
         self._rows: dict[tuple[int, bytes], dict[str, Any] | None] = {}  # None: not there
 
     def changes(self, write: Write) -> list[LocalChange]:
@@ -130,14 +130,14 @@ class _Plan:
         news = {name: value for name, value in columns.items() if not _same(before.get(name, _ABSENT), value)}
         return LocalChange(write.schema, write.table, key, news) if news else None
 
-    def _table(self, schema: str, name: str) -> tuple[Destination, queries.Table]:
+    def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
-            _, destination = required(self._context, self._tx, schema, name)
+            _, destination = require_table(self._context, self._tx, schema, name)
             self._tables[schema, name] = (destination, queries.Table(self._tx, schema, name))
         return self._tables[schema, name]
 
 
-def _split(destination: Destination, write: Write) -> tuple[dict[str, Any], Mapping[str, Scalar]]:
+def _split(destination: ReplicatedTable, write: Write) -> tuple[dict[str, Any], Mapping[str, Scalar]]:
     if write.key is not None:
         return named_key(destination, write.key), write.columns
     names = destination.key_names

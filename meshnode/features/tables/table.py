@@ -13,7 +13,7 @@ from typing import Any, Final, Generic, Protocol, Self, TypeAlias, TypeVar
 from meshnode.api.views.common import ChangeView, Receipt, RowView, TableView, parse_table, table_text
 from meshnode.errors import RowError, UsageError
 from meshnode.features.tables.change import Change
-from meshnode.features.tables.field_types import kept, shown
+from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.row_writes import Intent, Write, named_key
 from meshnode.features.tables.row_writes import Key as KeptKey
@@ -29,7 +29,7 @@ T = TypeVar("T")
 Key: TypeAlias = Any
 """Which row: the value of the key column, or a mapping of all key columns where there are several."""
 
-Misfit: TypeAlias = Callable[[RowError], object]
+MismatchHandler: TypeAlias = Callable[[RowError], object]
 """Told of a row that the type has no place for, which is then passed over."""
 
 _ROWS_ON_THE_LOOP: Final = 64  # converted on the event loop: some milliseconds; more than that on a thread
@@ -142,7 +142,7 @@ class Table(Generic[T]):
         return None if found is None else self.row_type.row(found)
 
     async def rows(
-        self, where: Where | Mapping[str, Any] | None = None, *, misfit: Misfit | None = None
+        self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
     ) -> AsyncIterator[T]:
         """The rows, in the order of their keys; of a mapping those whose columns are equal, or by `Where(sql, …)`.
 
@@ -151,7 +151,7 @@ class Table(Generic[T]):
         """
         condition = condition_of(where, self.row_type)
         name, storage = (self.schema, self.plain_name), self._host.storage
-        read = storage.read_apart if condition.sql else storage.read  # SQL of others may take its time
+        read = storage.read_isolated if condition.sql else storage.read  # SQL of others may take its time
         after: tuple[Scalar, ...] | None = None
         while True:
             page = await read(lambda tx, at=after: row_page(tx, self.row_type, name, condition, at))  # type: ignore[misc]
@@ -171,7 +171,7 @@ class Table(Generic[T]):
     async def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
         """How many rows there are, or of how many this is true: those that the SQL table shows."""
         condition, name = condition_of(where, self.row_type), (self.schema, self.plain_name)
-        return await self._host.storage.read_apart(lambda tx: row_count(tx, self.row_type, name, condition))
+        return await self._host.storage.read_isolated(lambda tx: row_count(tx, self.row_type, name, condition))
 
     async def changes(self, *, since: int | None = None) -> AsyncIterator[Change[T]]:
         """Changes of the table as they happen, without gap; with None, from now on. Ends with the node.
@@ -212,9 +212,13 @@ class Table(Generic[T]):
         if key is None:
             raise RowError(self.name, "", "None is no key")
         try:
-            return {name: kept(value) for name, value in key.items()} if isinstance(key, Mapping) else kept(key)
+            return (
+                {name: to_column_value(value) for name, value in key.items()}
+                if isinstance(key, Mapping)
+                else to_column_value(key)
+            )
         except ValueError as error:
-            raise RowError(self.name, "", f"{shown(key)} is no key: {error}") from error
+            raise RowError(self.name, "", f"{format_value(key)} is no key: {error}") from error
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, {self.row_type.python.__name__})"

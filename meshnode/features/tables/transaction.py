@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
-from meshnode.api.json_values import checked_values
+from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
 from meshnode.errors import UsageError
 from meshnode.features.tables.row_writes import Intent, Write
@@ -78,4 +78,4 @@ class Transaction:
 
 def _plain(table: str, intent: Intent, key: Values, columns: Mapping[str, Any]) -> Write:
     schema, name = parse_table(table)
-    return Write(schema, name, intent, checked_values(columns), checked_values(key))
+    return Write(schema, name, intent, validate_values(columns), validate_values(key))

@@ -14,7 +14,7 @@ from meshnode.features.tables.row_writes import Write
 from meshnode.features.tables.transaction import Transaction
 
 
-class Transacting:
+class TransactionOperations:
     """These operations over whatever writes several rows as one."""
 
     _collecting: set[asyncio.Task[Any] | None]  # tasks in the middle of a transaction

@@ -7,13 +7,13 @@ from typing import Any, Final, NamedTuple
 
 from meshnode.api.views.common import RowView
 from meshnode.errors import RowError, UsageError
-from meshnode.features.tables.field_types import kept
+from meshnode.features.tables.field_types import to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.model.event import Scalar
 from meshnode.runtime.row_queries import row_view
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 
 _ERROR, _RANGE, _MISUSE = 1, 25, 21  # what SQLite says of a statement, and not of the database
 _PAGE: Final = 256  # rows read at a time
@@ -32,7 +32,7 @@ class Where:
         if not isinstance(sql, str):
             raise UsageError(f'a condition is SQL with its parameters, as Where("due < ?", now), not {sql!r}')
         try:
-            self.parameters: tuple[Scalar, ...] = tuple(map(kept, parameters))
+            self.parameters: tuple[Scalar, ...] = tuple(map(to_column_value, parameters))
         except ValueError as error:
             raise UsageError(f"a parameter of the condition {sql!r}: {error}") from error
         self.sql = sql
@@ -71,14 +71,14 @@ def condition_of(where: Where | Mapping[str, Any] | None, row_type: RowType[Any]
     return Condition(" AND ".join(f"{quote(name)} IS ?" for name in values), tuple(values.values()), tuple(values))
 
 
-def check_columns(destination: Destination, condition: Condition) -> None:
+def check_columns(destination: ReplicatedTable, condition: Condition) -> None:
     """RowError for a column that the table does not have."""
     unknown = [each for each in condition.columns if each not in destination.columns.keys() | destination.key_names]
     if unknown:
         raise RowError(destination.text, unknown[0], "the table has no such column")
 
 
-def matching_keys(tx: Tx, destination: Destination, condition: Condition) -> list[dict[str, Any]]:
+def matching_keys(tx: Tx, destination: ReplicatedTable, condition: Condition) -> list[dict[str, Any]]:
     """The keys of all that the SQL table shows and the condition is true of. UsageError where SQLite refuses it."""
     check_columns(destination, condition)
     names = [column.name for column in destination.key]
@@ -116,7 +116,7 @@ def row_page(
 
 
 def _keys(
-    tx: Tx, destination: Destination, condition: Condition, after: tuple[Scalar, ...] | None, *, most: int = _PAGE
+    tx: Tx, destination: ReplicatedTable, condition: Condition, after: tuple[Scalar, ...] | None, *, most: int = _PAGE
 ) -> list[tuple[Scalar, ...]]:
     key = ", ".join(quote(column.name) for column in destination.key)
     # The condition may end in a comment.
@@ -129,7 +129,7 @@ def _keys(
 
 
 def _selected(
-    tx: Tx, destination: Destination, condition: Condition, sql: str, parameters: Sequence[Scalar]
+    tx: Tx, destination: ReplicatedTable, condition: Condition, sql: str, parameters: Sequence[Scalar]
 ) -> list[tuple[Any, ...]]:
     try:
         return list(tx.execute(sql, parameters).fetchall())

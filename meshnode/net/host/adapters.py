@@ -13,7 +13,7 @@ import ifaddr
 
 from meshnode.errors import TransportError
 from meshnode.net.host.addresses import parse_host
-from meshnode.net.host.interfaces import NO_RULES, UNKNOWN, Device, Interface, Rules, Selection, ordinary, select
+from meshnode.net.host.interfaces import NO_RULES, UNKNOWN, Device, Interface, Rules, Selection, is_physical, select
 
 SYSFS = Path("/sys/class/net")
 DEPTH = 4  # levels of bridges, bonds and VLANs that are looked through for a card
@@ -95,7 +95,7 @@ def _without_address(known: set[str], named: Iterable[tuple[int, str]], look: Lo
     """A card that is switched off loses its addresses, and shall be missed by nobody who looks for the reason."""
     found = []
     for index, name in named:
-        if name not in known and ordinary(name, device := look(name, index)) and not device.up:
+        if name not in known and is_physical(name, device := look(name, index)) and not device.up:
             found.append(Interface(name, index, (), device, up=False))
     return found
 

@@ -62,7 +62,7 @@ class Interface:
         return (self.loopback, bool(virtual(self.name, self.device)), self.index)
 
 
-def ordinary(name: str, device: Device) -> bool:
+def is_physical(name: str, device: Device) -> bool:
     """Whether it is a network card by what stands behind it, or by its name."""
     return device.card or bool(_ORDINARY.match(name))
 

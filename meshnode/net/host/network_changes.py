@@ -14,14 +14,14 @@ from meshnode.net.host.interfaces import Interface
 
 T = TypeVar("T")
 
-LOOK_S = 1.0  # seconds between two looks
+POLL_S = 1.0  # seconds between two looks
 TRUSTED_S = 30.0  # seconds for which a look holds where the kernel would tell of a change
 SETTLE_S = 0.05  # seconds after a change until the look at it: an address often goes and another one comes
 SLEPT_S = 5.0  # seconds later than due from which a look means that the machine, or this process, stood still
 
 
 @dataclass(frozen=True, slots=True)
-class Look:
+class NetworkSnapshot:
     """What one look saw. The wall clock goes on while a machine sleeps, the monotonic one of Linux does not."""
 
     monotonic_s: float
@@ -29,13 +29,13 @@ class Look:
     interfaces: tuple[Interface, ...]
 
 
-def changed(before: Look, after: Look) -> bool:
+def changed(before: NetworkSnapshot, after: NetworkSnapshot) -> bool:
     """Whether paths may have ended in between; a clock that was set looks like sleep, and costs a PING per link."""
-    late = max(after.monotonic_s - before.monotonic_s, after.wall_s - before.wall_s) - LOOK_S
+    late = max(after.monotonic_s - before.monotonic_s, after.wall_s - before.wall_s) - POLL_S
     return before.interfaces != after.interfaces or late >= SLEPT_S
 
 
-class Remembered(Generic[T]):
+class InterfaceCache(Generic[T]):
     """What a look at this machine's interfaces found, for as long as the kernel does not say that it changed.
 
     A look costs milliseconds, reads many files of sysfs, and is wanted every second. Where the kernel tells nothing
@@ -62,7 +62,7 @@ class Remembered(Generic[T]):
         self._found = None
 
 
-class KernelNews:
+class NetlinkMonitor:
     """Linux says when a link or an address changes, so that nobody has to wait for a look; elsewhere looks are all."""
 
     _GROUPS = 0x1 | 0x10 | 0x100  # RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR

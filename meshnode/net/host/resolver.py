@@ -21,7 +21,7 @@ from meshnode.net.host.addresses import parse_host
 Found = tuple[int, int, int, str, tuple[Any, ...]]
 
 
-class Names:
+class HostResolver:
     """One lookup of a name under way at a time, whoever asks; `look_up` takes the place of the platform's resolver."""
 
     def __init__(self, look_up: Callable[..., list[Any]] = socket.getaddrinfo) -> None:

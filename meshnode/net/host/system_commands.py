@@ -11,7 +11,7 @@ from contextlib import suppress
 from meshnode.errors import TransportError
 from meshnode.limits import TOOL_BYTES, TOOL_S
 
-Run = Callable[[Sequence[str]], Awaitable[bytes]]
+ToolRunner = Callable[[Sequence[str]], Awaitable[bytes]]
 
 _PIECE = 64 * 1024
 _LINE_CHARACTERS = 200  # of a complaint

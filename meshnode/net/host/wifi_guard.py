@@ -6,11 +6,11 @@ import sys
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 
-from meshnode.limits import WIFI_LOOK_S
+from meshnode.limits import WIFI_POLL_S
 from meshnode.net.host.interfaces import Interface
 from meshnode.net.host.wifi_linux import read_linux
 from meshnode.net.host.wifi_macos import read_macos
-from meshnode.net.host.wifi_policy import Network, Unknown, WifiPolicy, refusals
+from meshnode.net.host.wifi_policy import Network, Unknown, WifiPolicy, blocked_reasons
 from meshnode.net.host.wifi_windows import read_windows
 
 Reader = Callable[[Iterable[str]], Awaitable[Mapping[str, Network]]]
@@ -33,7 +33,7 @@ async def _read_nothing(interfaces: Iterable[str]) -> dict[str, Network]:
 
 
 @dataclass(frozen=True, slots=True)
-class Quiet:
+class BlockedInterfaces:
     """Where to keep quiet, and why."""
 
     reasons: Mapping[str, str] = field(default_factory=dict)
@@ -60,16 +60,16 @@ class WifiGuard:
         self._policy = policy
         self._until = float("-inf")
 
-    async def look(self, interfaces: Sequence[Interface]) -> Quiet:
+    async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:
         """Which of these interfaces to keep quiet on. Asks where that matters, and they changed or some time passed."""
         if self._policy.everywhere:
             self._open.clear()
-            return Quiet()
+            return BlockedInterfaces()
         real = tuple(interface for interface in interfaces if not interface.loopback)
         if real != self._seen or self._now() >= self._until:
             self._networks = await self._read([interface.name for interface in real])
-            self._seen, self._until = real, self._now() + WIFI_LOOK_S
-        reasons = refusals(self._networks, self._policy)
+            self._seen, self._until = real, self._now() + WIFI_POLL_S
+        reasons = blocked_reasons(self._networks, self._policy)
         moved = any(name in self._open and self._open[name] != self._networks[name] for name in reasons)
         self._open = {name: network for name, network in self._networks.items() if name not in reasons}
-        return Quiet(reasons, moved)
+        return BlockedInterfaces(reasons, moved)

@@ -6,7 +6,7 @@ from collections.abc import Callable, Iterable
 from pathlib import Path
 
 from meshnode.errors import TransportError
-from meshnode.net.host.system_commands import Run, run_tool
+from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Wifi, Wired
 
 # The name as hexadecimal: in the C locale nmcli replaces what is not ASCII in the readable one. No scan is started.
@@ -23,7 +23,7 @@ def wireless(interface: str) -> bool:
 
 
 async def read_linux(
-    interfaces: Iterable[str], *, run: Run = run_tool, is_wireless: Callable[[str], bool] = wireless
+    interfaces: Iterable[str], *, run: ToolRunner = run_tool, is_wireless: Callable[[str], bool] = wireless
 ) -> dict[str, Network]:
     """What each of these interfaces is joined to."""
     why, joined = NOT_LISTED, dict[str, set[bytes]]()

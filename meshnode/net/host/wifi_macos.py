@@ -9,7 +9,7 @@ import re
 from collections.abc import Iterable
 
 from meshnode.errors import TransportError
-from meshnode.net.host.system_commands import Run, run_tool
+from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, Wired
 
 PORTS = ("networksetup", "-listallhardwareports")
@@ -21,7 +21,7 @@ NOT_JOINED = "ipconfig names no network that it is joined to"
 HIDDEN = "macOS hides it from programs without permission to know the location"
 
 
-async def read_macos(interfaces: Iterable[str], *, run: Run = run_tool) -> dict[str, Network]:
+async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
     """What each of these interfaces is joined to."""
     try:
         ports = parse_ports(await run(PORTS))
@@ -30,7 +30,7 @@ async def read_macos(interfaces: Iterable[str], *, run: Run = run_tool) -> dict[
     return {name: await _network(name, ports.get(name), run) for name in interfaces}
 
 
-async def _network(interface: str, port: str | None, run: Run) -> Network:
+async def _network(interface: str, port: str | None, run: ToolRunner) -> Network:
     if port is None:
         return Unknown(NOT_LISTED)  # what Apple's own peer-to-peer radio is among
     if port not in WIFI_PORTS:

@@ -50,7 +50,7 @@ class WifiPolicy:
         return self.announce_on_untrusted_wifi and self.announce_on_wired_networks
 
 
-def refusals(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
+def blocked_reasons(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
     """Of each interface where the node keeps quiet, why."""
     reasons = {name: _refusal(network, policy) for name, network in networks.items()}
     return {name: reason for name, reason in reasons.items() if reason is not None}

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterable
 
 from meshnode.errors import TransportError
-from meshnode.net.host.system_commands import Run, run_tool
+from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, Wired
 
 COMMAND = ("netsh", "wlan", "show", "interfaces")
@@ -20,7 +20,7 @@ _LINE = re.compile(r"\s+(\S.*?)\s*: (.*)")
 _GUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 
-async def read_windows(interfaces: Iterable[str], *, run: Run = run_tool) -> dict[str, Network]:
+async def read_windows(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
     """What each of these interfaces is joined to."""
     try:
         joined = parse_joined_untrusted(await run(COMMAND), _console_encoding())

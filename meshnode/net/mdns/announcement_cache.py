@@ -8,17 +8,17 @@ from dataclasses import dataclass
 from meshnode.errors import BadSignatureError, EnvelopeError, UnknownSignerError
 from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, SEEN_SITES
 from meshnode.net.mdns.announcement import Announcement, OpenAttestation
-from meshnode.net.mdns.announcement_status import Refused, Seen, Standing
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, RejectedAnnouncements, SeenAnnouncement
 
 FORGED = "its attestation is forged or damaged: the device that it names did not sign it for this mesh"
 _WORDS = {
-    Standing.UNKNOWN_SITE: "no member announces it, so that nothing in it can be checked",
-    Standing.OTHER_MESH: "it announces another mesh",
+    AnnouncementStatus.UNKNOWN_SITE: "no member announces it, so that nothing in it can be checked",
+    AnnouncementStatus.OTHER_MESH: "it announces another mesh",
 }
 
 
 @dataclass(frozen=True, slots=True)
-class Sighting:
+class DiscoveredSite:
     """What is known of a site on this network. Only a `verified` one is dialed, or the one that an invite names."""
 
     site: bytes
@@ -33,27 +33,27 @@ class Sighting:
 
 
 @dataclass(frozen=True, slots=True)
-class Gone:
+class SiteLost:
     """The last announcement of a site went away."""
 
     site: bytes
 
 
 @dataclass(frozen=True, slots=True)
-class Ignored:
+class IgnoredAnnouncement:
     """An announcement that does not count: its attestation is forged, or is for something else."""
 
     site: bytes | None  # the one that it claims, where it claims one
     reason: str
 
 
-News = Sighting | Gone | Ignored
+DiscoveryEvent = DiscoveredSite | SiteLost | IgnoredAnnouncement
 
 
 @dataclass(frozen=True, slots=True)
 class Judged:
     announcement: Announcement
-    standing: Standing
+    standing: AnnouncementStatus
     reason: str = ""
     boot: bytes = b""  # empty where nothing is verified
     issued: int = 0  # 0 where nothing is verified
@@ -61,11 +61,13 @@ class Judged:
     @property
     def counts(self) -> bool:
         """Whether it is a sighting: verified, or by somebody whose word cannot be checked."""
-        return self.standing is Standing.VERIFIED or self.standing in _WORDS
+        return self.standing is AnnouncementStatus.VERIFIED or self.standing in _WORDS
 
-    def seen(self) -> Seen:
+    def seen(self) -> SeenAnnouncement:
         claim, reason = self.announcement, self.reason or _WORDS.get(self.standing, "")
-        return Seen(claim.instance, self.standing, reason, claim.site, claim.tag, claim.port, claim.addresses)
+        return SeenAnnouncement(
+            claim.instance, self.standing, reason, claim.site, claim.tag, claim.port, claim.addresses
+        )
 
     @property
     def rank(self) -> tuple[int, bytes]:
@@ -73,7 +75,7 @@ class Judged:
         return (self.issued, self.boot)
 
 
-class SightingBook:
+class AnnouncementCache:
     """Every announcement in sight, bounded; what changed comes back as news, and nothing is told twice."""
 
     def __init__(self, own_site: bytes | None, open_attestation: OpenAttestation, own_tag: bytes | None = None) -> None:
@@ -81,16 +83,16 @@ class SightingBook:
         self._open = open_attestation
         self._instances: dict[str, Judged] = {}
         self._sites: dict[bytes, dict[str, None]] = {}  # site -> its instances, in the order they were first seen
-        self._reported: dict[bytes, Sighting] = {}
-        self._refused = Refused()
+        self._reported: dict[bytes, DiscoveredSite] = {}
+        self._refused = RejectedAnnouncements()
 
-    def sightings(self) -> list[Sighting]:
+    def sightings(self) -> list[DiscoveredSite]:
         return list(self._reported.values())
 
     def instances(self) -> list[str]:
         return list(self._instances)
 
-    def seen(self) -> list[Seen]:
+    def seen(self) -> list[SeenAnnouncement]:
         """Every announcement in sight, those that do not count too, each with what it is worth."""
         return [*(judged.seen() for judged in self._instances.values()), *self._refused.all()]
 
@@ -109,13 +111,15 @@ class SightingBook:
         """Whether it would be shown although it does not count."""
         return self._refused.has_room(instance)
 
-    def malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[News]:
+    def malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[DiscoveryEvent]:
         """An instance of which nothing can be read."""
         news = self.lost(instance)
-        self._refused.put(Seen(instance, Standing.MALFORMED, reason, port=port, addresses=addresses))
-        return [*news, Ignored(None, reason)]
+        self._refused.put(
+            SeenAnnouncement(instance, AnnouncementStatus.MALFORMED, reason, port=port, addresses=addresses)
+        )
+        return [*news, IgnoredAnnouncement(None, reason)]
 
-    def saw(self, announcement: Announcement) -> list[News]:
+    def saw(self, announcement: Announcement) -> list[DiscoveryEvent]:
         """Take in one resolved instance, new or changed."""
         instance, site = announcement.instance, announcement.site
         touched = {site}
@@ -123,7 +127,7 @@ class SightingBook:
         judged = self._judge(announcement)
         if not judged.counts:
             touched |= self._refuse(judged)
-            ignored = [] if judged.standing is Standing.OWN else [Ignored(site, judged.reason)]
+            ignored = [] if judged.standing is AnnouncementStatus.OWN else [IgnoredAnnouncement(site, judged.reason)]
             return [*ignored, *self._settle(touched)]
         self._refused.drop(instance)
         if known is not None and known.announcement.site != site:
@@ -138,12 +142,12 @@ class SightingBook:
         self._sites.setdefault(site, {})[instance] = None
         return self._settle(touched)
 
-    def lost(self, instance: str) -> list[News]:
+    def lost(self, instance: str) -> list[DiscoveryEvent]:
         """An instance said goodbye or stopped answering."""
         self._refused.drop(instance)
         return self._settle(self._forget(instance))
 
-    def recheck(self) -> list[News]:
+    def recheck(self) -> list[DiscoveryEvent]:
         """The keyring changed: open every attestation again (a stranger may have become a member)."""
         touched = set(self._sites)
         for instance, before in list(self._instances.items()):
@@ -156,24 +160,26 @@ class SightingBook:
 
     def _judge(self, claim: Announcement) -> Judged:
         if claim.site == self._own_site:
-            return Judged(claim, Standing.OWN, "this node, or a copy of it")
+            return Judged(claim, AnnouncementStatus.OWN, "this node, or a copy of it")
         if not claim.attestation:
-            return Judged(claim, Standing.NO_ATTESTATION, "the announcement has no attestation")
+            return Judged(claim, AnnouncementStatus.NO_ATTESTATION, "the announcement has no attestation")
         try:
             attested = self._open(claim.attestation)
         except UnknownSignerError:
             own = self._own_tag in (None, claim.tag)
-            return Judged(claim, Standing.UNKNOWN_SITE if own else Standing.OTHER_MESH)
+            return Judged(claim, AnnouncementStatus.UNKNOWN_SITE if own else AnnouncementStatus.OTHER_MESH)
         except BadSignatureError:
-            return Judged(claim, Standing.BAD_ATTESTATION, FORGED)
+            return Judged(claim, AnnouncementStatus.BAD_ATTESTATION, FORGED)
         except EnvelopeError as error:
-            return Judged(claim, Standing.BAD_ATTESTATION, f"its attestation cannot be read: {error}")
+            return Judged(claim, AnnouncementStatus.BAD_ATTESTATION, f"its attestation cannot be read: {error}")
         if attested.signer != claim.site:
             why = "the attestation is by another site than the announcement names"
-            return Judged(claim, Standing.BAD_ATTESTATION, why)
+            return Judged(claim, AnnouncementStatus.BAD_ATTESTATION, why)
         if attested.port != claim.port:
-            return Judged(claim, Standing.WRONG_PORT, "the attestation names another port than the announcement")
-        return Judged(claim, Standing.VERIFIED, "", attested.boot, attested.issued)
+            return Judged(
+                claim, AnnouncementStatus.WRONG_PORT, "the attestation names another port than the announcement"
+            )
+        return Judged(claim, AnnouncementStatus.VERIFIED, "", attested.boot, attested.issued)
 
     def _refuse(self, judged: Judged) -> set[bytes]:
         """It does not count; returns the site that its instance was of before, if any."""
@@ -208,9 +214,9 @@ class SightingBook:
             del self._sites[site]
         return {site}
 
-    def _settle(self, touched: Iterable[bytes]) -> list[News]:
+    def _settle(self, touched: Iterable[bytes]) -> list[DiscoveryEvent]:
         """What is different now from what was last told about these sites."""
-        news: list[News] = []
+        news: list[DiscoveryEvent] = []
         for site in sorted(touched):
             before = self._reported.get(site)
             now = self._best(site) if site in self._sites else None
@@ -218,13 +224,13 @@ class SightingBook:
                 continue
             if now is None:
                 del self._reported[site]
-                news.append(Gone(site))
+                news.append(SiteLost(site))
             else:
                 self._reported[site] = now
                 news.append(now)
         return news
 
-    def _best(self, site: bytes) -> Sighting:
+    def _best(self, site: bytes) -> DiscoveredSite:
         """The newest boot's port, and its addresses taken in turn from every instance that carries it."""
         every = [self._instances[instance] for instance in self._sites[site]]
         top = max(every, key=lambda judged: judged.rank)
@@ -234,7 +240,7 @@ class SightingBook:
         for turn in range(max(len(one.addresses) for one in same)):
             found.update((one.addresses[turn], None) for one in same if turn < len(one.addresses))
         addresses = tuple(found)[:ADDRESSES_PER_SITE]
-        return Sighting(
+        return DiscoveredSite(
             site,
             claim.tag,
             claim.port,

@@ -8,7 +8,7 @@ from enum import StrEnum
 from meshnode.limits import REFUSED_ANNOUNCEMENTS
 
 
-class Standing(StrEnum):
+class AnnouncementStatus(StrEnum):
     """What an announcement is worth."""
 
     VERIFIED = "verified"  # a member attests it: its site is dialed there
@@ -22,11 +22,11 @@ class Standing(StrEnum):
 
 
 @dataclass(frozen=True, slots=True)
-class Seen:
+class SeenAnnouncement:
     """One announcement as it was claimed, and what it is worth; `reason` says why it is not verified."""
 
     instance: str
-    standing: Standing
+    standing: AnnouncementStatus
     reason: str
     site: bytes | None = None
     tag: bytes | None = None
@@ -34,11 +34,11 @@ class Seen:
     addresses: tuple[str, ...] = ()
 
 
-class Refused:
+class RejectedAnnouncements:
     """Announcements that do not count, kept to be shown until they go: the first ones, against a flood of others."""
 
     def __init__(self) -> None:
-        self._kept: dict[str, Seen] = {}
+        self._kept: dict[str, SeenAnnouncement] = {}
 
     def keeps(self, instance: str) -> bool:
         """Whether it is kept."""
@@ -48,7 +48,7 @@ class Refused:
         """Whether it is kept, or would be."""
         return instance in self._kept or len(self._kept) < REFUSED_ANNOUNCEMENTS
 
-    def put(self, seen: Seen) -> None:
+    def put(self, seen: SeenAnnouncement) -> None:
         """It does not count."""
         if self.has_room(seen.instance):
             self._kept[seen.instance] = seen
@@ -57,6 +57,6 @@ class Refused:
         """It went away, or counts now."""
         self._kept.pop(instance, None)
 
-    def all(self) -> list[Seen]:
+    def all(self) -> list[SeenAnnouncement]:
         """Those that are kept."""
         return list(self._kept.values())

@@ -15,13 +15,19 @@ from meshnode.limits import RESOLVES_AT_ONCE
 from meshnode.net.host.adapters import selection
 from meshnode.net.host.addresses import Address, announced_addresses, dialable_untrusted, is_own
 from meshnode.net.host.interfaces import ALLOW, OFF_LINE, Selection
-from meshnode.net.host.wifi_guard import Quiet, WifiGuard
+from meshnode.net.host.wifi_guard import BlockedInterfaces, WifiGuard
 from meshnode.net.mdns.announcement import OpenAttestation, parse_txt_untrusted
-from meshnode.net.mdns.announcement_cache import Gone, Ignored, News, Sighting, SightingBook
-from meshnode.net.mdns.announcement_status import Seen, Standing
+from meshnode.net.mdns.announcement_cache import (
+    AnnouncementCache,
+    DiscoveredSite,
+    DiscoveryEvent,
+    IgnoredAnnouncement,
+    SiteLost,
+)
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import Resolved, Responder, Service
-from meshnode.net.mdns.timing import DiscoveryState, Pace
+from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
 
 ONLY_LOOPBACK = "only loopback can multicast: nodes on this machine are found, others are not"
 UNHEARD = (
@@ -30,7 +36,7 @@ UNHEARD = (
 )
 NO_NETWORK = f"no network is up ({OFF_LINE}): nodes on this machine are found, others are not"
 STARTING = "starting"
-TROUBLE = "discovery"  # the notice of it
+DISCOVERY_NOTICE = "discovery"  # the notice of it
 
 
 class Discovery:
@@ -44,7 +50,7 @@ class Discovery:
         service: Service | None,
         *,
         open_attestation: OpenAttestation,
-        on_sighting: Callable[[Sighting], None],
+        on_sighting: Callable[[DiscoveredSite], None],
         on_gone: Callable[[bytes], None],
         on_notice: Callable[[str, bytes | None, str], None],
         random: Callable[[], float],
@@ -53,7 +59,7 @@ class Discovery:
         scan: Callable[[], Selection] = selection,
         guard: WifiGuard | None = None,
         responder: Callable[[Paths, Callable[[str, bool], None], int], Responder] = Responder,
-        pace: Pace | None = None,
+        pace: DiscoveryTiming | None = None,
         own: tuple[bytes, bytes] | None = None,
     ) -> None:
         self._working, self._trouble = False, STARTING
@@ -61,14 +67,14 @@ class Discovery:
         self._service = service
         self._on_sighting, self._on_gone, self._on_notice = on_sighting, on_gone, on_notice
         self._random, self._scan, self._make_responder = random, scan, responder
-        self._pace = Pace() if pace is None else pace
+        self._pace = DiscoveryTiming() if pace is None else pace
         self._on_network = on_network
         self._on_over = on_over  # the condition of a notice came to its end
         self._guard = guard
-        self._quiet = Quiet()  # in force: nothing is open any more where it says so
+        self._quiet = BlockedInterfaces()  # in force: nothing is open any more where it says so
         self._goodbye = True  # whether the life that ends is to say one
         own_site, own_tag = own or ((None, None) if service is None else (service.site, service.tag))
-        self._book = SightingBook(own_site, open_attestation, own_tag)
+        self._book = AnnouncementCache(own_site, open_attestation, own_tag)
         self.selection = Selection(())
         self._looked = False
         self._responder: Responder | None = None
@@ -107,7 +113,7 @@ class Discovery:
         self._browse_wanted = True
         self._kick.set()
 
-    def look_again(self) -> None:
+    def rescan(self) -> None:
         """Which interfaces to use may be another question now."""
         self._kick.set()
 
@@ -142,17 +148,19 @@ class Discovery:
         lost = not state.working or not beyond or self._trouble in (NO_NETWORK, UNHEARD)
         return state.reason or ONLY_LOOPBACK if lost else ""
 
-    def sightings(self) -> list[Sighting]:
+    def sightings(self) -> list[DiscoveredSite]:
         return self._book.sightings()
 
-    def seen(self) -> list[Seen]:
+    def seen(self) -> list[SeenAnnouncement]:
         """Every announcement in sight and what it is worth, this node's own included once it was heard."""
         own = None if self._responder is None else self._responder.own_instance
         if own is None or self._service is None or not self._heard:
             return self._book.seen()
         addresses = announced_addresses(self.selection.used)
         service = self._service
-        mine = Seen(own, Standing.OWN, "this very node", service.site, service.tag, service.port, addresses)
+        mine = SeenAnnouncement(
+            own, AnnouncementStatus.OWN, "this very node", service.site, service.tag, service.port, addresses
+        )
         return [mine, *self._book.seen()]
 
     # --- keeping it alive
@@ -179,7 +187,7 @@ class Discovery:
 
     async def _session(self) -> None:
         """One life of the responder; returns when the interfaces it uses have changed."""
-        self._quiet, self._goodbye = await self._look_around(), True
+        self._quiet, self._goodbye = await self._scan_network(), True
         paths = multicast_paths(self.selection)
         responder = self._make_responder(paths, self._instance_changed, self._pace.ttl_s)
         self._responder, self._paths, self._heard = responder, paths, False
@@ -203,7 +211,7 @@ class Discovery:
         while True:
             await self._wait(self._pace.rescan_s)
             used = self.selection.used
-            quiet = await self._look_around()
+            quiet = await self._scan_network()
             self._goodbye = not quiet.moved
             other = self.selection.used != used
             # What was refused a moment ago may be ready now: an IPv6 address is tentative at first.
@@ -230,10 +238,10 @@ class Discovery:
                 self._set_state(True, self._limits(paths))
                 self._browse_wanted |= not self._heard
 
-    async def _look_around(self) -> Quiet:
+    async def _scan_network(self) -> BlockedInterfaces:
         """Which interfaces there are now, and whether that is another network than a moment ago."""
         before, found = self.selection, self._scan()
-        quiet = Quiet() if self._guard is None else await self._ask(self._guard, found)
+        quiet = BlockedInterfaces() if self._guard is None else await self._ask(self._guard, found)
         self.selection = found.without(quiet.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
         if self._looked and not same and self._on_network is not None:
@@ -241,7 +249,7 @@ class Discovery:
         self._looked = True
         return quiet
 
-    async def _ask(self, guard: WifiGuard, found: Selection) -> Quiet:
+    async def _ask(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
         self._asking = guard.tool
         try:
             return await guard.look(found.used)
@@ -261,9 +269,9 @@ class Discovery:
             reason = ""
         previous, self._working, self._trouble = self._trouble, working, reason
         if reason and reason != previous:
-            self._on_notice(TROUBLE, None, reason)
+            self._on_notice(DISCOVERY_NOTICE, None, reason)
         elif previous and not reason and self._on_over is not None:
-            self._on_over(TROUBLE)
+            self._on_over(DISCOVERY_NOTICE)
 
     # --- what the network says
 
@@ -280,7 +288,7 @@ class Discovery:
 
     def _look_at(self, responder: Responder, instance: str) -> None:
         """Take an instance in, ask for what is missing of it, or have its records forgotten."""
-        glance = responder.glance(instance)
+        glance = responder.cached_summary(instance)
         if glance is not None and not self._counts_untrusted(glance):
             self._take_untrusted(responder, glance)
             return
@@ -331,18 +339,18 @@ class Discovery:
         if not self._book.keeps(resolved.instance):
             responder.forget(resolved.instance)
 
-    def _tell(self, news: list[News]) -> None:
+    def _tell(self, news: list[DiscoveryEvent]) -> None:
         """Callbacks run from the event loop, so that nothing they raise reaches the library's packet handling."""
         loop = asyncio.get_running_loop()
         for one in news:
-            if isinstance(one, Sighting):
+            if isinstance(one, DiscoveredSite):
                 loop.call_soon(self._on_sighting, one)
-            elif isinstance(one, Gone):
+            elif isinstance(one, SiteLost):
                 loop.call_soon(self._on_gone, one.site)
             else:
                 self._count_ignored(one, loop.time())
 
-    def _count_ignored(self, one: Ignored, now: float) -> None:
+    def _count_ignored(self, one: IgnoredAnnouncement, now: float) -> None:
         """Anybody on the network can announce rubbish, so this is one notice a minute, with a count."""
         self._ignored += 1
         if now >= self._ignored_after:

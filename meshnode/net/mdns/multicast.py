@@ -54,7 +54,7 @@ def multicast_paths(selection: Selection) -> Paths:
     return paths
 
 
-def refusals(interface: Interface) -> tuple[str, ...]:
+def multicast_problems(interface: Interface) -> tuple[str, ...]:
     """Why one interface cannot multicast, in sentences; none where it can by at least one of its addresses."""
     paths = _paths((interface,))
     return () if paths.hosts else paths.refused
@@ -132,7 +132,7 @@ def _try_port(dual_stack: bool) -> None:
             ) from error
 
 
-def hear_joined_only(listening: socket.socket) -> None:
+def receive_joined_groups_only(listening: socket.socket) -> None:
     """Take multicast on the interfaces alone whose groups this very socket joined.
 
     Linux hands a socket what comes in by every interface on which any program of the machine joined the group: with

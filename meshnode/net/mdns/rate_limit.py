@@ -64,7 +64,7 @@ def _refilled(account: _Account, share: float, now: float) -> _Account:
     return account
 
 
-class Paced(asyncio.DatagramProtocol):
+class RateLimitedProtocol(asyncio.DatagramProtocol):
     """Stands between a socket and the library that reads from it."""
 
     def __init__(self, reader: Any, budget: Budget, clock: Callable[[], float]) -> None:

@@ -15,8 +15,8 @@ from zeroconf.asyncio import AsyncServiceBrowser, AsyncServiceInfo, AsyncZerocon
 
 from meshnode.errors import UsageError
 from meshnode.limits import HOSTS_PER_ANNOUNCEMENT
-from meshnode.net.mdns.multicast import Paths, hear_joined_only
-from meshnode.net.mdns.rate_limit import Budget, Paced
+from meshnode.net.mdns.multicast import Paths, receive_joined_groups_only
+from meshnode.net.mdns.rate_limit import Budget, RateLimitedProtocol
 
 SERVICE_TYPE = "_meshnode._udp.local."
 _PTR, _TXT, _SRV, _INTERNET = 12, 16, 33, 1  # record types and the class of DNS (RFC 1035, RFC 2782)
@@ -86,8 +86,10 @@ class Responder:
             await self._zeroconf.zeroconf.async_wait_for_start()
             budget = Budget()
             for reader in self._zeroconf.zeroconf.engine.readers:
-                hear_joined_only(reader.transport.get_extra_info("socket"))
-                reader.transport.set_protocol(Paced(reader.transport.get_protocol(), budget, time.perf_counter))
+                receive_joined_groups_only(reader.transport.get_extra_info("socket"))
+                reader.transport.set_protocol(
+                    RateLimitedProtocol(reader.transport.get_protocol(), budget, time.perf_counter)
+                )
         else:
             await self._browser.async_cancel()
         if self.own_instance is not None:
@@ -166,7 +168,7 @@ class Responder:
             addresses = [one for one in cache.entries_with_name(service.server) if isinstance(one, DNSAddress)]
             cache.async_remove_records(addresses[HOSTS_PER_ANNOUNCEMENT:])
 
-    def glance(self, instance: str) -> Resolved | None:
+    def cached_summary(self, instance: str) -> Resolved | None:
         """The port and the properties alone, where both are known: a fraction of what reading addresses costs."""
         cache = self._zeroconf.zeroconf.cache
         service = cache.get_by_details(instance, _SRV, _INTERNET)

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 
 
 @dataclass(frozen=True, slots=True)
-class Pace:
+class DiscoveryTiming:
     """How often discovery does what, in seconds."""
 
     rescan_s: float = 5.0  # between two looks at the interfaces

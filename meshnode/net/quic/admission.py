@@ -33,7 +33,7 @@ class Entry:
     retry_source: bytes | None
 
 
-class Door:
+class HandshakeAdmission:
     """Judges first datagrams; `send` carries the stateless answers."""
 
     def __init__(self, send: Callable[[bytes, Address], object], now: Callable[[], float], retry_from: int) -> None:
@@ -42,7 +42,7 @@ class Door:
         self._retry_from = retry_from
         self._retry = QuicRetryTokenHandler()
 
-    def knock_untrusted(self, header: QuicHeader, size: int, address: Address, handshaking: int) -> Entry | None:
+    def admit_untrusted(self, header: QuicHeader, size: int, address: Address, handshaking: int) -> Entry | None:
         """An Entry when a connection may be made for this long-header packet of no known connection."""
         if size < SMALLEST_MAX_DATAGRAM_SIZE or header.packet_type == QuicPacketType.VERSION_NEGOTIATION:
             return None

@@ -18,13 +18,13 @@ from cryptography import x509
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.site import short_text
 from meshnode.net.quic.certificates import AuthenticatedPeer, EndpointIdentity, authenticate_untrusted
-from meshnode.net.quic.config import CEREMONIES, Admission, Admit, EndpointConfig
+from meshnode.net.quic.config import PAIRING_ALPNS, Admission, Admit, EndpointConfig
 from meshnode.net.quic.connection import Connection
 from meshnode.net.quic.counters import EndpointCounts, outcome_of
 from meshnode.net.quic.link import Link
 from meshnode.net.quic.link_registry import LinkRegistry
-from meshnode.net.quic.notice_throttle import NoticeBoard
-from meshnode.net.quic.protocols import Ending, in_words
+from meshnode.net.quic.notice_throttle import NoticeThrottle
+from meshnode.net.quic.protocols import CloseInfo, describe_close
 from meshnode.net.udp.datagram_socket import address_text, host_of
 from meshnode.net.udp.source_address import Address
 from meshnode.util.log_events import LogEvent, log_event
@@ -48,14 +48,14 @@ class _Proven:
     admission: Admission
 
 
-class Reception:
+class Authenticator:
     """Turns handshaken connections into links, or ends them with the code that says why not."""
 
     def __init__(
         self,
         identity: EndpointIdentity,
         config: EndpointConfig,
-        notices: NoticeBoard,
+        notices: NoticeThrottle,
         *,
         admit: Admit,
         on_link: Callable[[Link], None],
@@ -78,7 +78,7 @@ class Reception:
         """Connections of strangers."""
         return len(self._strangers)
 
-    def crowded(self, address: Address) -> bool:
+    def needs_retry(self, address: Address) -> bool:
         """As many strangers as may be answered a Retry from that IP address, and none of them is through.
 
         Others do not count, since anybody can send in the name of that address and so keep its owner out.
@@ -129,7 +129,7 @@ class Reception:
             self._refuse_self(connection, peer)
         else:
             admission = self._judge(peer.site, peer.public_key, alpn, connection.opened_by_us)
-            if admission is Admission.RETIRED and (alpn in CEREMONIES or connection.opened_by_us):
+            if admission is Admission.RETIRED and (alpn in PAIRING_ALPNS or connection.opened_by_us):
                 self._refuse(connection, peer, CloseCode.RETIRED, _RETIRED)
             elif admission is Admission.REFUSED:
                 self._refuse(connection, peer, CloseCode.NOT_AUTHENTICATED, "refused")
@@ -157,7 +157,7 @@ class Reception:
             elif admission is not Admission.MEMBER:
                 link.close(CloseCode.NOT_A_MEMBER, "no member any more")
 
-    def ended(self, connection: Connection, ending: Ending) -> None:
+    def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """Forget the connection; whoever dialed it learns how it ended."""
         stranger = connection in self._strangers
         self._strangers.pop(connection, None)
@@ -167,7 +167,7 @@ class Reception:
         if dial is not None and not dial.opened.done():
             dial.opened.set_exception(
                 TransportError(
-                    f"{address_text(connection.address)}: {in_words(ending)}",
+                    f"{address_text(connection.address)}: {describe_close(ending)}",
                     ending.code,
                     link.site if link else None,
                     ours=ending.local,
@@ -185,7 +185,7 @@ class Reception:
 
     def _judge(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
         """A joiner has no keyring to ask; its invite names the site, and the ceremony proves the rest (profile §10)."""
-        if alpn in CEREMONIES and opened_by_us:
+        if alpn in PAIRING_ALPNS and opened_by_us:
             return Admission.UNKNOWN
         try:
             return self._admit(site, public_key, alpn)
@@ -199,7 +199,7 @@ class Reception:
             proven.peer,
             own_spki=self._identity.spki,
             alpn=proven.alpn,
-            admitted=proven.alpn not in CEREMONIES and proven.admission is Admission.MEMBER,
+            admitted=proven.alpn not in PAIRING_ALPNS and proven.admission is Admission.MEMBER,
             on_admitted=self._admitted,
             on_boot=self.links.boot_known,
         )
@@ -211,7 +211,7 @@ class Reception:
             dial.on_proven()
         if link.admitted:
             self._admitted(link)
-        elif link.alpn in CEREMONIES:
+        elif link.alpn in PAIRING_ALPNS:
             connection.close_after(self._config.pairing_s, CloseCode.NOT_AUTHENTICATED, "the ceremony took too long")
             self._hand_over(link)
         elif proven.admission is Admission.RETIRED:  # the node tells it why before it closes
@@ -223,7 +223,7 @@ class Reception:
             self._hand_over(link)
 
     def _admitted(self, link: Link) -> None:
-        link.connection.stay()
+        link.connection.cancel_deadline()
         self._strangers.pop(link.connection, None)
         self.links.enter(link)
 

@@ -11,7 +11,7 @@ from meshnode import limits
 ALPN_SYNC = "ssp/1"
 ALPN_PAIRING = "ssp-pair/1"
 ALPN_NEARBY = "ssp-near/1"  # only where an endpoint was made for it (profile §10)
-CEREMONIES = frozenset({ALPN_PAIRING, ALPN_NEARBY})
+PAIRING_ALPNS = frozenset({ALPN_PAIRING, ALPN_NEARBY})
 
 
 class Admission(Enum):

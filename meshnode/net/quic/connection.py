@@ -16,9 +16,9 @@ from meshnode.limits import LABEL_BYTES, LINK_MOVE_S
 from meshnode.net.quic.aioquic_private import MutualConnection
 from meshnode.net.quic.config import EndpointConfig
 from meshnode.net.quic.driver import Driver
-from meshnode.net.quic.error_messages import APPLICATION_ERROR, quic_words
-from meshnode.net.quic.keepalive import Pulse
-from meshnode.net.quic.protocols import Ending, Owner, Sink, close_code_of
+from meshnode.net.quic.error_messages import APPLICATION_ERROR, describe_quic_error
+from meshnode.net.quic.keepalive import Keepalive
+from meshnode.net.quic.protocols import CloseInfo, Owner, Sink, close_code_of
 from meshnode.net.udp.source_address import Address
 
 _CONTROL = 0  # the first bidirectional stream of the QUIC client
@@ -36,7 +36,7 @@ class Connection:
         self.opened_by_us = opened_by_us
         self._address = address
         self.sink: Sink | None = None
-        self.ending: Ending | None = None
+        self.ending: CloseInfo | None = None
         self.connection_ids: set[bytes] = set()
         self.usable = False  # authenticated, and the peer knows it too
         self.address_proven = False  # by a Retry, before the handshake
@@ -47,7 +47,7 @@ class Connection:
         self._config = config
         self._loop = asyncio.get_running_loop()
         self.begun = self._loop.time()
-        self.pulse = Pulse(quic, self._wake, config.keep_alive_s)
+        self.pulse = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
         self._deadline: asyncio.TimerHandle | None = None
         self._moves_from = 0.0  # when its address may be said to be another one
@@ -102,7 +102,7 @@ class Connection:
         """Close the connection unless it may `stay`."""
         self._set_deadline(seconds, lambda: self.close(code, reason))
 
-    def stay(self) -> None:
+    def cancel_deadline(self) -> None:
         """No deadline any more."""
         if self._deadline is not None:
             self._deadline.cancel()
@@ -110,14 +110,14 @@ class Connection:
 
     def abandon(self, reason: str) -> None:
         """Forget the connection without another datagram: who is behind it is unproven, or gone."""
-        self._end(Ending(None, reason, local=True))
+        self._end(CloseInfo(None, reason, local=True))
         self._gone()
 
     def use(self, sink: Sink) -> None:
         """The peer is authenticated and knows it: streams lead to `sink` from now on."""
         self.sink = sink
         self.usable = True
-        self.stay()
+        self.cancel_deadline()
         self.pulse.start()
 
     def close_now(self, code: CloseCode, reason: str) -> None:
@@ -206,7 +206,7 @@ class Connection:
                 if event.session_resumed or event.early_data_accepted:
                     self.close(CloseCode.NOT_AUTHENTICATED, "a resumed session shows no certificate")
                 else:
-                    self._owner.handshaken_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
+                    self._owner.on_handshake_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
             case events.PingAcknowledged():
                 self.pulse.answered(event.uid)
             case events.ConnectionIdIssued():
@@ -247,7 +247,7 @@ class Connection:
             self._asked_for_ack = False
         elif not self._asked_for_ack:  # bare acknowledgements are not acknowledged, unless a PING goes with them
             self._asked_for_ack = True
-            self.pulse.nudge()
+            self.pulse.send_keepalive()
 
     def _write(self, stream_id: int, data: bytes) -> None:
         if self.ending is not None or self.quic.ending is not None:
@@ -275,15 +275,15 @@ class Connection:
             code = close_code_of(event.error_code)
         if code is None and not reason:
             unknown = f"it closed with code {event.error_code}, which this release does not know"
-            reason = quic_words(event.error_code) if of_quic else unknown
-        self._end(Ending(code, reason, local, of_quic and not local and event.error_code == APPLICATION_ERROR))
+            reason = describe_quic_error(event.error_code) if of_quic else unknown
+        self._end(CloseInfo(code, reason, local, of_quic and not local and event.error_code == APPLICATION_ERROR))
 
-    def _end(self, ending: Ending) -> None:
+    def _end(self, ending: CloseInfo) -> None:
         """Report the end once."""
         if self.ending is not None:
             return
         self.ending = ending
-        self.stay()
+        self.cancel_deadline()
         self.pulse.stop()
         self._chunks.clear()
         self._control_backlog.clear()
@@ -296,5 +296,5 @@ class Connection:
         self._owner.gone(self)
 
     def _set_deadline(self, seconds: float, action: Callable[[], None]) -> None:
-        self.stay()
+        self.cancel_deadline()
         self._deadline = self._loop.call_later(seconds, action)

@@ -17,18 +17,18 @@ from aioquic.quic.packet import pull_quic_header
 from cryptography import x509
 
 from meshnode.errors import CloseCode, TransportError
-from meshnode.net.host.resolver import Names
-from meshnode.net.quic.admission import CONNECTION_ID_BYTES, Door
+from meshnode.net.host.resolver import HostResolver
+from meshnode.net.quic.admission import CONNECTION_ID_BYTES, HandshakeAdmission
 from meshnode.net.quic.aioquic_private import MutualConnection, configuration
-from meshnode.net.quic.authentication import Reception
+from meshnode.net.quic.authentication import Authenticator
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.config import ALPN_NEARBY, ALPN_PAIRING, ALPN_SYNC, Admission, Admit, EndpointConfig, OnNotice
 from meshnode.net.quic.connection import Connection
 from meshnode.net.quic.counters import EndpointCounts
 from meshnode.net.quic.happy_eyeballs import first_link
 from meshnode.net.quic.link import Link
-from meshnode.net.quic.notice_throttle import NoticeBoard
-from meshnode.net.quic.protocols import Ending
+from meshnode.net.quic.notice_throttle import NoticeThrottle
+from meshnode.net.quic.protocols import CloseInfo
 from meshnode.net.udp.datagram_socket import DatagramSocket, address_text, open_socket, resolve
 from meshnode.net.udp.segmentation import Datagram
 from meshnode.net.udp.source_address import Address
@@ -74,10 +74,12 @@ class Endpoint:
         self._in_turn = False
         self._socket: DatagramSocket
         self._closed = False
-        self._notices = NoticeBoard(on_notice, self._loop.time, config.notice_interval_s)
-        self._names = Names()
-        self._door = Door(self.send, self._loop.time, config.retry_from)
-        self.reception = Reception(identity, config, self._notices, admit=admit, on_link=on_link, counts=self.counts)
+        self._notices = NoticeThrottle(on_notice, self._loop.time, config.notice_interval_s)
+        self._names = HostResolver()
+        self._door = HandshakeAdmission(self.send, self._loop.time, config.retry_from)
+        self.reception = Authenticator(
+            identity, config, self._notices, admit=admit, on_link=on_link, counts=self.counts
+        )
         self._server_configuration = self._configuration(list(self._config.alpns), is_client=False)
 
     @classmethod
@@ -201,7 +203,7 @@ class Endpoint:
         connection.connection_ids.discard(connection_id)
         self._by_id.pop(connection_id, None)
 
-    def handshaken_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
+    def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
         """Authenticate the peer, then accept or refuse it."""
         self.reception.receive_untrusted(connection, certificates, alpn)
 
@@ -209,7 +211,7 @@ class Endpoint:
         """The peer of an outgoing connection let us in."""
         self.reception.confirmed(connection)
 
-    def ended(self, connection: Connection, ending: Ending) -> None:
+    def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """The connection is of no more use, though its ids still are."""
         self.reception.ended(connection, ending)
 
@@ -272,9 +274,9 @@ class Endpoint:
         known = self._by_id.get(header.destination_cid)
         if known is not None or self._closed:
             return known
-        if self.reception.crowded(address):
+        if self.reception.needs_retry(address):
             return None  # it comes again if it means it
-        entry = self._door.knock_untrusted(header, len(data), address, self.reception.handshaking)
+        entry = self._door.admit_untrusted(header, len(data), address, self.reception.handshaking)
         if entry is None:
             return None
         quic = MutualConnection(

@@ -31,7 +31,7 @@ _ALERTS: Final[Mapping[int, str]] = {
 }
 
 
-def quic_words(error: int) -> str:
+def describe_quic_error(error: int) -> str:
     """The error by its number, for people; what has no words is named with its number."""
     known = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
     kind = f"TLS alert {error - _TLS}" if _TLS <= error < 2 * _TLS else f"QUIC error {error:#x}"

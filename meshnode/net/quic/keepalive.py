@@ -11,7 +11,7 @@ from meshnode.net.quic.aioquic_private import MutualConnection
 _NOBODY_WAITS = 0
 
 
-class Pulse:
+class Keepalive:
     """Sends PINGs; `wake` asks for them to be transmitted."""
 
     def __init__(self, quic: MutualConnection, wake: Callable[[], None], interval_s: float) -> None:
@@ -49,7 +49,7 @@ class Pulse:
         if answer is not None and not answer.done():
             answer.set_result(True)
 
-    def nudge(self) -> None:
+    def send_keepalive(self) -> None:
         """A PING whose answer is only a sign of life."""
         self._quic.send_ping(_NOBODY_WAITS)
         self._wake()
@@ -80,6 +80,6 @@ class Pulse:
     def _beat(self) -> None:
         wait = self._interval_s - (self._loop.time() - self._heard_at)
         if wait <= 0:
-            self.nudge()
+            self.send_keepalive()
             wait = self._interval_s
         self._timer = self._loop.call_later(wait, self._beat)

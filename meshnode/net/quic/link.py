@@ -15,8 +15,8 @@ from typing import TYPE_CHECKING
 from meshnode.errors import CloseCode, ProtocolError, TransportError
 from meshnode.limits import HELLO_BYTES, INTRODUCE_BYTES
 from meshnode.net.quic.certificates import AuthenticatedPeer
-from meshnode.net.quic.config import CEREMONIES
-from meshnode.net.quic.protocols import Ending
+from meshnode.net.quic.config import PAIRING_ALPNS
+from meshnode.net.quic.protocols import CloseInfo
 from meshnode.net.udp.datagram_socket import address_text
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frame_decoder import boot_in_untrusted
@@ -58,7 +58,7 @@ class Link:
         self.on_closed: Callable[[CloseCode | None, str, bool], None] = lambda code, reason, local: None
         self.on_live: Callable[[], None] = lambda: None
         self.on_moved: Callable[[], None] = lambda: None
-        self.ending: Ending | None = None
+        self.ending: CloseInfo | None = None
         self.begun = asyncio.get_running_loop().time()  # both ends have authenticated each other
         self.live = False
         self.bytes_sent = 0  # on both streams, as they were queued
@@ -115,7 +115,7 @@ class Link:
         self._on_boot(self)
 
     @property
-    def said_boot(self) -> bytes | None:
+    def reported_boot(self) -> bytes | None:
         """The same, also from a hello that waits for the node to take the link."""
         return self._boot or (boot_in_untrusted(bytes(self._held[0])) if self._held is not None else None)
 
@@ -228,7 +228,7 @@ class Link:
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the move of {self!r}")
 
-    def ended(self, ending: Ending) -> None:
+    def ended(self, ending: CloseInfo) -> None:
         """Tell the node once; a link that was never handed over ends without its knowledge."""
         if self.ending is not None:
             return
@@ -244,7 +244,7 @@ class Link:
         self._held = None
 
     def _within_bounds(self, control: bytes, events: bytes) -> bool:
-        if self.alpn in CEREMONIES:
+        if self.alpn in PAIRING_ALPNS:
             if events:
                 self.close(CloseCode.PROTOCOL_ERROR, "pairing has one stream")
             return not events

@@ -19,9 +19,9 @@ from meshnode.net.quic.config import EndpointConfig
 from meshnode.net.quic.connection import Connection
 from meshnode.net.quic.duplicate_links import Keep, decide
 from meshnode.net.quic.link import Link
-from meshnode.net.quic.notice_throttle import NoticeBoard
-from meshnode.net.quic.protocols import TOO_MANY_PEERS, Ending
-from meshnode.net.quic.topology import surplus, too_many
+from meshnode.net.quic.notice_throttle import NoticeThrottle
+from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo
+from meshnode.net.quic.topology import excess_links, link_to_evict
 
 _REPLACED = "replaced by another link to the same site"
 _LEAST_S = 0.25  # seconds an older link always gets: its answers may wait here, where this process stood still
@@ -31,7 +31,7 @@ class LinkRegistry:
     """Live links by site, links that wait for a decision, and replaced ones that are still listened to."""
 
     def __init__(
-        self, own_site: bytes, config: EndpointConfig, notices: NoticeBoard, hand_over: Callable[[Link], None]
+        self, own_site: bytes, config: EndpointConfig, notices: NoticeThrottle, hand_over: Callable[[Link], None]
     ) -> None:
         self._own_site = own_site
         self._config = config
@@ -56,7 +56,7 @@ class LinkRegistry:
     def allow(self, most: int) -> None:
         """So many live links from now on."""
         self._most = most
-        for site in too_many(self._own_site, self._live, most):
+        for site in excess_links(self._own_site, self._live, most):
             self._give_way(site, "this node has fewer links now")
 
     def stop(self) -> None:
@@ -115,7 +115,7 @@ class LinkRegistry:
     def _has_place(self, link: Link) -> bool:
         """Whether a link may be live beside the others, one of which may have to go for it."""
         most = self._most
-        goes = surplus(self._own_site, self._live, link.site, most)
+        goes = link_to_evict(self._own_site, self._live, link.site, most)
         if goes is None:
             return True
         if not self._config.yields or goes == link.site:
@@ -154,7 +154,7 @@ class LinkRegistry:
 
     async def _are_twins(self, one: Link, other: Link) -> bool:
         """Two boot ids of one site on links that both answer after a while: both processes are told (profile §8)."""
-        boots = {one.said_boot, other.said_boot}
+        boots = {one.reported_boot, other.reported_boot}
         if None in boots or len(boots) == 1:
             return False
         alive = await asyncio.gather(*(link.ping(self._config.duplicate_ping_s) for link in (one, other)))
@@ -184,7 +184,7 @@ class LinkRegistry:
         self._live.pop(older.site, None)
         older.live = False
         connection.sink = None
-        older.ended(Ending(CloseCode.DUPLICATE, _REPLACED, local=True))
+        older.ended(CloseInfo(CloseCode.DUPLICATE, _REPLACED, local=True))
         if older.boot is None:
             connection.close(CloseCode.DUPLICATE, _REPLACED)
         else:

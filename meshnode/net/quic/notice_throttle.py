@@ -21,7 +21,7 @@ class _Seen:
     suppressed: int = 0
 
 
-class NoticeBoard:
+class NoticeThrottle:
     """Passes the first notice of a kind and subject on, counts the rest, and says so with the next."""
 
     def __init__(self, on_notice: OnNotice, now: Callable[[], float], interval_s: float) -> None:

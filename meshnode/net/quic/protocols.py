@@ -15,7 +15,7 @@ if TYPE_CHECKING:
 
 
 @dataclass(frozen=True, slots=True)
-class Ending:
+class CloseInfo:
     """How a connection ended; `code` is None where no application close code was given (silence, QUIC itself)."""
 
     code: CloseCode | None
@@ -25,14 +25,14 @@ class Ending:
 
 
 TOO_MANY_PEERS = "too many peers"
-FULL_THERE = "it has as many links as it takes (its max_links)"
+PEER_FULL = "it has as many links as it takes (its max_links)"
 FULL_HERE = "this node has as many links as it may (max_links)"
 
 
-def in_words(ending: Ending) -> str:
+def describe_close(ending: CloseInfo) -> str:
     """Why a connection ended, for people."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
-        return FULL_HERE if ending.local else FULL_THERE
+        return FULL_HERE if ending.local else PEER_FULL
     who = "given up" if ending.local else "refused"
     code = "without a reason" if ending.code is None else ending.code.name.lower().replace("_", " ")
     return f"{who}: {ending.reason or code}"
@@ -58,7 +58,7 @@ class Sink(Protocol):
     def moved(self) -> None:
         """The peer is at another address."""
 
-    def ended(self, ending: Ending) -> None:
+    def ended(self, ending: CloseInfo) -> None:
         """Nothing comes after this."""
 
 
@@ -77,13 +77,13 @@ class Owner(Protocol):
     def forget(self, connection: Connection, connection_id: bytes) -> None:
         """The peer does not use this id any more."""
 
-    def handshaken_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
+    def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
         """TLS is through: authenticate, then accept or refuse."""
 
     def confirmed(self, connection: Connection) -> None:
         """The peer let us in."""
 
-    def ended(self, connection: Connection, ending: Ending) -> None:
+    def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """The connection is of no more use, though its ids still are."""
 
     def gone(self, connection: Connection) -> None:

@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable
 
 
-def beside(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
+def ring_neighbours(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
     """The nearest of these sites on either side of `own`: two, one where there is one, none where there is none."""
     others = sorted(site for site in set(sites) if site != own)
     if not others:
@@ -20,11 +20,11 @@ def beside(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
     return frozenset((before, after))
 
 
-def surplus(own: bytes, linked: Collection[bytes], new: bytes, most: int) -> bytes | None:
+def link_to_evict(own: bytes, linked: Collection[bytes], new: bytes, most: int) -> bytes | None:
     """Whose link has to go for one to `new` to come up: nobody's, that of the farthest other, or the new one itself."""
     if len(linked) < most:
         return None
-    kept = beside(own, (*linked, new))
+    kept = ring_neighbours(own, (*linked, new))
     others = [site for site in linked if site not in kept]
     if new not in kept or not others:
         return new
@@ -32,9 +32,9 @@ def surplus(own: bytes, linked: Collection[bytes], new: bytes, most: int) -> byt
     return max(others, key=lambda site: (distance(ring, own, site), site))
 
 
-def too_many(own: bytes, linked: Collection[bytes], most: int) -> list[bytes]:
+def excess_links(own: bytes, linked: Collection[bytes], most: int) -> list[bytes]:
     """Whose links have to go where only so many may stay: the farthest ones, the nearest on either side last."""
-    near, ring = beside(own, linked), sorted({own, *linked})
+    near, ring = ring_neighbours(own, linked), sorted({own, *linked})
     return sorted(linked, key=lambda site: (site not in near, distance(ring, own, site), site))[most:]
 
 

@@ -19,9 +19,9 @@ from collections.abc import Callable, Sequence
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
-from meshnode.net.host.resolver import Names, named_host
-from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, taken_apart_untrusted
-from meshnode.net.udp.source_address import Address, Sources
+from meshnode.net.host.resolver import HostResolver, named_host
+from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
+from meshnode.net.udp.source_address import Address, SourceAddresses
 
 # On Linux "probe" rather than "do": the kernel's own idea of the path, which anybody can spoof to it, is not asked.
 _PROBE = 3
@@ -77,10 +77,10 @@ def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
 
 
 async def resolve(
-    sock: socket.socket, host: str, port: int, names: Names | None = None, seconds: float = HANDSHAKE_S
+    sock: socket.socket, host: str, port: int, names: HostResolver | None = None, seconds: float = HANDSHAKE_S
 ) -> list[Address]:
     """The addresses of `host` in the form in which this socket reports its datagrams."""
-    found = await (names or Names()).resolve(host, port, seconds)
+    found = await (names or HostResolver()).resolve(host, port, seconds)
     dual = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     addresses: list[Address] = []
     for family, _, _, _, sockaddr in found:
@@ -123,7 +123,7 @@ class DatagramSocket:
         self._on_datagrams = on_datagrams
         self._loop = asyncio.get_running_loop()
         self._fallback: asyncio.DatagramTransport | None = None
-        self._sources: Sources | None = None
+        self._sources: SourceAddresses | None = None
         self._segmentation = Segmentation(sock)
         self._unfragmented = forbid_fragments(sock)
         self._closed = False
@@ -134,7 +134,7 @@ class DatagramSocket:
             if readiness:
                 with contextlib.suppress(OSError, AttributeError):
                     if ipaddress.ip_address(self._sock.getsockname()[0]).is_unspecified:
-                        self._sources = Sources(self._sock)
+                        self._sources = SourceAddresses(self._sock)
                 self._loop.add_reader(self._sock, self._drain)
                 self._segmentation.listen(self._sock)
                 return
@@ -241,7 +241,7 @@ class DatagramSocket:
         data, ancillary, flags, address = self._sock.recvmsg(_DATAGRAM_BYTES, _ANCILLARY_BYTES)
         if self._sources is not None:
             self._sources.note(address, ancillary)
-        batch.extend((each, address) for each in taken_apart_untrusted(data, ancillary, flags))
+        batch.extend((each, address) for each in split_datagrams_untrusted(data, ancillary, flags))
 
 
 class _Single(asyncio.DatagramProtocol):

@@ -95,7 +95,7 @@ def segment_size(burst: Sequence[Datagram]) -> Ancillary:
     return (_SOL_UDP, _UDP_SEGMENT, struct.pack("=H", len(burst[0][0])))
 
 
-def taken_apart_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags: int) -> Iterator[bytes]:
+def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags: int) -> Iterator[bytes]:
     """The datagrams of one read. None where its ancillary data came cut off: where they end is not known then."""
     if flags & _LOST_TAIL:
         return

@@ -19,7 +19,7 @@ Address = tuple[str, int] | tuple[str, int, int, int]
 _IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8)  # Linux's number; the socket module names it from Python 3.12 on
 
 
-class Sources:
+class SourceAddresses:
     """Sends on a socket bound to every address, remembering which of ours each peer uses."""
 
     def __init__(self, sock: socket.socket) -> None:

@@ -8,7 +8,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.store.delivery.outbound_stream import Reads, Stream
+from meshnode.store.delivery.outbound_stream import Queryable, Stream
 from meshnode.store.sqlite.database import Tx
 
 START: Final = b""
@@ -16,7 +16,7 @@ _COLUMNS: Final = "no, schema, name, author, covering, own, passed, passed_other
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class BackfillSelector:
     """What is to be offered again: events of a table (`*` is every one), of one author or (empty) of all."""
 
     schema: str
@@ -31,14 +31,14 @@ class Backfill:
     """One of them and how far it has come."""
 
     no: int
-    wanted: Wanted
+    wanted: BackfillSelector
     passed: int  # log position that the stream had passed of what this node wrote
     passed_others: int  # likewise of what others wrote
     last: int
     place: bytes
 
 
-def add(tx: Tx, stream: Stream, wanted: Wanted, *, passed: int, passed_others: int, last: int) -> None:
+def add(tx: Tx, stream: Stream, wanted: BackfillSelector, *, passed: int, passed_others: int, last: int) -> None:
     """Begin, or begin again where the same was under way: what the peer was sent before may have been in vain."""
     tx.execute(
         "INSERT INTO meshnode_backfills (site_no, path, schema, name, author, covering, own, passed,"
@@ -61,7 +61,7 @@ def add(tx: Tx, stream: Stream, wanted: Wanted, *, passed: int, passed_others: i
     )
 
 
-def pending(tx: Reads, stream: Stream, limit: int = -1) -> list[Backfill]:
+def pending(tx: Queryable, stream: Stream, limit: int = -1) -> list[Backfill]:
     """What is under way for a stream, the oldest first; CorruptStateError where that cannot be read."""
     rows = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_backfills WHERE site_no = ? AND path = ? ORDER BY no LIMIT ?",  # noqa: S608
@@ -70,7 +70,7 @@ def pending(tx: Reads, stream: Stream, limit: int = -1) -> list[Backfill]:
     return [_read(stream, row) for row in rows]
 
 
-def any_pending(tx: Reads, stream: Stream) -> bool:
+def any_pending(tx: Queryable, stream: Stream) -> bool:
     """Whether anything is under way for a stream."""
     sql = "SELECT 1 FROM meshnode_backfills WHERE site_no = ? AND path = ? LIMIT 1"
     return tx.execute(sql, stream.key).fetchone() is not None
@@ -108,5 +108,5 @@ def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
         and isinstance(place, bytes)
     ):
         stream.unreadable("what is to be offered again")
-    wanted = Wanted(schema, name, author, bool(covering), bool(own))
+    wanted = BackfillSelector(schema, name, author, bool(covering), bool(own))
     return Backfill(no, wanted, passed, passed_others, last, place)

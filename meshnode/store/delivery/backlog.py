@@ -15,10 +15,10 @@ from meshnode.model.policy import TableClass
 from meshnode.store.delivery import policies
 from meshnode.store.delivery.inbound import read_inbound
 from meshnode.store.delivery.outbound_stream import (
-    EVENTS_AGAIN,
-    RECORDS_AGAIN,
+    EVENTS_RESENT,
+    RECORDS_RESENT,
     Outbound,
-    Reads,
+    Queryable,
     Stream,
     read_outbound,
     read_staged,
@@ -69,7 +69,7 @@ class Backlog:
 
 
 def backlog(
-    reads: Reads, peer: bytes, path: str, allows: Allows, now_ms: int = 0, linked: Collection[bytes] = ()
+    reads: Queryable, peer: bytes, path: str, allows: Allows, now_ms: int = 0, linked: Collection[bytes] = ()
 ) -> Backlog:
     """What is open between this node and `peer`, which is `linked` to these sites, of what our policy lets out now.
 
@@ -89,9 +89,9 @@ def backlog(
         cursor=outbound.cursor if outbound else 0,
         offer_cursor=outbound.offer_cursor if outbound else None,
         settled_no=outbound.settled_no if outbound else 0,
-        events_behind=behind + events_again + again[EVENTS_AGAIN],
+        events_behind=behind + events_again + again[EVENTS_RESENT],
         waiting=waiting,
-        records_behind=records_after(reads, at.record_cursor) + records_again + again[RECORDS_AGAIN],
+        records_behind=records_after(reads, at.record_cursor) + records_again + again[RECORDS_RESENT],
         staged=len(staged),
         attempts=staged[0].attempts if staged else 0,
         reoffers=events_again + records_again,
@@ -105,7 +105,7 @@ def backlog(
     )
 
 
-def groups_ahead(reads: Reads, told: Mapping[GroupName, Hlc], allows: Allows) -> int:
+def groups_ahead(reads: Queryable, told: Mapping[GroupName, Hlc], allows: Allows) -> int:
     """In how many groups a peer's watermarks tell of events later than anything that is here."""
     return sum(
         1
@@ -114,7 +114,7 @@ def groups_ahead(reads: Reads, told: Mapping[GroupName, Hlc], allows: Allows) ->
     )
 
 
-def groups_rejected(reads: Reads, site: bytes) -> int:
+def groups_rejected(reads: Queryable, site: bytes) -> int:
     """In how many groups events of a site were rejected and not settled since: they are not here."""
     row = reads.execute(
         "SELECT count(*) FROM meshnode_watermarks AS w JOIN meshnode_sites AS s ON s.no = w.site_no"
@@ -124,17 +124,17 @@ def groups_rejected(reads: Reads, site: bytes) -> int:
     return int(row[0])
 
 
-def sites_ahead(reads: Reads, newest: Mapping[bytes, Hlc]) -> list[bytes]:
+def sites_ahead(reads: Queryable, newest: Mapping[bytes, Hlc]) -> list[bytes]:
     """The sites of which a peer's hello tells later events than are here (`max_hlc`: a hint)."""
     return [site for site, hlc in newest.items() if hlc > _newest(reads, site)]
 
 
 _KINDS = (EVENT, RECORD)
-_AGAIN = (EVENTS_AGAIN, RECORDS_AGAIN)
+_AGAIN = (EVENTS_RESENT, RECORDS_RESENT)
 _NOBODY: Final = -1  # no number of a site
 
 
-def _acknowledged(reads: Reads, stream: Stream, at: Outbound) -> Outbound:
+def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
     """How far the peer acknowledged, on links or by a bundle of its."""
     bundle = read_outbound(reads, replace(stream, path=BUNDLE_PATH))
     if bundle is None:
@@ -148,7 +148,7 @@ def _acknowledged(reads: Reads, stream: Stream, at: Outbound) -> Outbound:
 
 
 def events_open(
-    reads: Reads, stream: Stream, at: Outbound, allows: Allows, now_ms: int, linked: Collection[bytes] = ()
+    reads: Queryable, stream: Stream, at: Outbound, allows: Allows, now_ms: int, linked: Collection[bytes] = ()
 ) -> tuple[int, int]:
     """How many events the peer should get by now, and of others than this node those that wait to be offered."""
     policy = policies.read(reads)
@@ -173,7 +173,7 @@ def events_open(
     return behind, waiting
 
 
-def _names(reads: Reads, part: event_counts.Part) -> tuple[str, str, str, bytes] | None:
+def _names(reads: Queryable, part: event_counts.Part) -> tuple[str, str, str, bytes] | None:
     """Schema, table, class and author."""
     found = reads.execute(
         "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
@@ -184,7 +184,7 @@ def _names(reads: Reads, part: event_counts.Part) -> tuple[str, str, str, bytes]
     return named
 
 
-def _recent(reads: Reads, part: event_counts.Part, after: int, oldest_ms: int) -> int:
+def _recent(reads: Queryable, part: event_counts.Part, after: int, oldest_ms: int) -> int:
     """Of raw tables with a budget, what is not too old: as many are read as the author wrote within it."""
     found = reads.execute(
         "SELECT count(*) FROM meshnode_log INDEXED BY meshnode_log_clock"
@@ -194,7 +194,9 @@ def _recent(reads: Reads, part: event_counts.Part, after: int, oldest_ms: int) -
     return int(found.fetchone()[0])
 
 
-def oldest_after(reads: Reads, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]) -> int | None:
+def oldest_after(
+    reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
+) -> int | None:
     """The HLC in milliseconds of the first event beyond the cursors that the peer should get, of those looked at."""
     own_no, others_from = own_number(reads), _others_from(at)
     rows = reads.execute(
@@ -205,7 +207,7 @@ def oldest_after(reads: Reads, stream: Stream, at: Outbound, allowed: Callable[[
     return next((from_sql(row[1]) for row in rows if not row[2] and allowed(row[0], row[1])), None)
 
 
-def own_number(reads: Reads) -> int | None:
+def own_number(reads: Queryable) -> int | None:
     """The number of this node's own site, None before it has one."""
     row = reads.execute(
         "SELECT s.no FROM meshnode_meta AS m JOIN meshnode_sites AS s ON s.site = m.value WHERE m.name = 'site'"
@@ -217,17 +219,17 @@ def _others_from(at: Outbound) -> int:
     return at.cursor if at.offer_cursor is None else at.offer_cursor
 
 
-def records_after(reads: Reads, cursor: int) -> int:
+def records_after(reads: Queryable, cursor: int) -> int:
     """How many records there are beyond a cursor."""
     return int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
 
 
-def _count(reads: Reads, stream: Stream, table: str, condition: str, value: int) -> int:
+def _count(reads: Queryable, stream: Stream, table: str, condition: str, value: int) -> int:
     sql = f"SELECT count(*) FROM {table} WHERE site_no = ? AND path = ? AND {condition}"  # noqa: S608  # our own text
     return int(reads.execute(sql, (*stream.key, value)).fetchone()[0])
 
 
-def _reached(reads: Reads, site: bytes, schema: str, table: str, hlc: Hlc) -> bool:
+def _reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hlc) -> bool:
     """Whether a group is here up to `hlc`: claimed by our own watermark, or an event at least as late is logged.
 
     What a peer told is the clock of an event, so where that is here nothing else is looked at.
@@ -255,7 +257,7 @@ def _reached(reads: Reads, site: bytes, schema: str, table: str, hlc: Hlc) -> bo
     return logged is not None
 
 
-def _newest(reads: Reads, site: bytes) -> Hlc:
+def _newest(reads: Queryable, site: bytes) -> Hlc:
     newest = ZERO
     for source in ("meshnode_log", "meshnode_watermarks"):
         sql = (

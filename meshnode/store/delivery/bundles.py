@@ -22,7 +22,7 @@ _COLUMNS: Final = "site_no, epoch, last_no, digest, start, cursor, record_cursor
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class ExportedBundle:
     """One bundle: with all before it, it carries everything up to its cursors."""
 
     site_no: int
@@ -35,7 +35,7 @@ class Written:
     answers: tuple[bytes, ...] = ()
 
 
-def add(tx: Tx, written: Written) -> None:
+def add(tx: Tx, written: ExportedBundle) -> None:
     """Keep one more, and only the last ones for the same peer."""
     tx.execute(
         f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608  # our own names
@@ -55,10 +55,10 @@ def add(tx: Tx, written: Written) -> None:
         " ORDER BY no DESC LIMIT -1 OFFSET ?)",
         (written.site_no, BUNDLES_KEPT),
     )
-    may_be_out(tx, written.cursor)
+    mark_exported(tx, written.cursor)
 
 
-def may_be_out(tx: Tx, position: int) -> None:
+def mark_exported(tx: Tx, position: int) -> None:
     """Up to `position` anybody may have the events: a bundle brought them, or a copy that this one was restored over.
 
     A value that cannot be read stays: whoever reads it says so.
@@ -78,7 +78,7 @@ def bundled_to(tx: Tx) -> int:
     return known
 
 
-def for_peer(tx: Tx, site_no: int) -> list[Written]:
+def for_peer(tx: Tx, site_no: int) -> list[ExportedBundle]:
     """Those that a peer may hold, the oldest first; CorruptStateError where one cannot be read."""
     rows = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_bundles WHERE site_no IN (?, ?) ORDER BY no",  # noqa: S608  # our own names
@@ -87,7 +87,7 @@ def for_peer(tx: Tx, site_no: int) -> list[Written]:
     return [_read(row) for row in rows.fetchall()]
 
 
-def stand(tx: Tx, stream: Stream, written: Written) -> None:
+def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
     """The peer holds this one to its end: what it answered is answered, and the next one goes on from there."""
     outbound_stream.write_outbound(
         tx,
@@ -104,7 +104,7 @@ def stand(tx: Tx, stream: Stream, written: Written) -> None:
         resend_queue.remove_answer(tx, stream, request_id)
 
 
-def begin_anew(tx: Tx, stream: Stream, now_ms: int) -> bool:
+def reset_peer(tx: Tx, stream: Stream, now_ms: int) -> bool:
     """The next bundle for this peer begins at the start of the log; whether any had not."""
     before = outbound_stream.read_outbound(tx, stream)
     if before is None or not (before.cursor or before.record_cursor):
@@ -113,16 +113,16 @@ def begin_anew(tx: Tx, stream: Stream, now_ms: int) -> bool:
     return True
 
 
-def begin_all_anew(tx: Tx, now_ms: int) -> bool:
+def reset_all(tx: Tx, now_ms: int) -> bool:
     """Every next bundle begins at the start, whatever is said of those there are: they lack something."""
     voided = "UPDATE meshnode_bundles SET start = 0, cursor = 0, record_cursor = 0 WHERE cursor > 0"
     written = tx.execute(voided).rowcount
     streams = [each for each in outbound_stream.streams(tx) if each.path == BUNDLE_PATH]
-    moved = [each for each in streams if begin_anew(tx, each, now_ms)]
+    moved = [each for each in streams if reset_peer(tx, each, now_ms)]
     return bool(moved) or written > 0
 
 
-def _read(row: tuple[Any, ...]) -> Written:
+def _read(row: tuple[Any, ...]) -> ExportedBundle:
     site_no, epoch, last_no, digest, start, cursor, record_cursor, answers = row
     if (
         type(epoch) is not bytes
@@ -135,4 +135,4 @@ def _read(row: tuple[Any, ...]) -> Written:
     ):
         raise CorruptStateError(f"the stored state of an exported bundle cannot be read: {REPAIR_ADVICE}")
     ids = [answers[at : at + REQUEST_ID_BYTES] for at in range(0, len(answers), REQUEST_ID_BYTES)]
-    return Written(site_no, epoch, last_no, digest, start, cursor, record_cursor, tuple(ids))
+    return ExportedBundle(site_no, epoch, last_no, digest, start, cursor, record_cursor, tuple(ids))

@@ -5,18 +5,18 @@ from __future__ import annotations
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import ProtocolError
 from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
-from meshnode.store.delivery.outbound_stream import Reads, Stream
+from meshnode.store.delivery.outbound_stream import Queryable, Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_COVERING, FEATURE_OFFER, Ack, Request
-from meshnode.wire.stream_state import Adopt, InboundStream, StoredAck
+from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
 
 ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
 # What stored requests and acks may have in them; a session leaves out of a request what it may not say.
 _STORED = frozenset({FEATURE_COVERING, FEATURE_OFFER})
 
 
-def read_inbound(tx: Reads, stream: Stream) -> InboundStream | None:
+def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
     """What is held of the peer's stream with the acks that may have to be repeated; None before it opened one."""
     row = tx.execute(
         "SELECT epoch, next, link FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key
@@ -52,7 +52,7 @@ def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
     return held
 
 
-def adopt(tx: Tx, stream: Stream, opened: Adopt) -> None:
+def adopt_epoch(tx: Tx, stream: Stream, opened: AdoptEpoch) -> None:
     """The peer opened another epoch; what was stored of the one before is over."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_inbound (site_no, path, epoch, next, first, link) VALUES (?, ?, ?, ?, ?, ?)",
@@ -78,13 +78,13 @@ def record(tx: Tx, stream: Stream, acks: list[StoredAck]) -> None:
     tx.execute("UPDATE meshnode_inbound SET next = ? WHERE site_no = ? AND path = ?", (last + 1, *stream.key))
 
 
-def is_met(tx: Tx, stream: Stream) -> bool:
+def has_stream(tx: Tx, stream: Stream) -> bool:
     """Whether the peer ever opened a stream to this node."""
     row = tx.execute("SELECT 1 FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
     return row is not None
 
 
-def is_whole(tx: Tx, stream: Stream) -> bool:
+def is_complete(tx: Tx, stream: Stream) -> bool:
     """Whether every frame of the current epoch came, from the first on."""
     row = tx.execute("SELECT first FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
     return row is not None and row[0] == 1
@@ -99,7 +99,7 @@ def requests(tx: Tx, stream: Stream) -> tuple[bytes, ...]:
     return tuple(bodies)
 
 
-def doubts(tx: Tx, stream: Stream) -> list[tuple[Request | None, bool]]:
+def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bool]]:
     """What the peer was asked for, None where that cannot be read; and whether only events by others may be missing."""
     rows = tx.execute("SELECT body, restored FROM meshnode_requests WHERE site_no = ?", (stream.no,))
     return [(read_request(body), bool(restored)) for body, restored in rows.fetchall()]

@@ -76,12 +76,12 @@ def events_after(
     upcoming = position + 1
     for row_position, table_no, physical, prefix, event in rows:
         if row_position != upcoming:
-            pass_over(tx, upcoming, row_position - 1)
+            skip_removed(tx, upcoming, row_position - 1)
         upcoming = row_position + 1
         if event is not None:
             if not allowed(table_no, physical):
                 passed_bytes += len(event) if type(event) is bytes else 0
-            elif not offer.add(row_position, event_log.checked(row_position, event, prefix)):
+            elif not offer.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
                 return offer
         offer.scanned_to = row_position
         scanned += 1
@@ -89,7 +89,7 @@ def events_after(
             return offer
     offer.exhausted = scanned < SCAN_ROWS
     if offer.exhausted:
-        pass_over(tx, upcoming, last)
+        skip_removed(tx, upcoming, last)
     return offer
 
 
@@ -119,7 +119,7 @@ def foreign_after(
         if event is None or not allowed(table_no, physical):
             yield row_position, None
             continue
-        data = event_log.checked(row_position, event, prefix)
+        data = event_log.checked_bytes(row_position, event, prefix)
         yield row_position, Foreign(row_position, site_no, Hlc(from_sql(physical), from_sql(logical)), data)
 
 
@@ -162,11 +162,11 @@ def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BA
             "SELECT table_no, physical, state, id_prefix, event FROM meshnode_log WHERE position = ?", (position,)
         ).fetchone()
         if row is None:
-            pass_over(tx, position, position)
+            skip_removed(tx, position, position)
         elif (
             row[2] != 2
             and allowed(row[0], row[1])
-            and not offer.add(position, event_log.checked(position, row[4], row[3]))
+            and not offer.add(position, event_log.checked_bytes(position, row[4], row[3]))
         ):
             break
         done.append(position)
@@ -218,11 +218,11 @@ def _checked_record(position: int, record: object, record_id: object) -> bytes:
     return record
 
 
-def pass_over(tx: Tx, first: int, last: int) -> None:
+def skip_removed(tx: Tx, first: int, last: int) -> None:
     """These positions are not in the log: only those recorded as removed may be passed over (profile §8)."""
     lost = removed_ranges.first_unrecorded(tx, first, last)
     if lost is not None:
         raise CorruptStateError(
             f"the event at log position {lost} is missing, and nothing says that it was removed: streams that have to "
-            f"carry it stop there. {event_log.HOW_TO_GO_ON}"
+            f"carry it stop there. {event_log.RECOVERY_HINT}"
         )

@@ -17,7 +17,7 @@ from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.model.site import short_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
-from meshnode.wire.stream_state import OutboundStream, Replaced, Staged, StagedFrame
+from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged, StagedFrame
 
 PAST_EPOCHS: Final = 64  # earlier epochs kept for one stream
 FRAME_FORMAT: Final = 1  # of the frames that this program stages: those of an earlier one are staged again
@@ -25,14 +25,14 @@ FRAME_FORMAT: Final = 1  # of the frames that this program stages: those of an e
 # What a staged frame carries: the first byte of `items`.
 EVENTS: Final = 0  # log positions that follow the cursor
 RECORDS: Final = 1  # record positions that follow the record cursor
-EVENTS_AGAIN: Final = 2  # events from the re-offer set
-RECORDS_AGAIN: Final = 3  # records from the re-offer set
+EVENTS_RESENT: Final = 2  # events from the re-offer set
+RECORDS_RESENT: Final = 3  # records from the re-offer set
 ANSWERED: Final = 4  # the id of a request of the peer
 LIVE: Final = 5  # own log positions ahead of the cursor, which comes by them later (feature `live`)
 OFFERED: Final = 6  # names of events at log positions that follow the offer cursor (feature `offer`)
 
 
-class Reads(Protocol):
+class Queryable(Protocol):
     """What reading needs: an open transaction, or any connection."""
 
     def execute(self, sql: str, parameters: Sequence[Any] = ..., /) -> Any:
@@ -70,7 +70,7 @@ class Outbound:
     settled_no: int = 0
     settled_digest: bytes = b""
     rewound_ms: int = 0
-    replaces: tuple[Replaced, ...] = ()
+    replaces: tuple[ReplacedEpoch, ...] = ()
     offer_cursor: int | None = None  # of events by others, where they are offered; then `cursor` is of our own
 
 
@@ -108,7 +108,7 @@ class StagedRow:
         return Staged(self.no, self.digest, len(self.items.positions), live=kind == LIVE, offers=kind == OFFERED)
 
 
-def read_outbound(tx: Reads, stream: Stream) -> Outbound | None:
+def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
     """The cursor, None for a peer that nothing was ever opened to."""
     row = tx.execute(
         "SELECT epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, replaces, offer_cursor"
@@ -148,7 +148,7 @@ def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
     )
 
 
-def read_staged(tx: Reads, stream: Stream, outbound: Outbound) -> list[StagedRow]:
+def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[StagedRow]:
     """Every frame in flight, oldest first: contiguous after the last settled one."""
     rows = tx.execute(
         "SELECT no, digest, cursor_after, record_cursor_after, items, filter, attempts, expires_ms, offer_cursor_after"
@@ -229,7 +229,7 @@ def has_older_frames(tx: Tx, stream: Stream) -> bool:
     return any(each < FRAME_FORMAT for each in formats)
 
 
-def frame_sizes(tx: Reads, stream: Stream) -> dict[int, int]:
+def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
     """Bytes of the frames in flight, by number."""
     rows = tx.execute(
         "SELECT no, length(frame) FROM meshnode_staged WHERE site_no = ? AND path = ? AND typeof(no) = 'integer'",
@@ -265,7 +265,7 @@ def remember_epoch(tx: Tx, stream: Stream, epoch: bytes, last_no: int) -> None:
     )
 
 
-def past_epochs(tx: Reads, stream: Stream) -> dict[bytes, int]:
+def past_epochs(tx: Queryable, stream: Stream) -> dict[bytes, int]:
     """Earlier epochs of this stream, and the number of the last frame staged in each."""
     rows = tx.execute("SELECT epoch, last_no FROM meshnode_epochs WHERE site_no = ? AND path = ?", stream.key)
     past = dict(rows.fetchall())
@@ -274,7 +274,7 @@ def past_epochs(tx: Reads, stream: Stream) -> dict[bytes, int]:
     return past
 
 
-def streams(tx: Reads, table: str = "meshnode_outbound") -> list[Stream]:
+def streams(tx: Queryable, table: str = "meshnode_outbound") -> list[Stream]:
     """Every stream that has a row in this table, in a stable order."""
     rows = tx.execute(
         f"SELECT DISTINCT s.site, d.site_no, d.path FROM {table} AS d"  # noqa: S608  # our own name
@@ -308,7 +308,7 @@ def unpack_items(stream: Stream, packed: object) -> Items:
     kind, body = (packed[0], packed[1:]) if type(packed) is bytes and packed else (-1, b"")
     if kind == ANSWERED and len(body) == REQUEST_ID_BYTES:
         return Items(kind, (), body)
-    if kind not in (EVENTS, RECORDS, EVENTS_AGAIN, RECORDS_AGAIN, LIVE, OFFERED) or len(body) % 8:
+    if kind not in (EVENTS, RECORDS, EVENTS_RESENT, RECORDS_RESENT, LIVE, OFFERED) or len(body) % 8:
         stream.unreadable("the content of a staged frame")
     return Items(kind, struct.unpack(f">{len(body) // 8}Q", body))
 
@@ -320,10 +320,10 @@ def _follows(after: int | None, before: int | None) -> bool:
     return type(after) is int and after >= before
 
 
-def _unpack_replaced(stream: Stream, packed: object) -> tuple[Replaced, ...]:
+def _unpack_replaced(stream: Stream, packed: object) -> tuple[ReplacedEpoch, ...]:
     try:
         entries: Any = cbor.decode_untrusted(packed)  # type: ignore[arg-type]
-        return tuple(Replaced(*entry) for entry in entries)
+        return tuple(ReplacedEpoch(*entry) for entry in entries)
     except (CodecError, TypeError):
         stream.unreadable("what the epoch goes on from")
 

@@ -12,29 +12,29 @@ from typing import NamedTuple
 from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
-from meshnode.wire.stream_state import GroupName, Told
+from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
-class ToldRow(NamedTuple):
+class PeerWatermarkRow(NamedTuple):
     """One group as a peer told it; its author by number."""
 
     site_no: int
     schema: str
     table: str
-    told: Told
+    told: PeerWatermark
 
 
-def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, Told]:
+def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
     """Everything that a peer told."""
     found = tx.execute(
         "SELECT s.site, t.schema, t.name, t.physical, t.logical, t.told_ms FROM meshnode_told AS t"
         " JOIN meshnode_sites AS p ON p.no = t.peer_no JOIN meshnode_sites AS s ON s.no = t.site_no WHERE p.site = ?",
         (peer,),
     )
-    return {(row[0], row[1], row[2]): Told(Hlc(from_sql(row[3]), from_sql(row[4])), row[5]) for row in found}
+    return {(row[0], row[1], row[2]): PeerWatermark(Hlc(from_sql(row[3]), from_sql(row[4])), row[5]) for row in found}
 
 
-def keep(tx: Tx, peer_no: int, rows: Iterable[ToldRow]) -> None:
+def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
     """Keep these in place of what the peer told of the same groups before."""
     tx.executemany(
         "INSERT OR REPLACE INTO meshnode_told (peer_no, site_no, schema, name, physical, logical, told_ms)"
@@ -46,7 +46,7 @@ def keep(tx: Tx, peer_no: int, rows: Iterable[ToldRow]) -> None:
     )
 
 
-def forget(tx: Tx, peer_no: int) -> None:
+def clear(tx: Tx, peer_no: int) -> None:
     """The peer begins to tell anew: only its last word counts."""
     tx.execute("DELETE FROM meshnode_told WHERE peer_no = ?", (peer_no,))
 

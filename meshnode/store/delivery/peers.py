@@ -24,7 +24,7 @@ class PeerRow(NamedTuple):
     clock_offset_ms: int
 
 
-def heard(tx: Tx, row: PeerRow, scope: Scope) -> None:
+def save_hello(tx: Tx, row: PeerRow, scope: Scope) -> None:
     """Keep what a peer's hello said; a clock offset that no column can hold is as wrong as the largest that one can."""
     offset = max(-OFFSET_MAX_MS, min(row.clock_offset_ms, OFFSET_MAX_MS))
     tx.execute(
@@ -34,7 +34,7 @@ def heard(tx: Tx, row: PeerRow, scope: Scope) -> None:
     )
 
 
-def wrote(tx: Tx, row: PeerRow, scope: Scope) -> None:
+def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
     """Keep what a bundle of a peer said; of one that ever linked, that link tells when it was seen, and its clock."""
     tx.execute(
         "INSERT INTO meshnode_peers (site, name, software, last_seen_ms, clock_offset_ms, scope)"
@@ -44,12 +44,12 @@ def wrote(tx: Tx, row: PeerRow, scope: Scope) -> None:
     )
 
 
-def seen(tx: Tx, site: bytes, now_ms: int) -> None:
+def update_last_seen(tx: Tx, site: bytes, now_ms: int) -> None:
     """A link to a peer that had said hello ended."""
     tx.execute("UPDATE meshnode_peers SET last_seen_ms = ? WHERE site = ?", (now_ms, site))
 
 
-def all_heard(tx: Tx) -> dict[bytes, PeerRow]:
+def read_all(tx: Tx) -> dict[bytes, PeerRow]:
     """Every peer that ever said hello."""
     found = tx.execute("SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers")
     return {row[0]: PeerRow(*row) for row in found}
@@ -69,7 +69,7 @@ def scope_of(tx: Tx, site: bytes) -> Scope:
         ) from error
 
 
-def worked(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
+def save_address(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
     """An address led to this site: keep it, and only the latest of them (profile §11)."""
     tx.manifest_touched = True
     tx.execute("INSERT OR REPLACE INTO meshnode_addresses VALUES (?, ?, ?)", (site, address, now_ms))

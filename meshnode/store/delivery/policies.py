@@ -11,7 +11,7 @@ from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError, ProtocolError
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
-from meshnode.store.delivery.outbound_stream import Reads
+from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
@@ -19,7 +19,7 @@ _POLICY: Final = "policy"
 _GENERATION: Final = "policy_generation"
 
 
-def read(tx: Reads) -> Policy:
+def read(tx: Queryable) -> Policy:
     """What is in force; the default before anything was said."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_POLICY,)).fetchone()
     if row is None:
@@ -45,14 +45,14 @@ def write(tx: Tx, policy: Policy) -> None:
     meta.write(tx, _POLICY, cbor.encode(value))
 
 
-def changed(tx: Tx) -> int:
+def bump_generation(tx: Tx) -> int:
     """Something that decides what crosses is another now; returns the new number."""
     number = generation(tx) + 1
     meta.write(tx, _GENERATION, number)
     return number
 
 
-def classes(tx: Reads) -> dict[tuple[str, str], TableClass]:
+def classes(tx: Queryable) -> dict[tuple[str, str], TableClass]:
     """The tables that are not simply shared."""
     found = tx.execute("SELECT schema, name, class FROM meshnode_tables WHERE class <> 'shared'")
     return {(schema, name): TableClass(table_class) for schema, name, table_class in found}

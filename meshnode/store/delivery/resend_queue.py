@@ -9,12 +9,12 @@ from meshnode.errors import CorruptStateError
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.delivery.outbound_stream import (
     ANSWERED,
-    EVENTS_AGAIN,
+    EVENTS_RESENT,
     OFFERED,
     RECORDS,
-    RECORDS_AGAIN,
+    RECORDS_RESENT,
     Items,
-    Reads,
+    Queryable,
     Stream,
 )
 from meshnode.store.sqlite.database import Tx
@@ -64,7 +64,7 @@ def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
     return [row[0] for row in rows]
 
 
-def lowest(tx: Reads, stream: Stream, kind: int) -> int | None:
+def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
     """The first position that is to be offered again, None where there is none."""
     row = tx.execute(
         "SELECT min(position) FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ?", (*stream.key, kind)
@@ -72,7 +72,7 @@ def lowest(tx: Reads, stream: Stream, kind: int) -> int | None:
     return None if row[0] is None else int(row[0])
 
 
-def holds(tx: Reads, stream: Stream, position: int, kind: int = EVENT) -> bool:
+def contains(tx: Queryable, stream: Stream, position: int, kind: int = EVENT) -> bool:
     """Return whether the event or record at a position is queued."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
@@ -81,7 +81,7 @@ def holds(tx: Reads, stream: Stream, position: int, kind: int = EVENT) -> bool:
     return row is not None
 
 
-def count(tx: Reads, stream: Stream) -> tuple[int, int]:
+def count(tx: Queryable, stream: Stream) -> tuple[int, int]:
     """How many there are, and how many of them wait for the next cycle."""
     row = tx.execute(
         "SELECT count(*), coalesce(sum(waiting), 0) FROM meshnode_reoffers WHERE site_no = ? AND path = ?", stream.key
@@ -89,7 +89,7 @@ def count(tx: Reads, stream: Stream) -> tuple[int, int]:
     return int(row[0]), int(row[1])
 
 
-def owed(tx: Tx, positions: Sequence[int]) -> set[int]:
+def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
     """Those of these events that some peer rejected or asked for and has not got, or may still reject: in flight."""
     found: set[int] = set()
     for site_no, path, site in tx.execute(
@@ -120,13 +120,13 @@ def restore(tx: Tx, stream: Stream, items: Items) -> None:
     """A staged frame is discarded: what no cursor would bring back goes back to where it came from."""
     if items.kind == ANSWERED:
         add_answer(tx, stream, items.request_id)
-    elif items.kind in (EVENTS_AGAIN, RECORDS_AGAIN):
+    elif items.kind in (EVENTS_RESENT, RECORDS_RESENT):
         add(tx, stream, kind_of(items), items.positions, waiting=False)
 
 
 def kind_of(items: Items) -> int:
     """Whether a staged frame carries events or records."""
-    return RECORD if items.kind in (RECORDS, RECORDS_AGAIN) else EVENT
+    return RECORD if items.kind in (RECORDS, RECORDS_RESENT) else EVENT
 
 
 def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:

@@ -18,7 +18,7 @@ DELETE: Final = "delete"
 RESURRECT: Final = "resurrect"  # a row that had been deleted exists again (SSP/1 §13.2)
 WITHHOLD: Final = "withhold"  # the row exists and its table does not allow it (profile §5)
 SHOW: Final = "show"  # the table allows a row that was withheld
-TAKEN_BACK: Final = "taken-back"  # the row was rebuilt without events that are not acceptable any more (profile §9)
+PURGED: Final = "taken-back"  # the row was rebuilt without events that are not acceptable any more (profile §9)
 FORGET: Final = "forget"  # a row of the table was forgotten here; which one is not kept
 
 HIDES: Final = frozenset((DELETE, WITHHOLD, FORGET))

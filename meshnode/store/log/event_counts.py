@@ -11,7 +11,7 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from meshnode.store.delivery.outbound_stream import Reads
+from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -37,7 +37,7 @@ def add(tx: Tx, events: Iterable[tuple[int, int, int]]) -> None:
     )
 
 
-def total(reads: Reads) -> int:
+def total(reads: Queryable) -> int:
     """How many events the log retains."""
     return int(reads.execute("SELECT coalesce(sum(events), 0) FROM meshnode_log_counts").fetchone()[0])
 
@@ -47,13 +47,13 @@ def lost(tx: Tx) -> int:
     return max(meta.read_counter(tx, meta.NEXT_POSITION) - 1 - total(tx) - removed_ranges.count(tx), 0)
 
 
-def every(reads: Reads) -> dict[tuple[int, int, int], tuple[int, int]]:
+def read_all(reads: Queryable) -> dict[tuple[int, int, int], tuple[int, int]]:
     """Events and unresolved ones by chunk, author and table."""
     found = reads.execute("SELECT chunk, site_no, table_no, events, unresolved FROM meshnode_log_counts")
     return {tuple(row[:3]): (row[3], row[4]) for row in found if row[3] or row[4]}
 
 
-def count_again(tx: Tx) -> None:
+def recount(tx: Tx) -> None:
     """Forget what was counted, and count all of it."""
     tx.execute("DELETE FROM meshnode_log_counts")
     tx.execute(
@@ -63,7 +63,7 @@ def count_again(tx: Tx) -> None:
     )
 
 
-def parts_after(reads: Reads, position: int, author_no: int, *, of_author: bool) -> list[Part]:
+def parts_after(reads: Queryable, position: int, author_no: int, *, of_author: bool) -> list[Part]:
     """The events beyond a position that may be offered: those of one author, or those of all others."""
     whose = "site_no = ?" if of_author else "site_no <> ?"
     next_chunk = (position >> CHUNK_BITS) + 1

@@ -17,7 +17,7 @@ from meshnode.store.sqlite.u64 import from_sql, to_sql
 APPLIED: Final = 0
 HELD: Final = 1
 UNRESOLVED: Final = 2
-HOW_TO_GO_ON: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
+RECOVERY_HINT: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
 NEWEST_LOOKED_AT: Final = 256  # of a site's last events, where those of some tables do not count
 
 # A site's clocks, but for those that a damaged row has: these stop whoever needs that row, and nobody else.
@@ -76,7 +76,7 @@ def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, byt
     return [(position, event) for position, event in found if type(event) is bytes]
 
 
-def holds(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
+def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
     """Whether an event with this clock, whose id begins alike, is in the log."""
     found = tx.execute(
         "SELECT 1 FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ? LIMIT 1",
@@ -209,12 +209,12 @@ def read_row(tx: Tx, position: int) -> Event | None:
     if row is None:
         return None
     try:
-        return parse(checked(position, *row))
+        return parse(checked_bytes(position, *row))
     except EnvelopeError:
         unreadable(position)
 
 
-def checked(position: int, data: object, prefix: object) -> bytes:
+def checked_bytes(position: int, data: object, prefix: object) -> bytes:
     """The bytes of a row, if they are those that were kept: the id of the event says so (SSP/1 §3)."""
     if type(data) is not bytes or id_prefix(blake3_256(data)) != prefix:
         unreadable(position)
@@ -224,7 +224,8 @@ def checked(position: int, data: object, prefix: object) -> bytes:
 def unreadable(position: int) -> NoReturn:
     """Stop whoever needs this event (NEOTH commit contract)."""
     raise CorruptStateError(
-        f"the event at log position {position} cannot be read: streams that have to carry it stop there. {HOW_TO_GO_ON}"
+        f"the event at log position {position} cannot be read: streams that have to carry it stop there. "
+        f"{RECOVERY_HINT}"
     )
 
 
@@ -234,7 +235,7 @@ def remove(tx: Tx, positions: Iterable[int]) -> None:
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
 
 
-def label(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
+def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
     """Make the columns of a row those of its event again."""
     tx.log_touched = True
     tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> event_counts.CHUNK_BITS,))

@@ -47,7 +47,7 @@ def remove_held(tx: Tx, site_no: int, table_no: int, events: int, size: int) -> 
     )
 
 
-def meter_again(tx: Tx) -> None:
+def recount(tx: Tx) -> None:
     """Forget what was metered of held events, and count all of them."""
     tx.execute("DELETE FROM meshnode_held")
     tx.execute(
@@ -61,7 +61,7 @@ def release_table(tx: Tx, table_no: int) -> None:
     tx.execute("DELETE FROM meshnode_held WHERE table_no = ?", (table_no,))
 
 
-def meter_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) -> None:
+def count_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) -> None:
     """Count payload columns that no column took (SSP/1 §13.6); names past the bound share one row."""
     known: dict[int, set[str]] = {}
     folded: Counter[tuple[int, str]] = Counter()
@@ -124,7 +124,7 @@ def any_forgotten(tx: Tx, table_no: int) -> bool:
     return tx.execute(sql, (table_no,)).fetchone() is not None
 
 
-def keep_receipts(tx: Tx, event_ids: Iterable[bytes]) -> None:
+def save_receipts(tx: Tx, event_ids: Iterable[bytes]) -> None:
     """Keep the ids of dropped events of forgotten rows, nothing else of them."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_receipts VALUES (?)", [(each,) for each in event_ids])
 

@@ -10,7 +10,7 @@ from meshnode.store.sqlite.u64 import to_sql
 
 Bound: TypeAlias = tuple[int, int] | None
 
-Found: TypeAlias = tuple[int, int, int, int]
+FoundEvent: TypeAlias = tuple[int, int, int, int]
 """Position, table, state and size of one event in the log."""
 
 
@@ -30,7 +30,7 @@ def add_request(tx: Tx, request_id: bytes, site_no: int, body: bytes, *, restore
     )
 
 
-def doubt_peer(tx: Tx, request_id: bytes) -> None:
+def mark_peer_incomplete(tx: Tx, request_id: bytes) -> None:
     """Of what the peer itself wrote something may be missing too, until it answered this request."""
     tx.execute("UPDATE meshnode_requests SET restored = 0 WHERE request_id = ? AND restored <> 0", (request_id,))
 
@@ -60,7 +60,7 @@ def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]
 
 def events_within(
     tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int, *, max_logical: int = 2**64 - 1
-) -> list[Found]:
+) -> list[FoundEvent]:
     """The first events of a site with an HLC above the first bound and up to the second, in the order of clocks."""
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
     return tx.execute(  # type: ignore[no-any-return]

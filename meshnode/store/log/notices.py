@@ -47,7 +47,7 @@ class Notice:
     seq: int = 0  # of its last surfacing
 
 
-class NoticeBook:
+class NoticeBuffer:
     """Collects conditions during one transaction and writes each aggregate once, at its end."""
 
     __slots__ = ("_pending",)
@@ -81,7 +81,7 @@ class NoticeBook:
         return surfaced
 
 
-def stands(tx: Tx, kind: str, site: bytes = b"") -> bool:
+def is_active(tx: Tx, kind: str, site: bytes = b"") -> bool:
     """Whether a condition that comes to an end has been surfaced and has not ended."""
     return _exists(tx, kind, site, "")
 
@@ -101,7 +101,7 @@ def latest(tx: Tx, limit: int, *, kind: str | None = None, everything: bool = Fa
     return list(map(_notice, found))
 
 
-def surfaced_after(tx: Tx, seq: int, limit: int, *, kind: str | None = None, everything: bool = False) -> list[Notice]:
+def recorded_after(tx: Tx, seq: int, limit: int, *, kind: str | None = None, everything: bool = False) -> list[Notice]:
     """The next conditions that arose beyond `seq`, or arose again, in that order."""
     found = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_notices WHERE seq > ? AND (kind = ? OR ? IS NULL)"  # noqa: S608

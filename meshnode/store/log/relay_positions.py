@@ -14,7 +14,7 @@ from meshnode.store.sqlite.database import Tx
 _NAME: Final = "indirect_before_"  # in `meshnode_meta`, with the number of the site
 
 
-def note(tx: Tx, first: int, *, stream_of: int | None) -> None:
+def record(tx: Tx, first: int, *, stream_of: int | None) -> None:
     """The log from position `first` on came on the stream of this site, or in a bundle (None)."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_meta (name, value) SELECT ? || site_no, max(position) + 1"

@@ -15,7 +15,7 @@ from meshnode.store.sqlite.database import Tx
 EVICTED: Final = "evicted"
 FORGOTTEN: Final = "forgotten"
 COMPACTED: Final = "compacted"
-TAKEN_BACK: Final = "taken back"
+PURGED: Final = "taken back"
 LOST: Final = "lost"  # by a hand or a damaged disk; its owner said to go on without it (`check --repair`)
 
 

@@ -19,7 +19,7 @@ def up_to(tx: Tx, site_no: int) -> Hlc | None:
     return None if row is None else Hlc(from_sql(row[0]), from_sql(row[1]))
 
 
-def note(tx: Tx, site_no: int, hlc: Hlc) -> None:
+def record(tx: Tx, site_no: int, hlc: Hlc) -> None:
     """Events up to `hlc` may be repeats from now on."""
     before = up_to(tx, site_no)
     if before is None or hlc > before:
@@ -27,7 +27,7 @@ def note(tx: Tx, site_no: int, hlc: Hlc) -> None:
         tx.execute("INSERT OR REPLACE INTO meshnode_repeats (site_no, physical, logical) VALUES (?, ?, ?)", values)
 
 
-def note_removed(tx: Tx, own: bytes, removed: Iterable[tuple[bytes, Hlc]]) -> None:
+def record_removed(tx: Tx, own: bytes, removed: Iterable[tuple[bytes, Hlc]]) -> None:
     """Events of these sites and clocks leave the log; of our own ones it is only known once they come back."""
     newest: dict[bytes, Hlc] = {}
     for site, hlc in removed:
@@ -36,4 +36,4 @@ def note_removed(tx: Tx, own: bytes, removed: Iterable[tuple[bytes, Hlc]]) -> No
     for site, hlc in newest.items():
         row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (site,)).fetchone()
         if row is not None:
-            note(tx, row[0], hlc)
+            record(tx, row[0], hlc)

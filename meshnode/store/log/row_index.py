@@ -18,7 +18,7 @@ _ROW_BYTES = 16  # of the hash that brings the events of a row together; rows ar
 _TURNED = bytes(255 - each for each in range(256))  # of each byte
 
 
-class Placed(NamedTuple):
+class RowIndexEntry(NamedTuple):
     """Where an event is in the order by row, from the highest rank down."""
 
     row: bytes
@@ -26,10 +26,10 @@ class Placed(NamedTuple):
     position: int
 
 
-FIRST = Placed(b"", b"", 0)
+FIRST = RowIndexEntry(b"", b"", 0)
 
 
-class Gathered:
+class RowIndex:
     """One temporary table."""
 
     def __init__(self, name: str) -> None:
@@ -54,14 +54,14 @@ class Gathered:
             ],
         )
 
-    def after(self, tx: Tx, placed: Placed, limit: int) -> list[Placed]:
+    def after(self, tx: Tx, placed: RowIndexEntry, limit: int) -> list[RowIndexEntry]:
         """The next places beyond `placed`, in order."""
         found = tx.execute(
             f"SELECT row, rank, position FROM {self._table} WHERE (row, rank, position) > (?, ?, ?)"  # noqa: S608
             " ORDER BY row, rank, position LIMIT ?",
             (*placed, limit),
         )
-        return [Placed(*each) for each in found.fetchall()]
+        return [RowIndexEntry(*each) for each in found.fetchall()]
 
 
 def _row_of(table_no: int, key_bytes: bytes) -> bytes:

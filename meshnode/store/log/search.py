@@ -13,7 +13,7 @@ SCAN_ROWS: Final = 16_384  # rows looked at in one snapshot: a long one lets the
 
 
 @dataclass(frozen=True, slots=True)
-class Wanted:
+class LogFilter:
     """Which rows are meant; None is any."""
 
     table_no: int | None = None
@@ -42,17 +42,17 @@ class Found(NamedTuple):
     more: bool  # whether there may be rows beyond it
 
 
-def entries_after(tx: Tx, position: int, wanted: Wanted, limit: int, size: int) -> Found:
+def entries_after(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """At most `limit` rows, and no more than what fills `size` bytes of events, beyond a position."""
     return _looked_through(_rows(tx, position), position, wanted, limit, size)
 
 
-def entries_before(tx: Tx, position: int, wanted: Wanted, limit: int, size: int) -> Found:
+def entries_before(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """The same below a position, the newest first."""
     return _looked_through(_rows_back(tx, position), position, wanted, limit, size)
 
 
-def _looked_through(rows: Any, position: int, wanted: Wanted, limit: int, size: int) -> Found:
+def _looked_through(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     found: list[Entry] = []
     seen = 0
     for row in rows:
@@ -83,7 +83,7 @@ def _rows_back(tx: Tx, position: int) -> Any:
     )
 
 
-def _is_wanted(entry: Entry, wanted: Wanted) -> bool:
+def _is_wanted(entry: Entry, wanted: LogFilter) -> bool:
     return (
         wanted.table_no in (None, entry.table_no)
         and wanted.site_no in (None, entry.site_no)

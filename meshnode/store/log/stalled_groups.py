@@ -12,7 +12,7 @@ from typing import Final, TypeAlias
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import WILDCARD
 from meshnode.store.log import watermarks
-from meshnode.store.log.watermarks import UNKEPT, Group
+from meshnode.store.log.watermarks import UNTRACKED, Group
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.wire.stream_state import GroupName
@@ -27,7 +27,7 @@ _Key: TypeAlias = tuple[int, int]  # site and table by number
 
 
 @dataclass(frozen=True, slots=True)
-class Lagging:
+class StalledGroup:
     """One group, and up to where something of it is known here."""
 
     group: GroupName  # of groups that have no row together, schema and table are `*`
@@ -37,9 +37,9 @@ class Lagging:
     events: int = 0  # held
 
 
-def lagging(tx: Tx, own: bytes) -> list[Lagging]:
+def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
     """All of them. Of its own events this node holds what it wrote: in those there is no hole."""
-    groups = {(each.site_no, each.table_no): each for each in watermarks.every(tx)}
+    groups = {(each.site_no, each.table_no): each for each in watermarks.read_all(tx)}
     held: dict[_Key, int] = {
         (row[0], row[1]): row[2]
         for row in tx.execute("SELECT site_no, table_no, events FROM meshnode_held WHERE events > 0")
@@ -53,7 +53,7 @@ def lagging(tx: Tx, own: bytes) -> list[Lagging]:
         reason = _reason(group, held.get(key, 0), known, is_own=sites.get(key[0]) == own)
         if reason is not None and key[0] in sites:
             name = (sites[key[0]], *_table(tx, key[1]))
-            found.append(Lagging(name, group.applied, known, reason, held.get(key, 0)))
+            found.append(StalledGroup(name, group.applied, known, reason, held.get(key, 0)))
     return found
 
 
@@ -80,7 +80,7 @@ def _newest(tx: Tx, sites: Iterable[int]) -> dict[_Key, Hlc]:
 
 
 def _table(tx: Tx, table_no: int) -> tuple[str, str]:
-    if table_no == UNKEPT:
+    if table_no == UNTRACKED:
         return WILDCARD, WILDCARD
     row = tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
     return (row[0], row[1]) if row else ("", "")

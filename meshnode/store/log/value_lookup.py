@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from meshnode.model.conflict import Side, Written
+from meshnode.model.conflict import Side, WrittenValue
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import Rank, hlc_of_rank
 from meshnode.store.log import event_log
@@ -15,7 +15,7 @@ _CLOCK = slice(16, 32)
 _EVENT_ID = slice(32, 64)
 
 
-def recall(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Scalar]:
+def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Scalar]:
     """The winning values of these columns; one whose event is not in the log any more is left out."""
     values: dict[str, Scalar] = {}
     columns_of: dict[Rank, Mapping[str, Scalar]] = {}
@@ -27,14 +27,14 @@ def recall(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, S
     return values
 
 
-def recall_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
+def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
     """A side of a conflict with its value, from the log where the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
     columns = _columns(tx, sites, side.rank)
     if not columns:
         return side
-    value: Written = dict(columns) if column is None else columns.get(column)
+    value: WrittenValue = dict(columns) if column is None else columns.get(column)
     return Side(side.rank, value)
 
 

@@ -14,7 +14,7 @@ from meshnode.store.log import held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
-UNKEPT: Final = 0
+UNTRACKED: Final = 0
 """In place of a table's number: what was rejected of a site's groups past the bound on groups, which have no row."""
 
 _PAIR: Final = struct.Struct(">QQ")
@@ -78,9 +78,9 @@ class Group:
 
     def settle(self, *clocks: Hlc) -> None:
         """Events that may have been rejected before got another verdict."""
-        self.forgive(lambda rejected: rejected in clocks)
+        self.clear_rejected(lambda rejected: rejected in clocks)
 
-    def forgive(self, is_void: Callable[[Hlc], bool]) -> None:
+    def clear_rejected(self, is_void: Callable[[Hlc], bool]) -> None:
         """Rejected events that would be dropped now are not waited for any more."""
         if self.rejected_low is not None and is_void(self.rejected_low):
             self.rejected_low = None
@@ -90,7 +90,7 @@ class Group:
             self.rejected_highest = left
             self.changed = True
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """All of it is asked for again: nothing rejected is waited for, and what was reached so far was not whole."""
         if self.is_open:
             self.rejected_low, self.rejected_highest = None, ()
@@ -110,7 +110,7 @@ def load(tx: Tx, site_no: int, table_no: int) -> Group | None:
     return None if row is None else _group(row)
 
 
-def every(tx: Tx) -> list[Group]:
+def read_all(tx: Tx) -> list[Group]:
     """All stored groups, what no row remembers included."""
     return [_group(row) for row in tx.execute(f"{_SELECT} ORDER BY site_no, table_no").fetchall()]
 
@@ -134,14 +134,14 @@ def save(tx: Tx, groups: Iterable[Group]) -> None:
     )
 
 
-def stands(tx: Tx, group: Group) -> bool:
+def is_stalled(tx: Tx, group: Group) -> bool:
     """Whether a group must claim no more for now: events of it are held, or may be among what no row remembers.
 
     A group that claimed anything before had a row ever since, so what was rejected of it is remembered there.
     """
     if held.has_held(tx, group.site_no, group.table_no):
         return True
-    unkept = load(tx, group.site_no, UNKEPT) if group.applied == ZERO else None
+    unkept = load(tx, group.site_no, UNTRACKED) if group.applied == ZERO else None
     return unkept is not None and unkept.is_open
 
 
@@ -175,7 +175,7 @@ def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
     """Withdraw the watermarks of a site that stand at a cancelled reading, and stop waiting for such events."""
     groups = of_site(tx, site_no)
     for group in groups:
-        group.forgive(is_void)
+        group.clear_rejected(is_void)
         if is_void(group.applied):
             group.applied = ZERO
         if is_void(group.reached):
@@ -203,13 +203,13 @@ def advance_site(tx: Tx, site_no: int) -> None:
     _advance(tx, of_site(tx, site_no))
 
 
-def begin_anew(tx: Tx, schema: str, name: str) -> None:
+def reset_groups(tx: Tx, schema: str, name: str) -> None:
     """The groups of a table, `*` for every name, are asked for again."""
     named = "SELECT no FROM meshnode_tables WHERE ? IN (?, schema) AND ? IN (?, name)"
     rows = tx.execute(f"{_SELECT} WHERE table_no IN ({named})", (schema, WILDCARD, name, WILDCARD)).fetchall()
     groups = [_group(row) for row in rows]
     for group in groups:
-        group.begin_anew()
+        group.reset()
     save(tx, [group for group in groups if group.changed])
 
 
@@ -221,6 +221,6 @@ def _group(row: Sequence[Any]) -> Group:
 
 def _advance(tx: Tx, groups: Iterable[Group]) -> None:
     for group in groups:
-        group.advance(held=stands(tx, group))
+        group.advance(held=is_stalled(tx, group))
         if group.changed:
             save(tx, [group])

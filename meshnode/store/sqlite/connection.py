@@ -16,7 +16,7 @@ from types import ModuleType
 from typing import Any, Final
 
 from meshnode.errors import REPAIR_ADVICE, DamagedError, NoRoomError, NotAllowedError, StoreError
-from meshnode.store.sqlite.error_mapping import trouble
+from meshnode.store.sqlite.error_mapping import map_sqlite_error
 
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
@@ -48,7 +48,7 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
     except sqlite.DatabaseError as error:
         name = getattr(error, "sqlite_errorname", "")
         if name.startswith("SQLITE_CANTOPEN"):
-            raise trouble(path, f"cannot read the database {path}", error) from error
+            raise map_sqlite_error(path, f"cannot read the database {path}", error) from error
         return bool(name == NO_DATABASE)
     return False
 
@@ -135,7 +135,7 @@ def copy_pages(
         with closing(connect(sqlite, str(path), key, isolation_level=None)) as copy:
             source.backup(copy, pages=_COPY_PAGES, progress=report)
     except (sqlite.Error, OSError) as error:
-        raise trouble(path, f"cannot copy the database into {path}", error) from error
+        raise map_sqlite_error(path, f"cannot copy the database into {path}", error) from error
     finally:
         source.rollback()
 
@@ -154,12 +154,12 @@ def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> Non
                 connection.execute(f"PRAGMA main.{pragma} = {int(number)}")
             connection.execute("DETACH plain")
     except sqlite.Error as error:
-        raise trouble(path, f"cannot encrypt the database {plain} into {path}", error) from error
+        raise map_sqlite_error(path, f"cannot encrypt the database {plain} into {path}", error) from error
 
 
-def unreadable(path: Path, error: Exception, key: bytes | None) -> StoreError:
+def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreError:
     """What to tell a person whose database does not open."""
-    found = trouble(path, f"cannot open the database {path}", error)
+    found = map_sqlite_error(path, f"cannot open the database {path}", error)
     if key is None or isinstance(found, NoRoomError | NotAllowedError):
         return found
     return DamagedError(

@@ -11,8 +11,8 @@ from types import ModuleType
 from typing import Any
 
 from meshnode.errors import BusyError, StoreError
-from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable
-from meshnode.store.sqlite.error_mapping import trouble
+from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
+from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
 Fault = Callable[[str], None]
@@ -142,7 +142,7 @@ class Database:
             self._connection.execute("PRAGMA foreign_keys = OFF")  # profile §5: rows arrive in any order
             self._guard = self._guard_files()
         except sqlite.DatabaseError as error:
-            raise unreadable(path, error, key) from error
+            raise unreadable_error(path, error, key) from error
 
     def _guard_files(self) -> FileGuard:
         self._connection.execute("PRAGMA schema_version").fetchall()  # the first read creates the WAL
@@ -336,4 +336,4 @@ def _let_go(error: BaseException) -> None:
 def _store_error(path: Path, error: Exception) -> StoreError:
     if getattr(error, "sqlite_errorcode", 0) & 0xFF == _SQLITE_BUSY or "locked" in str(error):
         return BusyError(f"another program keeps the database {path} locked: close it, or try again")
-    return trouble(path, f"the database {path} failed and nothing of this batch was kept", error)
+    return map_sqlite_error(path, f"the database {path} failed and nothing of this batch was kept", error)

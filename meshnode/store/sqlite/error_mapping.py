@@ -40,7 +40,7 @@ _PERHAPS_FULL: Final = ((10, "disk I/O error"), (14, "unable to open"))  # what 
 _DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED: it is another file now, whoever may write it
 
 
-def trouble(path: Path, what: str, error: Exception) -> StoreError:
+def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
     """`what` happened to the database at `path`, as the error that says what to do about it."""
     text, extended = str(error), getattr(error, "sqlite_errorcode", 0)
     if extended == _DATABASE_MOVED:

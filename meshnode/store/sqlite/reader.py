@@ -9,9 +9,9 @@ from types import ModuleType
 from typing import Any
 
 from meshnode.errors import NoRoomError, NotAllowedError, NotFoundError, StoreError
-from meshnode.store.sqlite.connection import connect, copy_pages, unreadable
+from meshnode.store.sqlite.connection import connect, copy_pages, unreadable_error
 from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault, read_text
-from meshnode.store.sqlite.error_mapping import trouble
+from meshnode.store.sqlite.error_mapping import map_sqlite_error
 
 STATEMENT_CACHE = 64
 # Actions and answers of an authorizer (https://www.sqlite.org/c3ref/c_alter_table.html).
@@ -47,7 +47,7 @@ class Reader:
             self._connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
             self._connection.execute("PRAGMA query_only = ON")
         except sqlite.DatabaseError as error:
-            raise unreadable(path, error, key) from error
+            raise unreadable_error(path, error, key) from error
 
     @contextmanager
     def snapshot(self) -> Iterator[Tx]:
@@ -61,7 +61,7 @@ class Reader:
                 if tx.active:
                     tx.execute("ROLLBACK")
         except self._sqlite.Error as error:
-            raise trouble(self._path, f"the database {self._path} cannot be read", error) from error
+            raise map_sqlite_error(self._path, f"the database {self._path} cannot be read", error) from error
 
     def copy_into(self, path: Path, progress: Callable[[int, int], object]) -> None:
         """Copy the database into an empty file, reporting progress in bytes. Raises StoreError."""
@@ -82,7 +82,7 @@ class Reader:
                 return found, False
             if "locked" in str(error):
                 raise StoreError(f"another program keeps the database {self._path} locked: {error}") from error
-            met = trouble(self._path, f"the database {self._path} cannot be read", error)
+            met = map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
             if isinstance(met, NoRoomError | NotAllowedError):
                 raise met from error
             found.append(str(error))  # it goes on beyond most damage, and not beyond all

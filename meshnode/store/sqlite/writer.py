@@ -59,7 +59,7 @@ class Turns(Generic[J]):
         """What `next` would give."""
         return self._own[0] if self._is_own_turn() else next(iter(self._peers.values()))[0]
 
-    def begin_anew(self) -> None:
+    def reset(self) -> None:
         """Whoever had the last turn, the next one may be this node's."""
         self._own_was_last = False
 
@@ -117,7 +117,7 @@ class Writer:
         job = Job(work, joinable)
         with self._lock:
             if lane is OWN and not self._turns:
-                self._turns.begin_anew()
+                self._turns.reset()
             self._turns.add(job, lane)
             try:
                 self._executor.submit(self._next)  # one call for each job, whichever it runs

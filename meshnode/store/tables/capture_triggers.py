@@ -23,7 +23,7 @@ from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.limits import KEY_COLUMNS
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.tables.affinity import Affinity
-from meshnode.store.tables.definition import Column, Destination, quote
+from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
 PREFIX: Final = "meshnode_capture_"
 _TRIGGER: Final = re.compile(f"{PREFIX}[0-9]+_(insert|update|move|delete)")
@@ -34,7 +34,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[bool, Any]]).decode
 
 
-class Captured(NamedTuple):
+class CapturedWrite(NamedTuple):
     """One write of one row."""
 
     seq: int
@@ -46,7 +46,7 @@ class Captured(NamedTuple):
 # --- triggers
 
 
-def triggers(destination: Destination) -> dict[str, str]:
+def triggers(destination: ReplicatedTable) -> dict[str, str]:
     """The SQL of each trigger of a table, by name. They name key columns alone, so other columns come and go."""
     moved = " OR ".join(_differs(column) for column in destination.key)
     parts = {
@@ -65,13 +65,13 @@ def triggers(destination: Destination) -> dict[str, str]:
     }
 
 
-def _note(destination: Destination, row: str, *, gone: bool) -> str:
+def _note(destination: ReplicatedTable, row: str, *, gone: bool) -> str:
     places = ", ".join(f"k{at}" for at in range(len(destination.key)))
     values = ", ".join(f"{row}.{quote(column.name)}" for column in destination.key)
     return f"INSERT INTO meshnode_captured (table_no, gone, {places}) VALUES ({destination.no}, {int(gone)}, {values})"  # noqa: S608
 
 
-def _moves(destination: Destination) -> str:
+def _moves(destination: ReplicatedTable) -> str:
     names = [quote(column.name) for column in destination.key]
     if destination.rowid_key:
         names += ["rowid", "oid", "_rowid_"]
@@ -90,7 +90,7 @@ def is_trigger(name: str | UnreadableText) -> bool:
     return isinstance(name, str) and _TRIGGER.fullmatch(name) is not None
 
 
-def is_watched(tx: Tx, destination: Destination) -> bool:
+def is_watched(tx: Tx, destination: ReplicatedTable) -> bool:
     """Whether every trigger of a table is there, and on it."""
     own = f"{PREFIX}{destination.no}_"
     found = tx.execute(
@@ -100,7 +100,7 @@ def is_watched(tx: Tx, destination: Destination) -> bool:
     return dict(found.fetchall()) == triggers(destination)
 
 
-def watch(tx: Tx, destination: Destination) -> None:
+def watch(tx: Tx, destination: ReplicatedTable) -> None:
     """Make the triggers of a table, in place of any that are there."""
     have = {row[1] for row in tx.execute("PRAGMA main.table_info(meshnode_captured)")}
     for at in range(1, min(len(destination.key), KEY_COLUMNS)):
@@ -122,7 +122,7 @@ def unwatch(tx: Tx, table_no: int) -> None:
 
 
 @contextmanager
-def unnoted(tx: Tx) -> Iterator[None]:
+def suppress_capture(tx: Tx) -> Iterator[None]:
     """What is written inside is the node's own, and so is what the application's triggers make of it."""
     if not tx.adopted:
         yield
@@ -152,13 +152,13 @@ def release(tx: Tx, table_no: int) -> None:
     tx.execute("DELETE FROM meshnode_captured WHERE table_no = ?", (table_no,))
 
 
-def pack_place(key: Sequence[Any]) -> bytes:
+def pack_cursor(key: Sequence[Any]) -> bytes:
     """The place behind a row."""
     unreadable = [isinstance(value, UnreadableText) for value in key]
     return _encode([(text, bytes(value) if text else value) for text, value in zip(unreadable, key, strict=True)])
 
 
-def unpack_place(place: bytes) -> list[Any]:
+def unpack_cursor(place: bytes) -> list[Any]:
     """The key of the last row that was compared."""
     try:
         return [UnreadableText(value) if text else value for text, value in _decode(place)]
@@ -168,7 +168,7 @@ def unpack_place(place: bytes) -> list[Any]:
         ) from error
 
 
-def has_keyless(tx: Tx, destination: Destination) -> bool:
+def has_keyless(tx: Tx, destination: ReplicatedTable) -> bool:
     """Whether a row has null in its key, as SQLite allows it in a table with a rowid."""
     null = " OR ".join(f"{quote(column.name)} IS NULL" for column in destination.key)
     found = tx.execute(f"SELECT 1 FROM {destination.quoted} WHERE {null} LIMIT 1")  # noqa: S608
@@ -178,24 +178,24 @@ def has_keyless(tx: Tx, destination: Destination) -> bool:
 # --- what was captured
 
 
-def pending(tx: Tx, table_nos: Collection[int], limit: int) -> list[Captured]:
+def pending(tx: Tx, table_nos: Collection[int], limit: int) -> list[CapturedWrite]:
     """The oldest writes of these tables that are not signed yet."""
     places = ", ".join("?" * len(table_nos))
     found = tx.execute(
         f"SELECT * FROM meshnode_captured WHERE table_no IN ({places}) ORDER BY seq LIMIT ?",  # noqa: S608
         (*table_nos, limit),
     )
-    return [Captured(row[0], row[1], bool(row[2]), tuple(row[3:])) for row in found]
+    return [CapturedWrite(row[0], row[1], bool(row[2]), tuple(row[3:])) for row in found]
 
 
-def last_of(tx: Tx, table_no: int, key: Sequence[Any]) -> Captured | None:
+def last_of(tx: Tx, table_no: int, key: Sequence[Any]) -> CapturedWrite | None:
     """The last of them of one row; reads all there are."""
     same = "".join(f" AND k{at} IS ?" for at in range(len(key)))
     row = tx.execute(
         f"SELECT * FROM meshnode_captured WHERE table_no = ?{same} ORDER BY seq DESC LIMIT 1",  # noqa: S608
         (table_no, *key),
     ).fetchone()
-    return None if row is None else Captured(row[0], row[1], bool(row[2]), tuple(row[3:]))
+    return None if row is None else CapturedWrite(row[0], row[1], bool(row[2]), tuple(row[3:]))
 
 
 def remove_row(tx: Tx, table_no: int, key: Sequence[Any]) -> None:
@@ -224,6 +224,6 @@ def count_pending(tx: Tx, most: int) -> int:
     return int(tx.execute("SELECT count(*) FROM (SELECT 1 FROM meshnode_captured LIMIT ?)", (most,)).fetchone()[0])
 
 
-def signed(tx: Tx, seqs: Sequence[int]) -> None:
+def mark_signed(tx: Tx, seqs: Sequence[int]) -> None:
     """These are events now, or can be none."""
     tx.executemany("DELETE FROM meshnode_captured WHERE seq = ?", [(seq,) for seq in seqs])

@@ -27,7 +27,7 @@ class Connection(Protocol):
         """Run one statement."""
 
 
-def words(connection: Connection, kind: str) -> list[str]:
+def list_names(connection: Connection, kind: str) -> list[str]:
     """Those of one kind that a terminal can show and a command line take as a word; a peer may have chosen them."""
     rows = connection.execute(QUERIES[kind], (WORDS,))
     found = (word for (word,) in rows if isinstance(word, str) and word.isprintable() and word.strip())

@@ -28,7 +28,7 @@ class Column:
 
 
 @dataclass(frozen=True, slots=True)
-class Destination:
+class ReplicatedTable:
     """A registered table that events can be written to. Names match byte for byte."""
 
     no: int

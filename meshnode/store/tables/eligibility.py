@@ -13,7 +13,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 from meshnode.store.tables.affinity import affinity_of
 from meshnode.store.tables.capture_triggers import is_trigger
-from meshnode.store.tables.definition import Column, Destination, quote
+from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
 _AUTOINCREMENT: Final = re.compile(r"\bAUTOINCREMENT\b", re.IGNORECASE)
 _QUOTED: Final = re.compile(
@@ -22,7 +22,7 @@ _QUOTED: Final = re.compile(
 _HIDDEN_NORMAL: Final = 0
 
 
-def open_destination(tx: Tx, entry: TableEntry) -> Destination | str:
+def open_replicated_table(tx: Tx, entry: TableEntry) -> ReplicatedTable | str:
     """The destination behind a registered name, or why there is none now."""
     try:
         return inspect(tx, entry, own_numbers=entry.own_numbers)
@@ -30,7 +30,7 @@ def open_destination(tx: Tx, entry: TableEntry) -> Destination | str:
         return str(error)
 
 
-def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> Destination:
+def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     """Describe the table. Raises RegistrationError with the first reason why it cannot be replicated."""
     strict = _table_kind(tx, entry)
     described, key_rows = _described(tx, entry)
@@ -39,7 +39,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> Destination:
         raise RegistrationError(fault)
     key = tuple(_column(row, strict=strict) for row in key_rows)
     others = [_column(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
-    return Destination(
+    return ReplicatedTable(
         no=entry.no or 0,
         text=entry.text,
         quoted="main." + quote(entry.text),
@@ -53,7 +53,7 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> Destination:
     )
 
 
-def faults(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[str]:
+def find_problems(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[str]:
     """Return every reason why the table cannot be replicated."""
     try:
         _table_kind(tx, entry)

@@ -8,7 +8,7 @@ from typing import Any, Final
 from meshnode.merge.rows import RowState
 from meshnode.store.log.changes import OLD_BYTES
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.queries import presentable
 
 NOTHING: Final[frozenset[str]] = frozenset()
@@ -16,7 +16,7 @@ _SIZED: Final = (str, bytes)
 _AS_THEY_ARE: Final = frozenset({str, int, type(None)})
 
 
-def clocked(state: RowState, destination: Destination) -> Container[str]:
+def written_columns(state: RowState, destination: ReplicatedTable) -> Container[str]:
     """The columns of a row that hold something: a value that was written, or the null of a delete."""
     if not state.exists:
         return NOTHING
@@ -32,7 +32,7 @@ def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[s
     return values
 
 
-def shown_rows(tx: Tx, destination: Destination, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
+def visible_rows(tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
     """Of each row its values in the order of the columns, none where SQL does not have it.
 
     Key by key: for a join SQLite reads the whole table each time, if that was small when somebody ran ANALYZE.

@@ -18,12 +18,12 @@ from meshnode.model.event import KeyValue
 from meshnode.store.log import changes
 from meshnode.store.log import event_counts as log_event_counts
 from meshnode.store.log.changes import RowChange
-from meshnode.store.log.value_lookup import recall
+from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import row_states
-from meshnode.store.tables.definition import Destination, quote
-from meshnode.store.tables.eligibility import open_destination
+from meshnode.store.tables.definition import ReplicatedTable, quote
+from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
 
 _PAGE: Final = 1000
@@ -40,7 +40,7 @@ class Row(NamedTuple):
     unmaterialized: list[str]  # columns that no write ever reached
 
 
-class Stored(NamedTuple):
+class StoredRow(NamedTuple):
     """One row that there ever was: its clocks, why it is withheld, and what a reader sees of it."""
 
     key_bytes: bytes
@@ -66,12 +66,12 @@ class Table:
         entry = TableNumbers().entry(tx, schema, name)
         if not entry.registered:
             raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
-        destination = open_destination(tx, entry)
+        destination = open_replicated_table(tx, entry)
         if isinstance(destination, str):
             raise NotFoundError(f"table {entry.text!r} cannot be used as it stands: {destination}")
         self._tx = tx
         self.entry = entry
-        self.destination: Destination = destination
+        self.destination: ReplicatedTable = destination
         where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
         names = ", ".join(map(quote, destination.columns)) or "1"
         self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
@@ -81,7 +81,7 @@ class Table:
         found = self.find(key)
         return None if found is None else found.row
 
-    def find(self, key: Mapping[str, KeyValue]) -> Stored | None:
+    def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """One row, live or not; UsageError for what is no key of this table."""
         if not self.destination.resolves(key):
             named = ", ".join(column.name for column in self.destination.key)
@@ -90,7 +90,7 @@ class Table:
         found = row_states.load(self._tx, self.destination.no, [key_bytes]).get(key_bytes)
         return None if found is None else self._stored(key_bytes, *found)
 
-    def every(self, after: bytes = b"", at_once: int = _PAGE) -> Iterator[Stored]:
+    def every(self, after: bytes = b"", at_once: int = _PAGE) -> Iterator[StoredRow]:
         """Every row that there ever was, in key-bytes order, from beyond the key bytes `after` on."""
         while page := row_states.page(self._tx, self.destination.no, after, at_once):
             for key_bytes, state, reason in page:
@@ -100,7 +100,7 @@ class Table:
     def recalled(self, state: RowState) -> dict[str, Any]:
         """What the log says of a row that SQL does not show; a column whose event is not in it any more is absent."""
         known = {name: rank for name, rank in state.columns.items() if name in self.destination.columns}
-        return {name: presentable(value) for name, value in recall(self._tx, SiteNumbers(), known).items()}
+        return {name: presentable(value) for name, value in lookup_values(self._tx, SiteNumbers(), known).items()}
 
     def rows(self, after: bytes = b"") -> Iterator[Row]:
         """Live rows in key-bytes order, from beyond the key bytes `after` on."""
@@ -130,8 +130,8 @@ class Table:
         encoded = [cbor.encode([row.key, row.columns]) for row in self.rows()]
         return blake3_256(_array_head(len(encoded)) + b"".join(encoded)), len(encoded)
 
-    def _stored(self, key_bytes: bytes, state: RowState, reason: str | None) -> Stored:
-        return Stored(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
+    def _stored(self, key_bytes: bytes, state: RowState, reason: str | None) -> StoredRow:
+        return StoredRow(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
 
     def _row(self, key_bytes: bytes, state: RowState) -> Row | None:
         if not state.exists:
@@ -176,12 +176,12 @@ def _array_head(length: int) -> bytes:
     return bytes((0x80 | 24 + size.bit_length() - 1,)) + length.to_bytes(size, "big")
 
 
-def registered_tables(tx: Tx) -> list[tuple[TableEntry, Destination | str]]:
+def registered_tables(tx: Tx) -> list[tuple[TableEntry, ReplicatedTable | str]]:
     """Every registered table with its destination, or with why there is none."""
-    return [(entry, open_destination(tx, entry)) for entry in TableNumbers().registered(tx)]
+    return [(entry, open_replicated_table(tx, entry)) for entry in TableNumbers().registered(tx)]
 
 
-def row_counts(tx: Tx, destination: Destination, most: int = ROWS_COUNTED) -> tuple[int, int]:
+def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -> tuple[int, int]:
     """How many rows a table shows, and how many exist beside them and are withheld; none of both beyond `most`."""
     # An index may need a collation or a function that only the application has.
     shown = tx.execute(

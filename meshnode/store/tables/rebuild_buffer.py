@@ -18,7 +18,7 @@ _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]]).decode
 
 
-class Folds:
+class RebuildBuffer:
     """One temporary table of rows by key bytes."""
 
     def __init__(self, name: str) -> None:

@@ -13,7 +13,7 @@ import msgspec
 
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.store.sqlite.database import Tx
-from meshnode.store.tables.definition import Column, Destination
+from meshnode.store.tables.definition import Column, ReplicatedTable
 
 
 class Shape(NamedTuple):
@@ -38,7 +38,7 @@ _shape = msgspec.msgpack.Decoder(Shape).decode
 _progress = msgspec.msgpack.Decoder(Progress).decode
 
 
-def shape_of(destination: Destination) -> Shape:
+def shape_of(destination: ReplicatedTable) -> Shape:
     """The shape of a destination as it stands."""
     return Shape(
         [(column.name, _key_declaration(destination, column)) for column in destination.key],
@@ -46,7 +46,7 @@ def shape_of(destination: Destination) -> Shape:
     )
 
 
-def renewed(old: Shape, new: Shape) -> list[str] | None:
+def changed_columns(old: Shape, new: Shape) -> list[str] | None:
     """The columns that are new or declared otherwise; None where the primary key is another."""
     if old.key != new.key:
         return None
@@ -109,7 +109,7 @@ def forget_ignored(tx: Tx, table_no: int, names: Sequence[str] | None) -> None:
     )
 
 
-def _key_declaration(destination: Destination, column: Column) -> str:
+def _key_declaration(destination: ReplicatedTable, column: Column) -> str:
     """An alias of the rowid and a STRICT type refuse keys that the same type takes elsewhere."""
     kinds = [*(["ROWID"] if destination.rowid_key else []), *(["STRICT"] if destination.strict else [])]
     return " ".join([column.declared.upper(), *kinds])

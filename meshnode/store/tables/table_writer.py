@@ -18,11 +18,11 @@ import msgspec
 from meshnode.errors import StoreError
 from meshnode.merge.rows import RowFold
 from meshnode.model.event import Scalar
-from meshnode.store.log.value_lookup import recall
+from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables.capture_triggers import unnoted
-from meshnode.store.tables.definition import Destination, quote
+from meshnode.store.tables.capture_triggers import suppress_capture
+from meshnode.store.tables.definition import ReplicatedTable, quote
 
 Parameters: TypeAlias = tuple[Any, ...]
 Barred: TypeAlias = Mapping[tuple[int, bytes | None], int]
@@ -75,7 +75,7 @@ class TableWriter:
         self,
         tx: Tx,
         sqlite: ModuleType,
-        destination: Destination,
+        destination: ReplicatedTable,
         sites: SiteNumbers,
         barred: Barred,
     ) -> None:
@@ -88,7 +88,7 @@ class TableWriter:
 
     def write(self, writes: Sequence[RowWrite]) -> None:
         """Delete, update and insert. Raises only for what is wrong with the database itself."""
-        with unnoted(self._tx):
+        with suppress_capture(self._tx):
             self._write(writes)
 
     def _write(self, writes: Sequence[RowWrite]) -> None:
@@ -143,7 +143,7 @@ class TableWriter:
         """The columns that show their default, and the values of all others."""
         state, values = write.fold.state, write.fold.values
         if missing := state.columns.keys() - values:  # written before this batch, and not in SQL now
-            write.recalled = recall(self._tx, self._sites, {name: state.columns[name] for name in missing})
+            write.recalled = lookup_values(self._tx, self._sites, {name: state.columns[name] for name in missing})
             values = {**values, **write.recalled}
             write.lost = tuple(sorted(missing - values.keys()))
         columns = self._table.columns

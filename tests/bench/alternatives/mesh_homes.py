@@ -6,7 +6,7 @@ from pathlib import Path
 
 from peer import FOLDER, PORT
 
-from meshnode.bench.homes import founded, joined
+from meshnode.bench.homes import create_founder_home, create_member_homes
 from meshnode.home.directory import Home
 from meshnode.node.local import open_local
 
@@ -17,8 +17,8 @@ ADDRESS = f"127.0.0.1:{PORT}"
 
 async def both() -> Home:
     """A's home; B's is in B's folder then."""
-    home = await founded(Path(FOLDER) / "home")
-    (other,) = await joined(home, [Path(FOLDER).parent / "b" / "home"], ADDRESS)
+    home = await create_founder_home(Path(FOLDER) / "home")
+    (other,) = await create_member_homes(home, [Path(FOLDER).parent / "b" / "home"], ADDRESS)
     for each in (home, other):
         async with open_local(each, writing=True) as node:
             await node.add_table(TABLE, {"id": "TEXT"}, COLUMNS)

@@ -25,7 +25,7 @@ from peer import (
 )
 
 from meshnode import Config, Node, RowChange
-from meshnode.bench.homes import log_end, looking_at
+from meshnode.bench.homes import log_end, open_read_only
 from meshnode.bench.nodes import free_port
 from meshnode.node.local import open_local
 
@@ -66,7 +66,7 @@ async def receiver() -> None:
         await node.set_online(False)
         emit(up=1, rss_kb=maxrss_kb())
         await told("go")
-        with looking_at(home.database_path) as database:
+        with open_read_only(home.database_path) as database:
             before, begun = log_end(database), now()
             await node.set_online(True)
             while log_end(database) - before < N:  # noqa: ASYNC110  # a look that costs A nothing

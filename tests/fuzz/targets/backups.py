@@ -16,7 +16,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.codec.encrypted_stream import seal
 from meshnode.errors import CodecError
 from meshnode.features.backup import archive
-from meshnode.runtime.bootstrap import found
+from meshnode.runtime.bootstrap import create_mesh
 
 pkcs8._COST = 2  # the real scrypt cost allows three inputs per second
 
@@ -35,7 +35,7 @@ def parse(data):
 
 
 HOME.prepare()
-asyncio.run(found(HOME, name="desk"))
+asyncio.run(create_mesh(HOME, name="desk"))
 backup(FILE, HOME)
 MANIFEST, FILES, DATABASE = parse(FILE.read_bytes())
 

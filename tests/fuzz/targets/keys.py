@@ -33,7 +33,7 @@ def opens(content):
         file.write(content)
         path = Path(file.name)
         try:
-            key_file.text_in(path)
+            key_file.read_plain_text(path)
             key = key_file.read_key(path, Passphrase("secret"))
         except IdentityError:
             return False

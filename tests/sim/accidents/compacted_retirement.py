@@ -56,7 +56,9 @@ ACCIDENT = Accident(
     checkers=(PurgesAreNoticed,),
     faults={
         "history is not requested": PlantedFault(
-            patch=lambda: patch.object(refetch.eviction, "ask_again", return_value=0), checker="Convergence", seed=19
+            patch=lambda: patch.object(refetch.eviction, "request_table_history", return_value=0),
+            checker="Convergence",
+            seed=19,
         ),
         "no notice is recorded": PlantedFault(
             patch=lambda: patch.object(refetch, "HISTORY_INCOMPLETE", "taken-back"), checker="PurgesAreNoticed", seed=3

@@ -29,9 +29,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Print the script, or words for it."""
     if options.words is not None:
-        from meshnode.cli.completion.words import words_of
+        from meshnode.cli.completion.words import completion_words
 
-        sys.stdout.write("".join(f"{word}\n" for word in words_of(options.words, options.home)))
+        sys.stdout.write("".join(f"{word}\n" for word in completion_words(options.words, options.home)))
         return 0
     if options.shell is None:
         raise UsageError(f"for which shell? There are {', '.join(SHELLS)}")

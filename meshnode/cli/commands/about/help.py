@@ -9,7 +9,7 @@ from __future__ import annotations
 import argparse
 from pathlib import Path
 
-from meshnode.cli.main import main_parser, verb_parser
+from meshnode.cli.main import command_parser, main_parser
 from meshnode.errors import UsageError
 
 
@@ -36,7 +36,7 @@ def parser_of(words: list[str]) -> argparse.ArgumentParser:
     """What reads a verb, or a verb of a verb; UsageError where there is none."""
     if not words:
         return main_parser()
-    parser: argparse.ArgumentParser = verb_parser(words[0])[1]
+    parser: argparse.ArgumentParser = command_parser(words[0])[1]
     for word in words[1:]:
         subs = [each for each in parser._actions if isinstance(each, argparse._SubParsersAction)]
         if not subs or word not in subs[0].choices:

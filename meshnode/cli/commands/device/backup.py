@@ -16,7 +16,7 @@ from meshnode.cli.output import print_one, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
 from meshnode.cli.progress import Advance, progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
         return 0
-    print(f"Backed up {describe(view)} to {printable(view.file)}: {counted_text(view.bytes, 'byte')}, verified.")
+    print(f"Backed up {describe(view)} to {printable(view.file)}: {pluralize(view.bytes, 'byte')}, verified.")
     if not view.encrypted:
         keys = "this device's key and the mesh's recovery key" if view.recovery_key else "this device's key"
         print(f"The file has no passphrase and contains {keys}. Keep it private, or use --passphrase.")
@@ -70,7 +70,7 @@ def backup_passphrase(options: argparse.Namespace) -> str | None:
 
 def describe(view: BackupView) -> str:
     """Name the device in a backup."""
-    return f"{printable(view.name)!r} (site {view.short}, {counted_text(view.events, 'event')})"
+    return f"{printable(view.name)!r} (site {view.short}, {pluralize(view.events, 'event')})"
 
 
 @contextmanager

@@ -14,14 +14,14 @@ from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.prompts import add_yes, require_yes
-from meshnode.cli.recovery_option import add_recovery, recovery_of
-from meshnode.model.formatting import counted_text, time_text
+from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
+from meshnode.model.formatting import pluralize, time_text
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("--repair", action="store_true", help="trust the system clock and reissue future-dated changes")
-    add_recovery(parser)
+    add_recovery_flag(parser)
     add_yes(parser)
 
 
@@ -36,9 +36,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(result, options.output)
     elif isinstance(result, ClockRepair):
-        print(
-            f"Reissued {counted_text(result.events, 'write')} and {counted_text(result.records, 'membership change')}."
-        )
+        print(f"Reissued {pluralize(result.events, 'write')} and {pluralize(result.records, 'membership change')}.")
     else:
         print(f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}")
         print(f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found.")
@@ -46,10 +44,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _read(options: argparse.Namespace) -> ClockStatus:
-    async with connect.looking(options) as operations:
+    async with connect.open_for_inspection(options) as operations:
         return await operations.clock()
 
 
 async def _repair(options: argparse.Namespace) -> ClockRepair:
-    async with connect.writing(options, "clock") as operations:
-        return await operations.repair_clock(**recovery_of(options))
+    async with connect.open_for_writing(options, "clock") as operations:
+        return await operations.repair_clock(**recovery_from_options(options))

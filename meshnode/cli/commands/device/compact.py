@@ -38,5 +38,5 @@ def print_report(report: RetentionReport, output: str | None) -> None:
 
 
 async def _compact(options: argparse.Namespace) -> RetentionReport:
-    async with connect.writing(options, "compact") as operations:
+    async with connect.open_for_writing(options, "compact") as operations:
         return await operations.compact(options.table)

@@ -55,5 +55,5 @@ def _bounded(value: int, text: str) -> int:
 
 
 async def _evict(options: argparse.Namespace, before_ms: int) -> RetentionReport:
-    async with connect.writing(options, "evict") as operations:
+    async with connect.open_for_writing(options, "evict") as operations:
         return await operations.evict(options.table, before_ms=before_ms, everything=options.everything)

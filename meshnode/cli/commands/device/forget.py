@@ -31,7 +31,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _forget(options: argparse.Namespace) -> ForgetReport:
-    async with connect.writing(options, "forget") as operations:
+    async with connect.open_for_writing(options, "forget") as operations:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:

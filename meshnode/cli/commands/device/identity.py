@@ -19,8 +19,8 @@ from pathlib import Path
 
 from meshnode.api.views.common import IdentityView, KeysView, MovedView
 from meshnode.cli import connect
-from meshnode.cli.commands.start.join import check_timeout, invite_text, tell
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.commands.start.join import check_timeout, invite_text, print_progress
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
 
@@ -64,7 +64,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--timeout", type=float, default=60.0, metavar="S", help="seconds to look for the inviter (default: 60)"
     )
     for each in (protect, unprotect, leaving, coming, resume, renew):
-        add_globals(each)
+        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -95,7 +95,7 @@ async def _protected(options: argparse.Namespace) -> KeysView:
     from meshnode.features.identity.key_encryption import protect
     from meshnode.home.key_file import is_protected
 
-    async with connect.resting(options, "identity protect") as home:
+    async with connect.lock_stopped_home(options, "identity protect") as home:
         number, flag = options.new_passphrase_fd, "--new-passphrase-fd"
         if number is None and not is_protected(home.site_key_path):
             number, flag = options.passphrase_fd, "--passphrase-fd"  # there is no other that it could be
@@ -112,7 +112,7 @@ def _unprotect(options: argparse.Namespace) -> tuple[KeysView, str]:
 async def _unprotected(options: argparse.Namespace) -> KeysView:
     from meshnode.features.identity.key_encryption import unprotect
 
-    async with connect.resting(options, "identity unprotect") as home:
+    async with connect.lock_stopped_home(options, "identity unprotect") as home:
         return unprotect(home)
 
 
@@ -129,7 +129,7 @@ async def _exported(options: argparse.Namespace) -> MovedView:
     from meshnode.features.identity.transfer import export_device
     from meshnode.home.key_file import is_protected
 
-    async with connect.resting(options, "identity export") as home:
+    async with connect.lock_stopped_home(options, "identity export") as home:
         if is_protected(home.site_key_path):
             return export_device(home, options.file, None)
         number = options.passphrase_fd
@@ -159,7 +159,7 @@ def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
 
 
 async def _resumed(options: argparse.Namespace) -> IdentityView:
-    async with connect.writing(options, "identity resume", taking_back=True) as operations:
+    async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
         return await operations.resume()
 
 
@@ -178,5 +178,5 @@ def _renew(options: argparse.Namespace) -> tuple[IdentityView, str]:
 async def _renewed(options: argparse.Namespace, invite: str) -> IdentityView:
     from meshnode.features.identity.renewal import renew
 
-    async with connect.resting(options, "identity renew") as home:
-        return await renew(home, invite, name=options.name, timeout_s=options.timeout, tell=tell)
+    async with connect.lock_stopped_home(options, "identity renew") as home:
+        return await renew(home, invite, name=options.name, timeout_s=options.timeout, tell=print_progress)

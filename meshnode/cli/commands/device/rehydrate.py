@@ -22,5 +22,5 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _rehydrate(options: argparse.Namespace) -> HistoryRequest:
-    async with connect.writing(options, "rehydrate") as operations:
+    async with connect.open_for_writing(options, "rehydrate") as operations:
         return await operations.rehydrate(options.table)

@@ -13,7 +13,7 @@ from meshnode.api.views.backup import RestoreView
 from meshnode.cli import connect
 from meshnode.cli.commands.device.backup import add_passphrase_flag, backup_passphrase, describe, step_progress
 from meshnode.cli.output import print_one, printable
-from meshnode.cli.passphrase import passphrase_of
+from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.model.formatting import time_text
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
     with step_progress() as report:
         view = restore(
             options.file,
-            Home(connect.home_path(options), Config(), passphrase=passphrase_of(options)),
+            Home(connect.home_path(options), Config(), passphrase=passphrase_from_options(options)),
             passphrase=backup_passphrase(options),
             database=options.database,
             force=options.force,

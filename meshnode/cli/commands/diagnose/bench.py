@@ -45,13 +45,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Measure, then print."""
     from meshnode.bench.plan import FULL, QUICK
-    from meshnode.bench.runner import chosen, measure
-    from meshnode.util.gc_tuning import collect_rarely
+    from meshnode.bench.runner import measure, select_scenarios
+    from meshnode.util.gc_tuning import tune_gc
 
-    chosen(options.only)
+    select_scenarios(options.only)
     target = None if options.svg is None else _writable(options.svg)
     with tempfile.TemporaryDirectory(prefix="meshnode-bench-", dir=_folder(options.dir)) as folder:
-        collect_rarely()  # as `up` does
+        tune_gc()  # as `up` does
         work = measure(FULL if options.full else QUICK, options.only, Path(folder), _say)
         figures = asyncio.run(_to_its_end(work))
     if target is not None:

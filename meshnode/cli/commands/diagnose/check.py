@@ -16,7 +16,7 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_one, print_table, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import UsageError
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -51,12 +51,12 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
         print_table([to_json_builtins(each) for each in report.differences], ("table", "where", "what"))
     if report.count > len(report.differences):
         print(f"and {report.count - len(report.differences)} more", file=sys.stderr)
-    verdict = "clean" if not report.count else counted_text(report.count, "difference")
+    verdict = "clean" if not report.count else pluralize(report.count, "difference")
     if report.mended:
         verdict = f"{report.mended} mended, {verdict}"
     given = f"; taken as given of clocks, values and watermarks: {report.given:,}" if report.given else ""
-    events, rows = counted_text(report.events, "event"), counted_text(report.rows, "row")
-    print(printable(f"{verdict}: {events}, {rows} of {counted_text(report.tables, 'table')}{given}"))
+    events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
+    print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{given}"))
     if report.mendable and repaired:
         print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
     elif report.mendable:
@@ -72,7 +72,7 @@ def _invite(options: argparse.Namespace) -> str:
 
 
 async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
-    async with connect.configuring(options, "check --repair") as (_, running):
+    async with connect.open_for_config(options, "check --repair") as (_, running):
         if running is not None:
             return await running.check(repair=True)
         from meshnode.features.integrity.repair_service import repair_home
@@ -84,5 +84,5 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
 
 
 async def _check(options: argparse.Namespace) -> CheckReport:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.check()

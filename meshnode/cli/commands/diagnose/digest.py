@@ -22,6 +22,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _digest(options: argparse.Namespace) -> list[TableDigest]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         table = None if options.table is None else (await find_table(operations, options.table)).table
         return await operations.digest(table)

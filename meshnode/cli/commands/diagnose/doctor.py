@@ -16,17 +16,17 @@ import msgspec
 
 from meshnode.api.views.doctor import FAIL, PASS, WARN, DoctorView, FindingView, worst
 from meshnode.cli import connect
-from meshnode.cli.output import print_summed, printable
-from meshnode.cli.passphrase import passphrase_of
+from meshnode.cli.output import print_with_summary, printable
+from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
-from meshnode.features.doctor.checks import CHECKS, Tell, chosen
-from meshnode.features.doctor.offline import examine
-from meshnode.features.doctor.software import judge_program
+from meshnode.features.doctor.checks import CHECKS, ProgressCallback, select_checks
+from meshnode.features.doctor.offline import diagnose_offline
+from meshnode.features.doctor.software import evaluate_program
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 CODES = {PASS: 0, WARN: 3, FAIL: 1}
 ANSWER_S = 30.0  # seconds that a running node has to say all that it knows
@@ -40,17 +40,17 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Look, and say what was found."""
-    chosen(options.checks)
+    select_checks(options.checks)
     with _progress() as tell:
         found = connect.run(_doctor(options, tell))
     if options.output in ("json", "jsonl"):
-        print_summed(found, "findings", options.output)
+        print_with_summary(found, "findings", options.output)
     else:
         _print(found)
     return CODES[found.verdict]
 
 
-async def _doctor(options: argparse.Namespace, tell: Tell) -> DoctorView:
+async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> DoctorView:
     path, unanswered = connect.home_path(options), ""
     try:
         tell("a node that runs")
@@ -65,19 +65,21 @@ async def _doctor(options: argparse.Namespace, tell: Tell) -> DoctorView:
     except (MeshError, OSError) as error:
         unanswered = f"the node runs, and does not answer as it should: {error}"
     tell("")  # a passphrase may be asked for now
-    return await examine(path, options.checks, passphrase=passphrase_of(options), unanswered=unanswered, tell=tell)
+    return await diagnose_offline(
+        path, options.checks, passphrase=passphrase_from_options(options), unanswered=unanswered, tell=tell
+    )
 
 
 def _beside(found: DoctorView, checks: Sequence[str]) -> DoctorView:
     """With what only this program knows."""
     if checks and "versions" not in checks:
         return found
-    findings = (*found.findings, *judge_program(found.software, SOFTWARE))
+    findings = (*found.findings, *evaluate_program(found.software, SOFTWARE))
     return msgspec.structs.replace(found, findings=findings, verdict=worst(findings))
 
 
 @contextmanager
-def _progress() -> Iterator[Tell]:
+def _progress() -> Iterator[ProgressCallback]:
     """Says at a terminal what is being looked at, and takes it away in the end."""
     if not sys.stderr.isatty():
         yield lambda _name: None
@@ -104,4 +106,4 @@ def _summary(findings: Sequence[FindingView]) -> str:
     counts = dict.fromkeys(CODES, 0)
     for each in verdicts.values():
         counts[worst(each)] += 1
-    return f"{counted_text(len(verdicts), 'check')}: {counts[PASS]} pass, {counts[WARN]} warn, {counts[FAIL]} fail"
+    return f"{pluralize(len(verdicts), 'check')}: {counts[PASS]} pass, {counts[WARN]} warn, {counts[FAIL]} fail"

@@ -17,11 +17,11 @@ from meshnode.cli import connect
 from meshnode.cli.commands.device.evict import time_ms
 from meshnode.cli.output import JsonRows, TableRows, printable
 from meshnode.errors import UsageError
-from meshnode.model.formatting import counted_text, time_text
+from meshnode.model.formatting import pluralize, time_text
 
 if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
-    from meshnode.node.read_only import Reading
+    from meshnode.node.read_only import ReadOnlyNode
 
 _TIME = "2026-11-30, 2026-11-30T17:00 (UTC unless it names an offset), or milliseconds since 1970"
 _SHOWN = (
@@ -61,14 +61,14 @@ def run(options: argparse.Namespace) -> int:
     seen, faults = connect.run(_events(options, query))
     if options.verify:
         what = "nothing is wrong" if not faults else f"something is wrong with {faults:,} of them"
-        print(f"{counted_text(seen, 'event')} checked: {what}", file=sys.stderr)
+        print(f"{pluralize(seen, 'event')} checked: {what}", file=sys.stderr)
     return 1 if faults else 0
 
 
 async def _events(options: argparse.Namespace, query: EventQuery) -> tuple[int, int]:
     seen = faults = 0
     table = options.output not in ("json", "jsonl")
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         rows: JsonRows | TableRows = TableRows(_SHOWN) if table else JsonRows(options.output)
         async for page in _pages(operations, query, options.limit):
             shown: list[Any] = [_line(each) for each in page.events] if table else page.events
@@ -82,7 +82,9 @@ async def _events(options: argparse.Namespace, query: EventQuery) -> tuple[int, 
     return seen, faults
 
 
-async def _pages(operations: ControlClient | Reading, query: EventQuery, limit: int | None) -> AsyncIterator[EventPage]:
+async def _pages(
+    operations: ControlClient | ReadOnlyNode, query: EventQuery, limit: int | None
+) -> AsyncIterator[EventPage]:
     """Until the limit or the end; never more than a page is in memory."""
     after, left = 0, limit
     while left is None or left > 0:

@@ -16,8 +16,8 @@ from collections.abc import Iterator, Sequence
 from meshnode.api.views.common import parse_table
 from meshnode.api.views.reconcile import ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
 from meshnode.cli import connect
-from meshnode.cli.output import cell, print_summed, print_table, printable
-from meshnode.model.formatting import clock_text, counted_text
+from meshnode.cli.output import cell, print_table, print_with_summary, printable
+from meshnode.model.formatting import clock_text, pluralize
 
 FAULT = 1  # exit code
 _TABLES = ("table", "events", "rows", "differs")
@@ -37,7 +37,7 @@ def run(options: argparse.Namespace) -> int:
         parse_table(options.table)
     report = connect.run(_verify(options))
     if options.output in ("json", "jsonl"):
-        print_summed(report, "rows", options.output)
+        print_with_summary(report, "rows", options.output)
     else:
         _print(report)
     return FAULT if report.fault else 0
@@ -45,7 +45,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _verify(options: argparse.Namespace) -> VerifyReport:
     show = _Shown() if sys.stderr.isatty() and options.output not in ("json", "jsonl") else None
-    async with connect.looking(options) as operations:
+    async with connect.open_for_inspection(options) as operations:
         try:
             return await operations.verify(
                 options.peer, table=options.table, repair=options.repair, tell=show.tell if show is not None else None
@@ -84,7 +84,7 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     differs = "" if table.equal else "yes" if table.compared else "not compared"
     note = f"{table.kind}: {table.note}" if table.kind else ""
     later = [(table.above_here, "here"), (table.above_there, "there")]
-    coming = [f"{counted_text(number, 'event')} more {where}, still on the way" for number, where in later if number]
+    coming = [f"{pluralize(number, 'event')} more {where}, still on the way" for number, where in later if number]
     return {
         "table": table.table,
         "events": _both(table.events_here, table.events_there),
@@ -107,15 +107,15 @@ def _events(row: ComparedRowView) -> Iterator[str]:
         at = clock_text(event.hlc)
         yield printable(f"  only {event.where}: event {event.id} of {event.short} at {at} {does}")
     if row.events_more:
-        yield f"  and {counted_text(row.events_more, 'event')} more of this row"
+        yield f"  and {pluralize(row.events_more, 'event')} more of this row"
 
 
 def _more(report: VerifyReport) -> Iterator[str]:
     if report.rows_more:
-        yield f"and {counted_text(report.rows_more, 'row')} more"
+        yield f"and {pluralize(report.rows_more, 'row')} more"
     if report.unnamed:
         yield (
-            f"at least {counted_text(report.unnamed, 'further difference')} beyond what one comparison looks into: "
+            f"at least {pluralize(report.unnamed, 'further difference')} beyond what one comparison looks into: "
             "where much is still under way, `meshnode wait` first; otherwise repair, or compare table by table"
         )
     if any(each.kind == "fault" and not each.events and not each.events_more for each in report.rows):
@@ -124,20 +124,20 @@ def _more(report: VerifyReport) -> Iterator[str]:
             "on both, mends them"
         )
     if report.tables_more:
-        yield f"{counted_text(report.tables_more, 'table')} did not fit into one comparison: name one with --table"
+        yield f"{pluralize(report.tables_more, 'table')} did not fit into one comparison: name one with --table"
 
 
 def _verdict(report: VerifyReport) -> str:
     repaired = [
-        f"{counted_text(report.sent_again, 'event')} sent again" if report.sent_again else "",
-        f"{counted_text(report.asked_again, 'event')} asked for again" if report.asked_again else "",
+        f"{pluralize(report.sent_again, 'event')} sent again" if report.sent_again else "",
+        f"{pluralize(report.asked_again, 'event')} asked for again" if report.asked_again else "",
     ]
     found = ", ".join(f"{number} {kind}" for kind, number in report.counts.items())
     word = _equal(report.tables) if report.equal else found or "differs"
     if not any(each.compared for each in report.tables):
         word = "no table was compared"
     return "; ".join(
-        filter(None, [word, *repaired, f"{counted_text(report.exchanges, 'exchange')} in {report.seconds:.1f} s"])
+        filter(None, [word, *repaired, f"{pluralize(report.exchanges, 'exchange')} in {report.seconds:.1f} s"])
     )
 
 
@@ -145,6 +145,6 @@ def _equal(tables: Sequence[ComparedTableView]) -> str:
     """`equal` alone only where nothing was left out of what was compared."""
     coming = sum(each.above_here + each.above_there for each in tables)
     apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]
-    left_out = [f"{counted_text(coming, 'event')} still on the way" if coming else "", ", ".join(apart)]
+    left_out = [f"{pluralize(coming, 'event')} still on the way" if coming else "", ", ".join(apart)]
     besides = "; ".join(filter(None, left_out))
     return f"what was compared is equal, which leaves out: {besides}" if besides else "equal"

@@ -18,7 +18,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, OpenInviteView
 from meshnode.cli import connect
 from meshnode.cli.output import json_line, print_many, print_one, print_table, printable
-from meshnode.cli.prompts import ask_meanwhile
+from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import INVITE_TTL_MS
 from meshnode.model.formatting import time_text
@@ -74,7 +74,7 @@ async def _answer(options: argparse.Namespace) -> int:
     if options.named is None:
         raise UsageError(f"invite {options.action}: which device? `meshnode status` shows who asks")
     approve = options.action == "approve"
-    async with connect.writing(options, "invite") as operations:
+    async with connect.open_for_writing(options, "invite") as operations:
         who = await operations.decide(options.named, approve=approve)
     if options.output in ("json", "jsonl"):
         print_one(who, options.output)
@@ -86,7 +86,7 @@ async def _answer(options: argparse.Namespace) -> int:
 async def _list(options: argparse.Namespace) -> int:
     if options.named is not None:
         raise UsageError("invite list: it takes no more words")
-    async with connect.looking(options) as operations:
+    async with connect.open_for_inspection(options) as operations:
         found = await operations.invites()
     if options.output in ("json", "jsonl"):
         print_many(found, options.output)
@@ -100,7 +100,7 @@ async def _list(options: argparse.Namespace) -> int:
 async def _withdraw(options: argparse.Namespace) -> int:
     if options.named is None:
         raise UsageError("invite withdraw: which invite? `meshnode invite list` shows those that are open")
-    async with connect.writing(options, "invite") as operations:
+    async with connect.open_for_writing(options, "invite") as operations:
         view = await operations.withdraw_invite(options.named)
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
@@ -124,7 +124,7 @@ _ACTIONS = {"approve": _answer, "deny": _answer, "list": _list, "withdraw": _wit
 
 
 async def _invite(options: argparse.Namespace) -> int:
-    async with connect.writing(options, "invite") as operations:
+    async with connect.open_for_writing(options, "invite") as operations:
         view = await operations.invite(max(1, int(options.minutes * 60_000)), confirm=options.confirm)
         as_json = options.output in ("json", "jsonl")
         if as_json:
@@ -162,7 +162,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
     """Put the question, until it is answered here or elsewhere; with nobody to answer it here, others may."""
     question = f"{_named(who)} has the invite and wants to join. Let it in?"
     moved = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
-    person = asyncio.ensure_future(_nobody() if as_json else ask_meanwhile(question))
+    person = asyncio.ensure_future(_nobody() if as_json else ask_async(question))
     try:
         await asyncio.wait({person, moved}, return_when=asyncio.FIRST_COMPLETED)
         if person.done() and person.result() is None:

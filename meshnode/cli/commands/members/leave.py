@@ -10,7 +10,7 @@ import argparse
 from meshnode.api.views.members import LeaveView, only_authority
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
-from meshnode.cli.prompts import LAST, add_yes, require_yes
+from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -35,13 +35,13 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _question(options: argparse.Namespace) -> str:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         views = await operations.members()
     only = only_authority(views)
-    last = f" {LAST}" if only is not None and only.own else ""
+    last = f" {LAST_AUTHORITY_WARNING}" if only is not None and only.own else ""
     return f"Leave the mesh for good, as this device? It can come back only as a new one.{last}"
 
 
 async def _leave(options: argparse.Namespace) -> LeaveView:
-    async with connect.writing(options, "leave") as operations:
+    async with connect.open_for_writing(options, "leave") as operations:
         return await operations.leave()

@@ -44,7 +44,7 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
 
 
 async def _members(options: argparse.Namespace) -> Sequence[MemberView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.members()
 
 

@@ -14,7 +14,7 @@ from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, NearbyView
 from meshnode.cli import connect
 from meshnode.cli.output import json_line, print_many, printable
-from meshnode.cli.prompts import ask_meanwhile
+from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import NEARBY_LONGEST_MS, NEARBY_TTL_MS
 
@@ -46,7 +46,7 @@ def run(options: argparse.Namespace) -> int:
     return connect.run(_open(options) if options.open else _look(options))
 
 
-def spaced(code: str) -> str:
+def format_pairing_code(code: str) -> str:
     """Six digits as people read them to each other."""
     return f"{code[:3]} {code[3:]}"
 
@@ -54,7 +54,7 @@ def spaced(code: str) -> str:
 async def _look(options: argparse.Namespace) -> int:
     from meshnode.features.pairing.nearby_guest import nearby_devices
 
-    devices, trouble = await nearby_devices(connect.home_of(options).config, options.seconds)
+    devices, trouble = await nearby_devices(connect.resolve_home(options).config, options.seconds)
     if devices or options.output in ("json", "jsonl"):
         print_many(devices, options.output, _SHOWN)
     else:
@@ -65,7 +65,7 @@ async def _look(options: argparse.Namespace) -> int:
 
 async def _open(options: argparse.Namespace) -> int:
     as_json = options.output in ("json", "jsonl")
-    async with connect.writing(options, "nearby") as operations:
+    async with connect.open_for_writing(options, "nearby") as operations:
         opened = await operations.nearby_open(max(1, int(options.minutes * 60_000)))
         try:
             if as_json:
@@ -103,8 +103,8 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
 
 async def _compare(operations: Operations, view: NearbyView, who: CandidateView) -> None:
     """Put the question, until somebody answers or the other side leaves."""
-    question = f"{_named(who)} wants to join. Does it show the same digits, {spaced(view.code)}?"
-    person = asyncio.ensure_future(ask_meanwhile(question))
+    question = f"{_named(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
+    person = asyncio.ensure_future(ask_async(question))
     moved = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))
     try:
         await asyncio.wait({person, moved}, return_when=asyncio.FIRST_COMPLETED)

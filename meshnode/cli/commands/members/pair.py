@@ -11,17 +11,17 @@ import sys
 
 from meshnode.api.views.pairing import JoinView
 from meshnode.cli import connect
-from meshnode.cli.commands.members.nearby import spaced
-from meshnode.cli.commands.start.join import add_joining_flags, check_timeout, print_joined
+from meshnode.cli.commands.members.nearby import format_pairing_code
+from meshnode.cli.commands.start.join import add_join_flags, check_timeout, print_joined
 from meshnode.cli.output import printable
-from meshnode.cli.prompts import ask_meanwhile
-from meshnode.features.pairing.nearby_protocol import Comparison
+from meshnode.cli.prompts import ask_async
+from meshnode.features.pairing.nearby_protocol import CodeComparison
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("device", metavar="DEVICE", help="the device that was opened: its name, an id, or host:port")
-    add_joining_flags(parser, "the other device", 30)
+    add_join_flags(parser, "the other device", 30)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -35,10 +35,10 @@ async def _pair(options: argparse.Namespace) -> JoinView:
     from meshnode.features.pairing.nearby_guest import pair_nearby
 
     print(f"Looking for {printable(options.device)!r} on this network …", file=sys.stderr, flush=True)
-    home = connect.home_of(options)
+    home = connect.resolve_home(options)
     return await pair_nearby(home, options.device, ask=_ask, name=options.name, timeout_s=options.timeout)
 
 
-async def _ask(comparison: Comparison) -> bool:
+async def _ask(comparison: CodeComparison) -> bool:
     name = printable(repr(comparison.name))
-    return await ask_meanwhile(f"Does {name} show the same digits, {spaced(comparison.code)}?") or False
+    return await ask_async(f"Does {name} show the same digits, {format_pairing_code(comparison.code)}?") or False

@@ -16,10 +16,10 @@ from meshnode.cli import connect
 from meshnode.cli.commands.device.evict import time_ms
 from meshnode.cli.commands.members.members import print_acknowledgements
 from meshnode.cli.output import print_one, print_warnings, printable
-from meshnode.cli.prompts import LAST, add_yes, require_yes
-from meshnode.cli.recovery_option import add_recovery, recovery_of
+from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
+from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
 from meshnode.errors import MeshError
-from meshnode.runtime.site_lookup import view_called
+from meshnode.runtime.site_lookup import find_member_view
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -36,7 +36,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         action="store_true",
         help="end those too that it alone let in after that time, with what they wrote",
     )
-    add_recovery(parser)
+    add_recovery_flag(parser)
     add_yes(parser)
 
 
@@ -66,14 +66,14 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _member(options: argparse.Namespace) -> tuple[MemberView, str]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         views = await operations.members()
-    member = view_called(options.site, views)
-    return member, f" {LAST}" if only_authority(views) == member else ""
+    member = find_member_view(options.site, views)
+    return member, f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
 
 
 async def _warnings(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> list[str]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         try:
             preview = await operations.preview_retirement(
                 member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in
@@ -84,7 +84,7 @@ async def _warnings(options: argparse.Namespace, member: MemberView, at_ms: int 
 
 
 async def _retire(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> RecordView:
-    async with connect.writing(options, "retire") as operations:
+    async with connect.open_for_writing(options, "retire") as operations:
         return await operations.retire(
-            member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in, **recovery_of(options)
+            member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in, **recovery_from_options(options)
         )

@@ -11,9 +11,9 @@ import argparse
 from meshnode.api.views.members import RecordView, only_authority
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
-from meshnode.cli.prompts import LAST, add_yes, require_yes
-from meshnode.cli.recovery_option import add_recovery, recovery_of
-from meshnode.runtime.site_lookup import view_called
+from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
+from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
+from meshnode.runtime.site_lookup import find_member_view
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -25,14 +25,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="authority|member|reader",
         help="what it may do from now on",
     )
-    add_recovery(parser)
+    add_recovery_flag(parser)
     add_yes(parser)
 
 
 def run(options: argparse.Namespace) -> int:
     """Give it the role."""
     if options.role != "authority" and connect.run(_is_last(options)):
-        require_yes(options, f"Make {printable(options.site)!r} {_ARTICLE[options.role]}? {LAST}")
+        require_yes(options, f"Make {printable(options.site)!r} {_ARTICLE[options.role]}? {LAST_AUTHORITY_WARNING}")
     view = connect.run(_role(options))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
@@ -46,11 +46,11 @@ _ARTICLE = {"authority": "an authority", "member": "a member", "reader": "a read
 
 async def _is_last(options: argparse.Namespace) -> bool:
     """Whether the mesh would be without an authority."""
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         views = await operations.members()
-    return view_called(options.site, views) == only_authority(views)
+    return find_member_view(options.site, views) == only_authority(views)
 
 
 async def _role(options: argparse.Namespace) -> RecordView:
-    async with connect.writing(options, "role") as operations:
-        return await operations.set_role(options.site, options.role, **recovery_of(options))
+    async with connect.open_for_writing(options, "role") as operations:
+        return await operations.set_role(options.site, options.role, **recovery_from_options(options))

@@ -10,7 +10,7 @@ import argparse
 from meshnode.api.views.members import RecordView
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
-from meshnode.cli.recovery_option import add_recovery, recovery_of
+from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -19,7 +19,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "site", metavar="SITE", help="the device: its site id, its name, or 64 hex digits of its public key"
     )
     parser.add_argument("--name", default="", help="what other people see the device called (default: as before)")
-    add_recovery(parser)
+    add_recovery_flag(parser)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -33,5 +33,5 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _vouch(options: argparse.Namespace) -> RecordView:
-    async with connect.writing(options, "vouch") as operations:
-        return await operations.vouch(options.site, name=options.name, **recovery_of(options))
+    async with connect.open_for_writing(options, "vouch") as operations:
+        return await operations.vouch(options.site, name=options.name, **recovery_from_options(options))

@@ -13,7 +13,7 @@ import sys
 from meshnode.cli import connect
 from meshnode.cli.output import print_one
 from meshnode.control.client import ControlClient
-from meshnode.control.dashboard_view import DashboardView, way_in
+from meshnode.control.dashboard_view import DashboardView, login_page_path
 from meshnode.errors import NotFoundError
 from meshnode.util.private_files import write_private
 
@@ -36,7 +36,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _open(options: argparse.Namespace) -> DashboardView:
-    async with connect.configuring(options, None) as (_, running):
+    async with connect.open_for_config(options, None) as (_, running):
         if not isinstance(running, ControlClient):
             raise NotFoundError("no node runs here, and the dashboard is served by it: start it with `meshnode up`")
         try:
@@ -51,7 +51,7 @@ async def _open(options: argparse.Namespace) -> DashboardView:
 def _browse(options: argparse.Namespace, view: DashboardView) -> None:
     import webbrowser
 
-    page = way_in(connect.home_path(options).absolute())
+    page = login_page_path(connect.home_path(options).absolute())
     write_private(page, _page(view.url).encode())
     if not webbrowser.open(page.as_uri()):
         print("There is no browser to be opened here: use the address.", file=sys.stderr)

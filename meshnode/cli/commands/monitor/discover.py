@@ -52,12 +52,12 @@ def _seconds(text: str) -> float:
 
 
 async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView:
-    home = connect.home_of(options)
+    home = connect.resolve_home(options)
     if not home.founded:
-        from meshnode.features.status.discovery_report import strangers_around
+        from meshnode.features.status.discovery_report import discover_without_node
 
-        return await strangers_around(home.config, seconds)
-    async with connect.looking(options) as operations:
+        return await discover_without_node(home.config, seconds)
+    async with connect.open_for_inspection(options) as operations:
         return await operations.discover(seconds=seconds)
 
 

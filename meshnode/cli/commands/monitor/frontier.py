@@ -29,5 +29,5 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _frontier(options: argparse.Namespace) -> list[FrontierView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.frontier(options.peer)

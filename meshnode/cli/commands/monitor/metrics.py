@@ -34,7 +34,7 @@ _SHOWN = ("metric", "labels", "value")
 
 
 async def _metrics(options: argparse.Namespace) -> list[MetricView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.metrics()
 
 

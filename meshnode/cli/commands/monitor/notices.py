@@ -55,12 +55,12 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _notices(options: argparse.Namespace) -> list[NoticeView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.notices(kind=options.kind, everything=options.all)
 
 
 async def _follow(options: argparse.Namespace) -> None:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         rows = TableRows()
         async for notice in operations.follow_notices(kind=options.kind, everything=options.all):
             if options.output in ("json", "jsonl"):
@@ -71,7 +71,7 @@ async def _follow(options: argparse.Namespace) -> None:
 
 
 async def _acknowledge(options: argparse.Namespace) -> AcknowledgedView:
-    async with connect.writing(options, "notices") as operations:
+    async with connect.open_for_writing(options, "notices") as operations:
         return await operations.acknowledge(None if options.all else options.ids)
 
 

@@ -26,5 +26,5 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _peers(options: argparse.Namespace) -> list[PeerView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.peers()

@@ -11,7 +11,7 @@ import argparse
 from meshnode.api.views.replication import SyncStateView
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_many, print_table
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -36,7 +36,7 @@ _SHOWN = ("peer", "name", "path", "linked", "cursor", "staged", "next inbound", 
 
 
 async def _states(options: argparse.Namespace) -> list[SyncStateView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.sync_state(options.peer)
 
 
@@ -59,8 +59,8 @@ def _row(state: SyncStateView) -> dict[str, object]:
 def _details(state: SyncStateView) -> list[str]:
     """What a line of a table has no room for."""
     frames = [
-        f"frame {each.no}: {each.items} {each.kind}, {counted_text(each.bytes, 'byte')}, "
-        f"sent again {counted_text(each.attempts, 'time')}"
+        f"frame {each.no}: {each.items} {each.kind}, {pluralize(each.bytes, 'byte')}, "
+        f"sent again {pluralize(each.attempts, 'time')}"
         for each in state.staged
     ]
     asked = [f"asked it for {cell(each.what)}" for each in state.asked]

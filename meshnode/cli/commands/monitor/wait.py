@@ -45,14 +45,14 @@ def run(options: argparse.Namespace) -> int:
 
 async def _wait(options: argparse.Namespace) -> WaitResult:
     """The node's answer; where none runs, one that starts within the time is asked: `meshnode up &` takes a moment."""
-    from meshnode.node.read_only import Reading  # what is asked where no node runs
+    from meshnode.node.read_only import ReadOnlyNode  # what is asked where no node runs
 
     clock = asyncio.get_running_loop().time
     end, said = clock() + options.timeout, False
     while True:
-        async with connect.reading(options) as operations:
+        async with connect.open_for_reading(options) as operations:
             result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live)
-            running = not isinstance(operations, Reading)
+            running = not isinstance(operations, ReadOnlyNode)
         if result.complete or running or clock() >= end:
             return result
         if not said:

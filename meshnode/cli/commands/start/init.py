@@ -7,7 +7,7 @@ import platform
 import sys
 from collections.abc import Sequence
 
-from meshnode.api.views.common import FoundView
+from meshnode.api.views.common import MeshCreatedView
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.passphrase import add_protection_flags
@@ -27,7 +27,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(found, options.output)
         return 0
-    print(founded_text(found))
+    print(mesh_created_text(found))
     print("Next: `meshnode up` runs the node, `meshnode invite` lets another device in.")
     if sys.stdout.isatty():  # elsewhere they would lie in somebody's log
         print(
@@ -37,17 +37,17 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-async def _found(options: argparse.Namespace) -> tuple[FoundView, list[str]]:
+async def _found(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:
     """What was founded, and the recovery key as words."""
-    from meshnode.home.mnemonic import words_of
-    from meshnode.runtime.bootstrap import found
+    from meshnode.home.mnemonic import encode_mnemonic
+    from meshnode.runtime.bootstrap import create_mesh
 
     async with connect.new_home(options, "init") as home:
-        view = await found(home, name=options.name or platform.node() or "meshnode")
-        return view, words_of(home.recovery_key().seed)
+        view = await create_mesh(home, name=options.name or platform.node() or "meshnode")
+        return view, encode_mnemonic(home.recovery_key().seed)
 
 
-def founded_text(found: FoundView) -> str:
+def mesh_created_text(found: MeshCreatedView) -> str:
     """What a person has to know after founding."""
     return (
         f"Founded mesh {found.mesh_tag}; this device is {printable(found.name)!r}, site {found.short}, "

@@ -26,7 +26,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
     parser.add_argument("--yes", action="store_true", help="take yes for the answer, and do not ask")
-    add_joining_flags(parser, "the inviter", 60)
+    add_join_flags(parser, "the inviter", 60)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -41,7 +41,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-def add_joining_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> None:
+def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> None:
     """The flags of every verb by which a device becomes a member: its name, how long it looks, and its keys."""
     parser.add_argument(
         "--name", default="", help="what other people see this device called (default: the host's name)"
@@ -86,11 +86,11 @@ def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
 async def _join(options: argparse.Namespace, text: str) -> JoinView:
     from meshnode.features.pairing.invite_join import join
 
-    home = connect.home_of(options)
-    return await join(home, text, name=options.name, timeout_s=options.timeout, tell=tell)
+    home = connect.resolve_home(options)
+    return await join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
 
 
-def tell(text: str) -> None:
+def print_progress(text: str) -> None:
     """What goes on meanwhile, on standard error."""
     print(printable(text), file=sys.stderr, flush=True)
 

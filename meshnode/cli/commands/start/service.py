@@ -22,17 +22,17 @@ from pathlib import Path
 from typing import Any
 
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.logs import LEVELS
 from meshnode.cli.output import print_one, printable
-from meshnode.cli.service.description import Service, carried, program_of
-from meshnode.cli.service.installer import Installed, inspect, install, remove, standing
-from meshnode.cli.service.manager import Manager, Run, run_tool
+from meshnode.cli.service.description import Service, inherited_environment, program_command
+from meshnode.cli.service.installer import ServiceStatus, inspect, install, remove, service_status
+from meshnode.cli.service.manager import Manager, ToolRunner, run_tool
 from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
 from meshnode.home.config import Config
 from meshnode.home.default_path import platform_home
 from meshnode.home.directory import Home
-from meshnode.home.key_file import is_protected, kept_as
+from meshnode.home.key_file import is_protected, keyring_entry_name
 from meshnode.home.lock import busy_text, try_lock
 from meshnode.util.private_files import read_private
 
@@ -69,7 +69,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
         each.add_argument(
             "--manager", choices=MANAGERS, default=_usual_manager(), help="whose service (default: this system's own)"
         )
-        add_globals(each)
+        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -77,7 +77,7 @@ def run(options: argparse.Namespace) -> int:
     return act(options, manager_of(options.manager), run_tool)
 
 
-def act(options: argparse.Namespace, manager: Manager, tool: Run) -> int:
+def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     """The same with any; returns the exit code."""
     service = _service(options)
     if options.action == "status":
@@ -128,12 +128,12 @@ def _service(options: argparse.Namespace) -> Service:
     home = connect.home_path(options).expanduser().absolute()
     file = getattr(options, "passphrase_file", None)
     return Service(
-        program=program_of(sys.executable),
+        program=program_command(sys.executable),
         home=str(home),
         usual=home == platform_home(),
         log_level=getattr(options, "log_level", None),
         passphrase_file=None if file is None else str(Path(file).expanduser().absolute()),
-        environment=carried(os.environ),
+        environment=inherited_environment(os.environ),
     )
 
 
@@ -159,7 +159,7 @@ def _refuse_unstartable(home: Home, service: Service) -> str:
         return ""
     if not is_protected(home.site_key_path):
         return ""
-    if kept_as(home.site_key_path) is None:
+    if keyring_entry_name(home.site_key_path) is None:
         raise UsageError(
             f"{home.site_key_path} is under a passphrase, for which nobody can ask a service: let the keyring have it "
             "(`meshnode identity protect --keyring`), or name a file of mode 0600 with --passphrase-file"
@@ -183,15 +183,15 @@ def _note(service: Service, manager: Manager) -> None:
 
 def _tell(done: Any, output: str | None) -> None:
     if output in ("json", "jsonl"):
-        print_one(standing(done), output)
+        print_one(service_status(done), output)
         return
     for line in (*done.did, *done.notes):
         print(printable(line))
 
 
-def _print_status(found: Installed, output: str | None) -> None:
+def _print_status(found: ServiceStatus, output: str | None) -> None:
     if output in ("json", "jsonl"):
-        print_one(standing(found), output)
+        print_one(service_status(found), output)
         return
-    rows = {name: value for name, value in standing(found).items() if value not in (None, "")}
+    rows = {name: value for name, value in service_status(found).items() if value not in (None, "")}
     print_one(rows, output)

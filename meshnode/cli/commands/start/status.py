@@ -7,10 +7,10 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import HOW_TO_CHOOSE, Status
+from meshnode.api.views.common import IDENTITY_CHOICE_HINT, Status
 from meshnode.cli import connect, lag_report
 from meshnode.cli.output import cell, print_one, print_table, printable
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -28,7 +28,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _status(options: argparse.Namespace) -> Status:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.status()
 
 
@@ -46,9 +46,9 @@ def _print(status: Status) -> None:
     role = "retired from" if status.retired else f"{status.role} of"
     print(f"{printable(status.name)!r} ({status.short}), {role} mesh {status.mesh_tag}: {running}")
     print(f"home {status.home}, database {status.database}{' (encrypted)' if status.encrypted else ''}")
-    shown = f"{'at least ' if status.rows_more else ''}{counted_text(status.rows, 'row')}"
-    events = counted_text(status.events, "event")
-    print(f"{counted_text(status.tables, 'table')}, {shown}, {events}, {status.held} held")
+    shown = f"{'at least ' if status.rows_more else ''}{pluralize(status.rows, 'row')}"
+    events = pluralize(status.events, "event")
+    print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
     for table, why in status.unusable.items():
         print(f"table {cell(table)} takes no part as it stands: {cell(why)}")
     for table, waiting in status.waiting.items():
@@ -57,7 +57,7 @@ def _print(status: Status) -> None:
     conflicts = status.conflicts.certain + status.conflicts.possible
     if conflicts:
         possible = f", {status.conflicts.possible} of them only possible" if status.conflicts.possible else ""
-        print(f"{counted_text(conflicts, 'conflict')} that nobody decided{possible}: `meshnode conflicts`")
+        print(f"{pluralize(conflicts, 'conflict')} that nobody decided{possible}: `meshnode conflicts`")
     if status.running:
         print(_discovery(status) if status.online else "cut off: it has no links on purpose")
     if status.restart_required:
@@ -65,7 +65,7 @@ def _print(status: Status) -> None:
     if status.moved:
         print(f"Nothing is written or sent here: {printable(status.moved)}.")
     elif not status.publishing:
-        print(f"This node publishes nothing, since another copy of it may run: {HOW_TO_CHOOSE}.")
+        print(f"This node publishes nothing, since another copy of it may run: {IDENTITY_CHOICE_HINT}.")
     for warning in status.warnings:
         print(f"Warning: {printable(warning)}.")
     for who in status.asking:

@@ -16,14 +16,14 @@ import sys
 from typing import TYPE_CHECKING
 
 from meshnode.cli import connect
-from meshnode.cli.commands.start.init import founded_text
+from meshnode.cli.commands.start.init import mesh_created_text
 from meshnode.cli.logs import FORMATS, LEVELS, log_to_stderr
 from meshnode.cli.sd_notify import notify
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
 from meshnode.home.config import Config, with_overrides
 from meshnode.home.directory import Home
-from meshnode.home.lock import busy_text, lock_or
+from meshnode.home.lock import acquire_lock_or, busy_text
 from meshnode.util.log_events import LogEvent, log_event
 
 if TYPE_CHECKING:
@@ -58,10 +58,10 @@ def run(options: argparse.Namespace) -> int:
 
 async def _up(options: argparse.Namespace) -> None:
     hangup = _heed_hangup()  # before anything else: unheeded it ends the process
-    home = connect.home_of(options)
+    home = connect.resolve_home(options)
     home.prepare()
     _config(home.config, options)  # what cannot be used is said before a mesh is founded
-    found = await lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
+    found = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         raise BusyError(busy_text(home.lock_path))
     if not home.founded:
@@ -72,7 +72,7 @@ async def _up(options: argparse.Namespace) -> None:
     from meshnode.control.metrics_port import metrics_port
     from meshnode.control.server import ControlServer
     from meshnode.node.node import Node
-    from meshnode.util.gc_tuning import collect_rarely
+    from meshnode.util.gc_tuning import tune_gc
 
     stop = asyncio.Event()
     _stop_on_signals(stop)
@@ -82,7 +82,7 @@ async def _up(options: argparse.Namespace) -> None:
         ControlServer(node, home, dashboard_port=config.dashboard_port),
         metrics_port(node, config.metrics_port),
     ):
-        collect_rarely()
+        tune_gc()
         reloading = asyncio.create_task(_reload_on_hangup(node, hangup))
         status = await node.status()
         log_event(LOG, logging.INFO, LogEvent.NODE_UP, site=status.site, port=status.port)
@@ -101,12 +101,12 @@ async def _up(options: argparse.Namespace) -> None:
 
 
 async def _found(home: Home, options: argparse.Namespace) -> None:
-    from meshnode.runtime.bootstrap import found
+    from meshnode.runtime.bootstrap import create_mesh
 
-    view = await found(home, name=options.name or platform.node() or "meshnode")
+    view = await create_mesh(home, name=options.name or platform.node() or "meshnode")
     log_event(LOG, logging.INFO, LogEvent.FOUNDED, site=view.site, recovery_key=view.recovery_key)
     if options.log_format == "text":
-        print(founded_text(view), file=sys.stderr)
+        print(mesh_created_text(view), file=sys.stderr)
 
 
 def _config(config: Config, options: argparse.Namespace) -> Config:
@@ -140,9 +140,9 @@ async def _reload_on_hangup(node: Node, asked: asyncio.Event) -> None:
 
 async def _reload(node: Node) -> None:
     try:
-        from meshnode.features.settings.reload import say_reloaded
+        from meshnode.features.settings.reload import log_reload
 
-        say_reloaded(await node.reload())
+        log_reload(await node.reload())
     except MeshError as error:
         log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=str(error))
 

@@ -18,16 +18,22 @@ import msgspec
 
 from meshnode.api.views.settings import ConfigCheck, ConfigReceipt, ConfigView, FaultView, SettingView
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_globals
-from meshnode.cli.output import cell, print_one, print_summed, print_table, printable
+from meshnode.cli.global_options import add_global_options
+from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
-from meshnode.home.config import SETTINGS, Config, fault_of, setting_of
-from meshnode.home.config_toml import about_text, faults_in, parsed_values, said_in, value_text
+from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
+from meshnode.home.config_toml import (
+    find_config_errors,
+    parse_config_text,
+    parsed_values,
+    setting_description,
+    value_text,
+)
 from meshnode.limits import CONFIG_BYTES
 
 if TYPE_CHECKING:
     from meshnode.api.interface import Operations
-    from meshnode.features.settings.service import Configuring
+    from meshnode.features.settings.service import ConfigOperations
     from meshnode.home.directory import Home
 
 INVALID = 1
@@ -60,7 +66,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def _action(actions: Any, name: str, does: str) -> argparse.ArgumentParser:
     said = "\n".join(
-        f"  {each.name} = {value_text(each.default)}\n      {about_text(each.name)}" for each in SETTINGS.values()
+        f"  {each.name} = {value_text(each.default)}\n      {setting_description(each.name)}"
+        for each in SETTINGS.values()
     )
     parser: argparse.ArgumentParser = actions.add_parser(
         name,
@@ -68,7 +75,7 @@ def _action(actions: Any, name: str, does: str) -> argparse.ArgumentParser:
         epilog=f"settings, with their defaults:\n{said}",
         allow_abbrev=False,
     )
-    add_globals(parser)
+    add_global_options(parser)
     return parser
 
 
@@ -81,13 +88,13 @@ def run(options: argparse.Namespace) -> int:
     if options.action == "set":
         values = parsed_values(options.words)
         for name, value in values.items():
-            fault = fault_of(name, value)
+            fault = setting_error(name, value)
             if fault is not None:
                 raise ConfigError(fault)
         receipt = connect.run(_set(options, values))
     else:
         text, source = _text(options.file)
-        said_in(text, source)
+        parse_config_text(text, source)
         receipt = connect.run(_apply(options, text))
     _print_receipt(receipt, options.output)
     _warn_of_no_database(options, receipt)
@@ -113,13 +120,13 @@ def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) ->
 
 def _show(options: argparse.Namespace) -> int:
     if options.key is not None:
-        setting_of(options.key)
+        find_setting(options.key)
     view = connect.run(_view(options))
     if options.key is not None:
         (one,) = (each for each in view.settings if each.setting == options.key)
         print_one(one, options.output)
     elif options.output in ("json", "jsonl"):
-        print_summed(view, "settings", options.output)
+        print_with_summary(view, "settings", options.output)
     else:
         print_table([_line(each) for each in view.settings], _COLUMNS)
         for each in view.settings:
@@ -129,15 +136,15 @@ def _show(options: argparse.Namespace) -> int:
 
 
 async def _view(options: argparse.Namespace) -> ConfigView:
-    async with connect.configuring(options, None) as (home, node):
+    async with connect.open_for_config(options, None) as (home, node):
         return await (node or _alone(home)).config()
 
 
-def _alone(home: Home) -> Configuring:
+def _alone(home: Home) -> ConfigOperations:
     """The settings of a node that does not run."""
-    from meshnode.features.settings.service import Configuring
+    from meshnode.features.settings.service import ConfigOperations
 
-    return Configuring(home, None)
+    return ConfigOperations(home, None)
 
 
 def _line(each: SettingView) -> dict[str, Any]:
@@ -153,15 +160,15 @@ def _shown(value: Any) -> Any:
 
 
 async def _set(options: argparse.Namespace, values: Mapping[str, Any]) -> ConfigReceipt:
-    async with connect.configuring(options, "config set") as (home, node):
+    async with connect.open_for_config(options, "config set") as (home, node):
         if node is None:
             return await _alone(home).set_config(values)
         return await _confirmed(home, node, await node.set_config(values), values)
 
 
 async def _apply(options: argparse.Namespace, text: str) -> ConfigReceipt:
-    wanted = {name: getattr(said_in(text).config, name) for name in SETTINGS}
-    async with connect.configuring(options, "config apply") as (home, node):
+    wanted = {name: getattr(parse_config_text(text).config, name) for name in SETTINGS}
+    async with connect.open_for_config(options, "config apply") as (home, node):
         if node is None:
             return await _alone(home).apply_config(text)
         return await _confirmed(home, node, await node.apply_config(text), wanted)
@@ -172,7 +179,7 @@ async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wante
 
     Others may have changed the file since: then their change is looked at as well.
     """
-    from meshnode.features.settings.effective_config import digest_of
+    from meshnode.features.settings.effective_config import config_digest
     from meshnode.home.config_file import load_config
 
     with suppress(ConfigError):  # somebody made the file one that cannot be used
@@ -180,7 +187,7 @@ async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wante
             said, answer = load_config(home.config_path), await node.reload()
             if answer.site != receipt.site or any(getattr(said, name) != value for name, value in wanted.items()):
                 break
-            if answer.digest == digest_of(said):
+            if answer.digest == config_digest(said):
                 return msgspec.structs.replace(receipt, reloaded=True, restart_required=answer.restart_required)
     return msgspec.structs.replace(receipt, reloaded=False)
 
@@ -213,7 +220,7 @@ def _print_receipt(receipt: ConfigReceipt, output: str | None) -> None:
 
 def _check(options: argparse.Namespace) -> int:
     text, source = _text(options.file or str(connect.home_path(options) / "config.toml"))
-    faults = [FaultView(line=each.line, setting=each.setting, reason=each.reason) for each in faults_in(text)]
+    faults = [FaultView(line=each.line, setting=each.setting, reason=each.reason) for each in find_config_errors(text)]
     if options.output in ("json", "jsonl"):
         print_one(ConfigCheck(file=source, valid=not faults, faults=tuple(faults)), options.output)
     elif faults:

@@ -23,7 +23,7 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import TransportError, UsageError
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -61,7 +61,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _export(options: argparse.Namespace, path: Path, *, force: bool) -> ExportView:
     last = ExportView(file=str(path))
-    async with connect.writing(options, "export-events") as operations:
+    async with connect.open_for_writing(options, "export-events") as operations:
         with progress(os.path.basename(options.file), "events") as advance:
             async for last in operations.export_events(path, peer=options.peer, force=force):
                 advance(last.position, last.last, last.events)
@@ -73,11 +73,11 @@ async def _export(options: argparse.Namespace, path: Path, *, force: bool) -> Ex
 def _text(view: ExportView) -> str:
     whom = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
     since = f"since position {view.start}, up to which it has everything" if view.start else "from the beginning"
-    answers = f", and the answer to {counted_text(view.answered, 'request')}" if view.answered else ""
+    answers = f", and the answer to {pluralize(view.answered, 'request')}" if view.answered else ""
     omitted = (
         "\nEvents already delivered are left out. For a complete copy, use `meshnode backup`." if view.start else ""
     )
     return (
-        f"{printable(view.file)}: {counted_text(view.events, 'event')} and {counted_text(view.records, 'record')} "
-        f"for {whom}, {since}{answers}; {counted_text(view.bytes, 'byte')}{omitted}"
+        f"{printable(view.file)}: {pluralize(view.events, 'event')} and {pluralize(view.records, 'record')} "
+        f"for {whom}, {since}{answers}; {pluralize(view.bytes, 'byte')}{omitted}"
     )

@@ -19,7 +19,7 @@ from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import TransportError
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
 
 async def _import(options: argparse.Namespace, path: Path) -> IntakeView:
     last: IntakeView | None = None
-    async with connect.writing(options, "import-events") as operations:
+    async with connect.open_for_writing(options, "import-events") as operations:
         with progress(path.name, "events") as advance:
             async for view in operations.import_events(path):
                 last = view
@@ -59,7 +59,7 @@ async def _import(options: argparse.Namespace, path: Path) -> IntakeView:
 
 def _print(view: IntakeView) -> None:
     whom = repr(view.name) if view.name else view.short
-    print(printable(f"From {whom} ({view.short}): {counted_text(view.events, 'event')}{_verdicts(view)}"))
+    print(printable(f"From {whom} ({view.short}): {pluralize(view.events, 'event')}{_verdicts(view)}"))
     records = [(view.records, "new"), (view.records_dropped, "dropped"), (view.records_rejected, "rejected")]
     if any(count for count, _ in records):
         print(f"records: {', '.join(f'{count} {what}' for count, what in records if count)}")

@@ -11,7 +11,7 @@ from typing import Any, cast
 
 from meshnode.api.views.common import PolicyView
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_one
 from meshnode.errors import UsageError
 from meshnode.home.config import Config, PolicyName
@@ -32,7 +32,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     change.add_argument("setting", metavar="KEY", help="the setting")
     change.add_argument("values", nargs="*", metavar="VALUE", help="what it is from now on; a list takes any number")
     for each in (show, change):
-        add_globals(each)
+        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -57,10 +57,10 @@ def parsed(setting: str, values: list[str]) -> Any:
 
 
 async def _show(options: argparse.Namespace) -> PolicyView:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.policy()
 
 
 async def _set(options: argparse.Namespace, value: Any) -> PolicyView:
-    async with connect.writing(options, "policy set") as operations:
+    async with connect.open_for_writing(options, "policy set") as operations:
         return await operations.set_policy(cast(PolicyName, options.setting), value)

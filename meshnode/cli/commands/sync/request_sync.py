@@ -35,5 +35,5 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _ask(options: argparse.Namespace) -> SyncRequest:
-    async with connect.writing(options, "request-sync") as operations:
+    async with connect.open_for_writing(options, "request-sync") as operations:
         return await operations.request_sync(options.peer, table=options.table)

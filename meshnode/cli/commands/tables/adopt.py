@@ -51,7 +51,7 @@ def run(options: argparse.Namespace) -> int:
 async def _adopt(options: argparse.Namespace) -> AdoptedView:
     from meshnode.features.adoption.service import UnfitError, adopt
 
-    async with connect.resting(options, "adopt") as home:
+    async with connect.lock_stopped_home(options, "adopt") as home:
         try:
             with progress(os.path.basename(options.database), "rows") as advance:
                 return await adopt(

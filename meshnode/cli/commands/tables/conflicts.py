@@ -17,7 +17,7 @@ import argparse
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_many, print_one, print_table
 from meshnode.errors import UsageError
 from meshnode.model.formatting import time_text
@@ -57,7 +57,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     leaving.add_argument("id", metavar="ID", help="the conflict, by its id or the first eight digits of it")
     for each in (resolving, leaving):
-        add_globals(each)
+        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -82,12 +82,12 @@ _SHOWN = ("id", "when", "table", "key", "column", "ours", "theirs", "by", "shown
 
 
 async def _list(options: argparse.Namespace) -> list[ConflictView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.conflicts(options.table, everything=options.all, limit=options.limit)
 
 
 async def _decide(options: argparse.Namespace) -> ConflictReceipt:
-    async with connect.writing(options, f"conflicts {options.action}") as operations:
+    async with connect.open_for_writing(options, f"conflicts {options.action}") as operations:
         if options.action == "resolve":
             return await operations.resolve_conflict(options.id, prefer=options.prefer)
         return await operations.acknowledge_conflict(options.id)

@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:

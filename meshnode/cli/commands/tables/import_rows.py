@@ -21,10 +21,10 @@ from meshnode.cli import connect
 from meshnode.cli.columns import find_table
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.progress import progress
-from meshnode.cli.row_readers import FORMATS, Read, UnreadableError, check_mark, format_of, read_rows
+from meshnode.cli.row_readers import FORMATS, ParsedRow, UnreadableError, check_bom, detect_format, read_rows
 from meshnode.errors import MembershipError, RegistrationError, UsageError, unreadable_file
 from meshnode.limits import EVENT_BYTES
-from meshnode.model.formatting import counted_text
+from meshnode.model.formatting import pluralize
 
 BATCH_CHARACTERS = 4 * EVENT_BYTES  # of text and bytes in one batch: a request stays small whatever the rows are
 PROBLEMS_SHOWN = 1000  # bad rows that get their line; the rest is counted
@@ -53,21 +53,21 @@ def run(options: argparse.Namespace) -> int:
         print_one(counts, options.output)
     else:
         left_out = f", {importer.refused} refused" if importer.refused else ""
-        print(f"{counted_text(importer.written, 'row')} written{left_out}")
+        print(f"{pluralize(importer.written, 'row')} written{left_out}")
     return 1 if importer.refused else 0
 
 
 async def _import(options: argparse.Namespace) -> Importer:
     with _opened(options.file) as file:
-        async with connect.writing(options, "import") as operations:
+        async with connect.open_for_writing(options, "import") as operations:
             table = await find_table(operations, options.table)
             shown = "standard input" if options.file == "-" else options.file
             importer = Importer(operations, table.table, shown)
             size = os.fstat(file.fileno()).st_size or None
             with progress(os.path.basename(shown), "rows") as advance:
                 try:
-                    check_mark(first := file.peek(_PEEK_BYTES), options.encoding)
-                    kind = options.format or format_of(options.file, first)
+                    check_bom(first := file.peek(_PEEK_BYTES), options.encoding)
+                    kind = options.format or detect_format(options.file, first)
                     for read in read_rows(file, kind, options.encoding, table):
                         await importer.take(read)
                         advance(file.tell() if size else 0, size, importer.written)
@@ -91,7 +91,7 @@ class Importer:
         self.written = 0
         self.refused = 0
 
-    async def take(self, read: Read) -> None:
+    async def take(self, read: ParsedRow) -> None:
         """One row, good or bad."""
         if read.row is None:
             self.refuse(read.line, read.problem)
@@ -114,7 +114,7 @@ class Importer:
         except RegistrationError:
             raise  # about the table, not about a row
         except MembershipError as error:  # about this device: so it would be said of every row that is left
-            raise MembershipError(f"written: {counted_text(self.written, 'row')}, then no more: {error}") from error
+            raise MembershipError(f"written: {pluralize(self.written, 'row')}, then no more: {error}") from error
         except UsageError:
             for line, row in batch:
                 await self._single(line, row)

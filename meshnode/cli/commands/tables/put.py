@@ -31,7 +31,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _put(options: argparse.Namespace) -> Receipt:
-    async with connect.writing(options, "put") as operations:
+    async with connect.open_for_writing(options, "put") as operations:
         table = await find_table(operations, options.table)
         key, columns = split_key(table, parse_fields(options.fields, table))
         return await operations.put(table.table, key, columns)

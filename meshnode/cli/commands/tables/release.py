@@ -28,5 +28,5 @@ def run(options: argparse.Namespace) -> int:
 async def _release(options: argparse.Namespace) -> ReleasedView:
     from meshnode.features.adoption.service import release
 
-    async with connect.resting(options, "release") as home:
+    async with connect.lock_stopped_home(options, "release") as home:
         return await release(home, None if options.database is None else Path(options.database))

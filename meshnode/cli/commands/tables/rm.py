@@ -28,7 +28,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _remove(options: argparse.Namespace) -> Receipt:
-    async with connect.writing(options, "rm") as operations:
+    async with connect.open_for_writing(options, "rm") as operations:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:

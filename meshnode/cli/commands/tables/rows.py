@@ -15,7 +15,7 @@ from meshnode.cli.output import JsonRows, print_table
 from meshnode.errors import UsageError
 
 if TYPE_CHECKING:
-    from meshnode.node.read_only import Reading
+    from meshnode.node.read_only import ReadOnlyNode
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -33,7 +33,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _rows(options: argparse.Namespace) -> None:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         table = await find_table(operations, options.table)
         pages = _pages(operations, table.table, options.limit)
         if options.output in ("json", "jsonl"):
@@ -46,7 +46,7 @@ async def _rows(options: argparse.Namespace) -> None:
         print_table([to_json_builtins(row.flat()) async for page in pages for row in page], names)
 
 
-async def _pages(operations: Operations | Reading, table: str, limit: int | None) -> AsyncIterator[list[RowView]]:
+async def _pages(operations: Operations | ReadOnlyNode, table: str, limit: int | None) -> AsyncIterator[list[RowView]]:
     """Pages of rows until the limit or the end: what is printed as JSON is never all in memory."""
     left = limit
     after = None

@@ -10,7 +10,7 @@ import argparse
 
 from meshnode.api.views.common import PolicyView, TableView, parse_class, parse_table
 from meshnode.cli import connect
-from meshnode.cli.global_options import add_globals
+from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_many, print_one
 from meshnode.errors import UsageError
 
@@ -50,7 +50,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
     listing = actions.add_parser("list", description="List the tables that take part in the mesh.")
     for each in (add, classing, listing):
-        add_globals(each)
+        add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
@@ -72,12 +72,12 @@ _SHOWN = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
 
 
 async def _list(options: argparse.Namespace) -> list[TableView]:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         return await operations.tables()
 
 
 async def _classify(options: argparse.Namespace) -> PolicyView:
-    async with connect.writing(options, "table class") as operations:
+    async with connect.open_for_writing(options, "table class") as operations:
         return await operations.classify(options.table, options.table_class)
 
 
@@ -89,7 +89,7 @@ async def _add(options: argparse.Namespace) -> TableView:
         )
     for name in key.keys() & columns.keys():
         raise UsageError(f"the column {name!r} is given as --key and as --column")
-    async with connect.writing(options, "table add") as operations:
+    async with connect.open_for_writing(options, "table add") as operations:
         return await operations.add_table(
             options.table, key, columns, own_numbers=options.own_numbers, table_class=options.table_class
         )

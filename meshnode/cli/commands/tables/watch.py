@@ -31,7 +31,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _watch(options: argparse.Namespace) -> None:
-    async with connect.reading(options) as operations:
+    async with connect.open_for_reading(options) as operations:
         table = None if options.table is None else (await find_table(operations, options.table)).table
         async for change in operations.changes(since=options.since, table=table):
             print(json_line(change), flush=True)

@@ -19,7 +19,7 @@ KEY_CHARACTERS: Final = 60  # of each part of a row's key
 
 
 @dataclass(frozen=True, slots=True)
-class Written:
+class ConflictValue:
     """One value: `kind` says in a word what it is, and is all there is to say where `text` is empty."""
 
     kind: str
@@ -28,37 +28,39 @@ class Written:
     name: str = ""  # of the column, where a row was written
 
 
-def written(value: Value, most: int = CHARACTERS, name: str = "") -> Written:
+def written(value: Value, most: int = CHARACTERS, name: str = "") -> ConflictValue:
     """A value as text with its kind: `1`, `1.0`, `true` and the text `1` are four."""
     if value is None:
-        return Written("no value (null)", name=name)
+        return ConflictValue("no value (null)", name=name)
     if isinstance(value, bool):
-        return Written("boolean", "true" if value else "false", name=name)
+        return ConflictValue("boolean", "true" if value else "false", name=name)
     if isinstance(value, int | float):
-        return Written("integer" if isinstance(value, int) else "real", repr(value), name=name)
+        return ConflictValue("integer" if isinstance(value, int) else "real", repr(value), name=name)
     if isinstance(value, bytes):
         more = f"{len(value) - most // 2:,} more bytes" if len(value) > most // 2 else ""
-        return Written(f"{len(value):,} byte{'' if len(value) == 1 else 's'}", value[: most // 2].hex(), more, name)
+        return ConflictValue(
+            f"{len(value):,} byte{'' if len(value) == 1 else 's'}", value[: most // 2].hex(), more, name
+        )
     if not value:
-        return Written("empty text", name=name)
+        return ConflictValue("empty text", name=name)
     more = f"{len(value) - most:,} more characters" if len(value) > most else ""
-    return Written("text", value[:most], more, name)
+    return ConflictValue("text", value[:most], more, name)
 
 
-def values_of(conflict: ConflictView, side: SideView) -> list[Written]:
+def values_of(conflict: ConflictView, side: SideView) -> list[ConflictValue]:
     """What one of the two wrote: one value, or some columns of a row, or that it is deleted."""
     if not side.kept:
-        return [Written("not kept any more: it is not in the log, and was too large for the ledger")]
+        return [ConflictValue("not kept any more: it is not in the log, and was too large for the ledger")]
     if side.left_out:
-        return [Written("too large for this list: `meshnode events` has it")]
+        return [ConflictValue("too large for this list: `meshnode events` has it")]
     if conflict.column is not None:
         return [written(side.value)]
     value: object = side.value
     if not isinstance(value, Mapping):
-        return [Written("deleted the row")]
+        return [ConflictValue("deleted the row")]
     shown = [written(each, CHARACTERS_OF_ROW, name) for name, each in list(value.items())[:COLUMNS]]
-    more = [Written(f"and {len(value) - COLUMNS} more columns")] if len(value) > COLUMNS else []
-    return [*shown, *more] or [Written("wrote the row, without a column")]
+    more = [ConflictValue(f"and {len(value) - COLUMNS} more columns")] if len(value) > COLUMNS else []
+    return [*shown, *more] or [ConflictValue("wrote the row, without a column")]
 
 
 def key_of(conflict: ConflictView) -> str:

@@ -94,7 +94,7 @@ class Picture:
     left_out: int
 
 
-def standing_of(peer: PeerView) -> Standing:
+def peer_state(peer: PeerView) -> Standing:
     """The state of one member."""
     if peer.stuck:
         return Standing("bad", "stands still")
@@ -132,7 +132,7 @@ def summary_of(status: Status) -> str:
     if not members:
         return f"{shown(status.name, 40)} is the only member of this mesh."
     linked = [peer for peer in members if peer.linked]
-    behind = sum(standing_of(peer).kind == "warn" for peer in linked)
+    behind = sum(peer_state(peer).kind == "warn" for peer in linked)
     more = f"; {behind} of them not level" if behind else ""
     return f"{shown(status.name, 40)} is linked to {len(linked)} of {count(len(members), 'other member')}{more}."
 
@@ -162,7 +162,7 @@ def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -
     )
 
 
-def pictures_of(status: Status, rate_of: Callable[[str], Rate]) -> Sequence[Picture]:
+def build_diagrams(status: Status, rate_of: Callable[[str], Rate]) -> Sequence[Picture]:
     """One for each width of page."""
     return [picture_of(status, rate_of, canvas) for canvas in (WIDE, NARROW)]
 
@@ -172,7 +172,7 @@ def _ellipse(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     angle = math.radians(begin + 360.0 * at / of)
     x = canvas.width / 2 + (canvas.width / 2 - (110 if canvas is WIDE else 52)) * math.cos(angle)
     y = canvas.height / 2 + (canvas.height / 2 - 76) * math.sin(angle)
-    standing = standing_of(peer)
+    standing = peer_state(peer)
     detail = lag_of(peer).partition(":")[0] if canvas is WIDE else ""  # there is no room for what it may be due to
     return Spot(
         _round(x),
@@ -190,7 +190,7 @@ def _ring(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     radius = min(canvas.width, canvas.height) / 2 - (120 if canvas is WIDE_RING else 58)
     angle = math.radians(degrees)
     left = math.cos(angle) < -1e-9
-    standing = standing_of(peer)
+    standing = peer_state(peer)
     return Spot(
         _round(canvas.width / 2 + radius * math.cos(angle)),
         _round(canvas.height / 2 + radius * math.sin(angle)),

@@ -26,7 +26,7 @@ def number_of(query: Mapping[str, str], most: int) -> int:
     return min(max(int(text), 1), most) if text.isascii() and text.isdigit() and len(text) < 9 else 1
 
 
-def part_of(found: Sequence[T], size: int, path: str, query: Mapping[str, str]) -> Part[T]:
+def paginate(found: Sequence[T], size: int, path: str, query: Mapping[str, str]) -> Part[T]:
     """The page that the address names, or the last one where there are fewer by now."""
     pages = max(-(-len(found) // size), 1)
     number = number_of(query, pages)

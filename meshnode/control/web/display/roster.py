@@ -13,14 +13,14 @@ from meshnode.control.web.display.texts import shown
 from meshnode.control.web.navigation import State
 
 NAMED: Final = 3  # devices that a sentence names
-ROLES_SAID: Final = {
+ROLE_DESCRIPTIONS: Final = {
     "authority": "lets others in, ranks and retires them; reads and writes",
     "member": "reads and writes",
     "reader": "receives everything, writes nothing",
 }
 
 
-def standing_of(member: MemberView) -> State:
+def member_state(member: MemberView) -> State:
     """How it is with one device now."""
     if member.retired:
         return State("idle", "retired")
@@ -53,7 +53,7 @@ def own_site(members: Sequence[MemberView]) -> str:
     return "" if own is None else own.site
 
 
-def hindrance(members: Sequence[MemberView]) -> str:
+def cannot_manage_reason(members: Sequence[MemberView]) -> str:
     """Why nobody can be let in, ranked or retired on this device, and where that can be done; empty where it can."""
     own = own_of(members)
     if own is not None and own.seniority is not None:
@@ -71,11 +71,11 @@ def hindrance(members: Sequence[MemberView]) -> str:
     return f"{why} Do it on {', '.join(able[:NAMED])}{more}."
 
 
-def untouchable(member: MemberView, members: Sequence[MemberView]) -> str:
+def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:
     """Why nothing can be changed about this member on this device; empty where something can."""
     own = own_of(members)
     if own is None or own.seniority is None:
-        return hindrance(members)
+        return cannot_manage_reason(members)
     if member.retired:
         return "A retired device stays retired: it can come back as a new one, by a new invite."
     if member.own:
@@ -85,12 +85,12 @@ def untouchable(member: MemberView, members: Sequence[MemberView]) -> str:
     return ""
 
 
-def lonely(members: Sequence[MemberView]) -> bool:
+def is_only_authority(members: Sequence[MemberView]) -> bool:
     """Whether this device alone can let others in, and could make another one able to."""
     only = only_authority(members)
     return only is not None and only.own
 
 
-def called(members: Sequence[MemberView], site: str) -> MemberView | None:
+def find_member(members: Sequence[MemberView], site: str) -> MemberView | None:
     """The one with this id."""
     return next((each for each in members if each.site == site), None)

@@ -8,7 +8,7 @@ from meshnode.api.views.common import Status
 
 
 @dataclass(frozen=True, slots=True)
-class Person:
+class SiteLabel:
     """What a chip of a site shows."""
 
     site: str
@@ -17,14 +17,14 @@ class Person:
     own: bool = False
 
 
-class People:
+class SiteLabels:
     """By site id."""
 
     def __init__(self, status: Status) -> None:
-        own = Person(status.site, status.short, status.name, own=True)
-        self.all = [own, *(Person(peer.site, peer.short, peer.name) for peer in status.peers)]
+        own = SiteLabel(status.site, status.short, status.name, own=True)
+        self.all = [own, *(SiteLabel(peer.site, peer.short, peer.name) for peer in status.peers)]
         self._by_site = {each.site: each for each in self.all}
 
-    def of(self, site: str) -> Person:
+    def of(self, site: str) -> SiteLabel:
         """Whoever that is; a site that was never a member has no name."""
-        return self._by_site.get(site) or Person(site, site[:8], "")
+        return self._by_site.get(site) or SiteLabel(site, site[:8], "")

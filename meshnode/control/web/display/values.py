@@ -8,7 +8,7 @@ from dataclasses import dataclass
 from typing import Any, Final
 from urllib.parse import urlencode
 
-from meshnode.api.json_values import checked_values, parse_json, to_json
+from meshnode.api.json_values import parse_json, to_json, validate_values
 from meshnode.api.views.common import ColumnView, TableView, Values
 from meshnode.codec.digest import blake3_256
 from meshnode.control.web.display.texts import count, shown, size, whole
@@ -20,7 +20,7 @@ _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
-class Shown:
+class DisplayValue:
     """One value: `text` is its beginning, on one line."""
 
     kind: str  # text, empty, number, truth, bytes, null, cleared or unmaterialized
@@ -30,14 +30,14 @@ class Shown:
     whole: bool = True  # `inside`, or `text` where there is none, is all of it
 
 
-CLEARED: Final = Shown("cleared", "cleared")
-UNMATERIALIZED: Final = Shown("unmaterialized", "never written")
-EVICTED: Final = Shown("unmaterialized", "no longer in the log")
-_NULL: Final = Shown("null", "null")
-_EMPTY: Final = Shown("empty", "empty text")
+CLEARED: Final = DisplayValue("cleared", "cleared")
+UNMATERIALIZED: Final = DisplayValue("unmaterialized", "never written")
+EVICTED: Final = DisplayValue("unmaterialized", "no longer in the log")
+_NULL: Final = DisplayValue("null", "null")
+_EMPTY: Final = DisplayValue("empty", "empty text")
 
 
-def value_shown(value: Any, inside: int = 0, most: int = CUT) -> Shown:
+def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
     """One value; `inside` is how many characters of a long one there is room for where it is opened."""
     if value is None:
         return _NULL
@@ -47,29 +47,30 @@ def value_shown(value: Any, inside: int = 0, most: int = CUT) -> Shown:
         return _EMPTY
     if isinstance(value, str):
         if len(value) <= most:
-            return Shown("text", shown(value, most))
+            return DisplayValue("text", shown(value, most))
         more = whole(value, inside) if inside else ""
-        return Shown("text", shown(value, most), count(len(value), "character"), more, len(value) <= inside)
-    return Shown("truth" if isinstance(value, bool) else "number", shown(str(value).lower(), most))
+        return DisplayValue("text", shown(value, most), count(len(value), "character"), more, len(value) <= inside)
+    return DisplayValue("truth" if isinstance(value, bool) else "number", shown(str(value).lower(), most))
 
 
-def _bytes_shown(value: bytes, inside: int, most: int) -> Shown:
+def _bytes_shown(value: bytes, inside: int, most: int) -> DisplayValue:
     length = size(len(value)) if len(value) >= 1024 else count(len(value), "byte")
     if 2 * len(value) <= most:
-        return Shown("bytes", value.hex(), length)
+        return DisplayValue("bytes", value.hex(), length)
     more = "\n".join(_dumped(value[: inside // 3]))
-    return Shown("bytes", f"{value[: most // 2].hex()}…", length, more, len(value) <= inside // 3)
+    return DisplayValue("bytes", f"{value[: most // 2].hex()}…", length, more, len(value) <= inside // 3)
 
 
 def _dumped(data: bytes) -> list[str]:
     return [data[at : at + 16].hex(" ") for at in range(0, len(data), 16)]
 
 
-def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> list[Shown]:
+def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> list[DisplayValue]:
     """The cells of one row in a table: what no write reached is absent, what a delete cleared is null (profile §5)."""
     gone = frozenset(cleared)
     return [
-        CLEARED if name in gone else value_shown(values[name]) if name in values else UNMATERIALIZED for name in columns
+        CLEARED if name in gone else display_value(values[name]) if name in values else UNMATERIALIZED
+        for name in columns
     ]
 
 
@@ -85,10 +86,10 @@ def key_of(token: str) -> Values:
     found = parse_json(token)
     if not isinstance(found, dict):
         raise UsageError("the key in the address is no JSON object of its columns")
-    return checked_values(found)
+    return validate_values(found)
 
 
-def key_typed(table: TableView, typed: Mapping[str, str]) -> Values:
+def parse_typed_key(table: TableView, typed: Mapping[str, str]) -> Values:
     """The key that somebody typed, a text for each of its columns in their order; UsageError."""
     return {column.name: _typed(typed.get(f"k{at}", ""), column) for at, column in enumerate(table.key)}
 
@@ -113,6 +114,6 @@ def address(path: str, **query: str) -> str:
     return found if len(found) <= ADDRESS else ""
 
 
-def mark(*parts: str) -> str:
+def element_id(*parts: str) -> str:
     """An id for a part of a page that is about this: the same as long as it is."""
     return blake3_256("\0".join(parts).encode("utf-8", "replace")).hex()[:16]

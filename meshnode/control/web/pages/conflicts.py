@@ -14,11 +14,11 @@ from starlette.routing import BaseRoute, Route
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import Status
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView, SideView
-from meshnode.control.web.display.conflict_values import Written, key_of, values_of
-from meshnode.control.web.display.pagination import part_of
+from meshnode.control.web.display.conflict_values import ConflictValue, key_of, values_of
+from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.live import Wake
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 from meshnode.errors import NotFoundError
 
 CARDS: Final = 10  # conflicts on a page
@@ -35,7 +35,7 @@ class SideCard:
     site: str
     name: str
     here: bool  # this very device
-    values: Sequence[Written]
+    values: Sequence[ConflictValue]
     written_ms: int
     shows: bool
     usable: bool  # it can be preferred
@@ -74,7 +74,7 @@ async def _cards(web: Web, query: Query) -> Context:
         found, missing = [], str(error)
     kept = {name: text for name, text in (("show", "all" if everything else ""), ("table", table or "")) if text}
     status = await web.looks.status()
-    part = part_of(found, CARDS, PATH, {**kept, "page": query.get("page", "1")})
+    part = paginate(found, CARDS, PATH, {**kept, "page": query.get("page", "1")})
     return {
         "counts": status.conflicts,
         "cards": [card_of(each, status.site) for each in part.items],
@@ -156,19 +156,19 @@ def _name_of(status: Status, site: str) -> str:
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
     async def resolve(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         site = form.get("site", "")
         receipt = await web.operations.resolve_conflict(form.get("id", ""), prefer=site)
         return _told(request, outcome(receipt, _name_of(await web.looks.status(), site)))
 
     async def leave(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         return _told(request, outcome(await web.operations.acknowledge_conflict(form.get("id", "")), ""))
 
     def _told(request: Request, text: str) -> Response:
         web.looks.again()
-        web.hub.wake(Wake.CONFLICTS)
-        return said(web, request, text, back=PATH)
+        web.hub.wake(RefreshTrigger.CONFLICTS)
+        return action_response(web, request, text, back=PATH)
 
     return [Route(f"{PATH}/resolve", resolve, methods=["POST"]), Route(f"{PATH}/leave", leave, methods=["POST"])]
 
@@ -178,7 +178,7 @@ PAGE: Final = Page(
     "Conflicts",
     "c",
     path=PATH,
-    fragments=(Fragment("conflicts", frozenset({Wake.CONFLICTS, Wake.COARSE}), _cards),),
+    fragments=(Fragment("conflicts", frozenset({RefreshTrigger.CONFLICTS, RefreshTrigger.COARSE}), _cards),),
     routes=_routes,
     count=lambda status: status.conflicts.certain + status.conflicts.possible,
     urgent=True,

@@ -12,9 +12,9 @@ from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
 from meshnode.control.web.display.texts import count
-from meshnode.control.web.doctor_runner import NAMES, Examination, Looked
-from meshnode.control.web.live import Wake
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
+from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # which page helps further
     "node": ("Mesh", "/"),
@@ -38,7 +38,7 @@ class CheckRow:
     """One check as it is shown."""
 
     name: str
-    looked: Looked | None  # None before it was made
+    looked: CheckResult | None  # None before it was made
     current: bool  # it is being made
 
     @property
@@ -79,13 +79,13 @@ async def _checks(web: Web, _query: Query) -> Context:
     }
 
 
-def rows_of(examination: Examination) -> list[CheckRow]:
+def rows_of(examination: DoctorRunner) -> list[CheckRow]:
     """The worst first; of one verdict in the order of the checks, which goes from the home to the mesh."""
     rows = [CheckRow(name, examination.looked.get(name), name == examination.current) for name in NAMES]
     return sorted(rows, key=lambda row: -1 if row.looked is None else VERDICTS.index(row.looked.verdict), reverse=True)
 
 
-def summary_of(examination: Examination) -> str:
+def summary_of(examination: DoctorRunner) -> str:
     """One sentence, which a screen reader hears when a run ends."""
     if examination.running:
         return f"{count(len(examination.wanted), 'check')} being made."
@@ -96,12 +96,14 @@ def summary_of(examination: Examination) -> str:
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
     async def run(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         name = form.get("check", "")
         if not web.examination.begin([name] if name else []):
-            return said(web, request, "Checks are being made already: what they find is shown here.", back="/doctor")
+            return action_response(
+                web, request, "Checks are being made already: what they find is shown here.", back="/doctor"
+            )
         text = f"The check {name} is made again." if name else "All checks are made again."
-        return said(web, request, f"{text} What is found is shown here.", back="/doctor")
+        return action_response(web, request, f"{text} What is found is shown here.", back="/doctor")
 
     return [Route("/doctor/run", run, methods=["POST"])]
 
@@ -110,6 +112,6 @@ PAGE: Final = Page(
     "doctor",
     "Doctor",
     "r",
-    fragments=(Fragment("doctor", frozenset({Wake.CHECKS, Wake.COARSE}), _checks),),
+    fragments=(Fragment("doctor", frozenset({RefreshTrigger.CHECKS, RefreshTrigger.COARSE}), _checks),),
     routes=_routes,
 )

@@ -10,10 +10,10 @@ from starlette.responses import RedirectResponse, Response
 from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
-from meshnode.control.web.display.site_labels import People
+from meshnode.control.web.display.site_labels import SiteLabels
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.display.values import Shown, address, key_token, value_shown
-from meshnode.control.web.live import Wake
+from meshnode.control.web.display.values import DisplayValue, address, display_value, key_token
+from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages.row import download
 from meshnode.errors import MeshError, NotFoundError, UsageError
@@ -57,7 +57,7 @@ async def _read(web: Web, query: Query) -> EventPage:
 
 async def _events(web: Web, query: Query) -> Context:
     found = await _read(web, query)
-    people, kept = People(await web.looks.status()), _filtered(query)
+    people, kept = SiteLabels(await web.looks.status()), _filtered(query)
     live = _position(query, "above") is None and _position(query, "upto") is None
     newest = found.events[0].position if found.events else 0
     came = web.looks.came(newest) if live and not kept else 0
@@ -74,8 +74,8 @@ async def _events(web: Web, query: Query) -> Context:
     }
 
 
-def _line(event: EventView, people: People) -> tuple[object, ...]:
-    key = "" if event.key is None else ", ".join(value_shown(each, most=32).text for each in event.key.values())
+def _line(event: EventView, people: SiteLabels) -> tuple[object, ...]:
+    key = "" if event.key is None else ", ".join(display_value(each, most=32).text for each in event.key.values())
     return event, people.of(event.site), key, address("/events/one", position=str(event.position))
 
 
@@ -91,7 +91,7 @@ async def _newer(web: Web, query: Query) -> Context:
 async def _choices(web: Web, query: Query) -> Context:
     status = await web.looks.status()
     named = [each.table for each in await web.looks.tables()] + sorted(status.waiting)
-    sites = [(each.site, shown(each.name or each.short, 40), each.short) for each in People(status).all[:CHOICES]]
+    sites = [(each.site, shown(each.name or each.short, 40), each.short) for each in SiteLabels(status).all[:CHOICES]]
     return {
         "choices": [(name, shown(name, 40)) for name in named[:CHOICES]],
         "sites": sites,
@@ -109,10 +109,10 @@ async def _one(web: Web, query: Query) -> Context:
         "title": f"Event {event.position:,}",
         "event": event,
         "verified": verify,
-        "by": People(await web.looks.status()).of(event.site),
-        "keys": [(shown(name, 40), value_shown(value, INSIDE)) for name, value in key.items()],
+        "by": SiteLabels(await web.looks.status()).of(event.site),
+        "keys": [(shown(name, 40), display_value(value, INSIDE)) for name, value in key.items()],
         "values": written(data),
-        "data": value_shown(data, INSIDE),
+        "data": display_value(data, INSIDE),
         "check": address("/events/one", position=str(event.position), verify="1"),
         "download": address("/events/bytes", position=str(event.position)),
         "row": address("/tables/row", table=event.table, key=key_token(key)) if key else "",
@@ -142,7 +142,7 @@ async def position_of(web: Web, id_: str, ms: int) -> int:
     raise NotFoundError(f"event {shown(id_, 16)} is not in the log any more, or is far back in it")
 
 
-def written(data: bytes) -> list[tuple[str, Shown]]:
+def written(data: bytes) -> list[tuple[str, DisplayValue]]:
     """What the event says of each column; nothing where it cannot be read, or deletes."""
     try:
         event = parse_event_untrusted(split_event_untrusted(data), data)
@@ -150,7 +150,7 @@ def written(data: bytes) -> list[tuple[str, Shown]]:
         return []
     columns = event.columns or {}
     room = INSIDE * 8 // max(len(columns), 8)
-    return [(shown(name, 60), value_shown(value, room)) for name, value in columns.items()]
+    return [(shown(name, 60), display_value(value, room)) for name, value in columns.items()]
 
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
@@ -171,8 +171,8 @@ PAGE: Final = Page(
     "Events",
     "e",
     fragments=(
-        Fragment("newer", frozenset({Wake.CHANGES, Wake.TICK}), _newer),
-        Fragment("events", frozenset({Wake.CHANGES, Wake.TICK}), _events),
+        Fragment("newer", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _newer),
+        Fragment("events", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _events),
     ),
     context=_choices,
     routes=_routes,

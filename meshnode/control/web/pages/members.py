@@ -5,14 +5,14 @@ from __future__ import annotations
 from typing import Final
 
 from meshnode.control.web.display import roster
-from meshnode.control.web.live import Wake
+from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.control.web.pages import members_actions
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
 ROWS: Final = 256  # members in the table: as many as a mesh is made for
 QUESTIONS: Final = 12  # devices that ask at once; the others follow when these are answered
-_TICK: Final = frozenset({Wake.TICK})
+_TICK: Final = frozenset({RefreshTrigger.TICK})
 _ROLES: Final = (AUTHORITY, MEMBER, READER)
 
 
@@ -22,7 +22,7 @@ async def _asking(web: Web, _query: Query) -> Context:
         "asking": status.asking[:QUESTIONS],
         "asking_more": max(len(status.asking) - QUESTIONS, 0),
         "warnings": status.warnings,
-        "lonely": roster.lonely(await web.looks.members()),
+        "lonely": roster.is_only_authority(await web.looks.members()),
     }
 
 
@@ -32,7 +32,7 @@ async def _pairing(web: Web, _query: Query) -> Context:
     here = {made.id for made, _ in invites}
     elsewhere = [each for each in await web.operations.invites() if each.id not in here]
     return {
-        "hindrance": roster.hindrance(members),
+        "hindrance": roster.cannot_manage_reason(members),
         "invites": invites,
         "elsewhere": elsewhere[:QUESTIONS],
         "elsewhere_more": max(len(elsewhere) - QUESTIONS, 0),
@@ -44,28 +44,28 @@ async def _pairing(web: Web, _query: Query) -> Context:
 
 async def _device(web: Web, query: Query) -> Context:
     members = await web.looks.members()
-    device = roster.called(members, query.get("device", ""))
+    device = roster.find_member(members, query.get("device", ""))
     return {
         "device": device,
         "retirement": None if device is None else await web.operations.preview_retirement(device.site),
-        "device_standing": None if device is None else roster.standing_of(device),
+        "device_standing": None if device is None else roster.member_state(device),
         "device_by_own": device is not None and roster.own_site(members) == device.by_site,
         "device_rank": "" if device is None else roster.rank_of(device),
-        "untouchable": "" if device is None else roster.untouchable(device, members),
-        "roles": [(role, roster.ROLES_SAID[role]) for role in _ROLES],
+        "untouchable": "" if device is None else roster.cannot_edit_reason(device, members),
+        "roles": [(role, roster.ROLE_DESCRIPTIONS[role]) for role in _ROLES],
         "gone": "device" in query and device is None,
     }
 
 
 async def _members(web: Web, query: Query) -> Context:
     members = await web.looks.members()
-    rows = [(each, roster.standing_of(each), roster.rank_of(each)) for each in members[:ROWS]]
+    rows = [(each, roster.member_state(each), roster.rank_of(each)) for each in members[:ROWS]]
     return {
         "rows": rows,
         "rows_left": max(len(members) - ROWS, 0),
         "in_now": sum(not each.retired for each in members),
         "out_now": sum(each.retired for each in members),
-        "able": not roster.hindrance(members),
+        "able": not roster.cannot_manage_reason(members),
         "chosen": query.get("device", ""),
     }
 

@@ -12,10 +12,10 @@ from starlette.routing import BaseRoute, Route
 from meshnode.api.views.members import RecordView
 from meshnode.control.web.display.qr import qr_of
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.page_context import Web, by_htmx, form_of, said
+from meshnode.control.web.page_context import Web, action_response, is_htmx_request, read_form
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import INVITE_TTL_MS
-from meshnode.model.authorization import COMPANY_ENDS
+from meshnode.model.authorization import CASCADE_HINT
 
 TTLS: Final = (("15", "15 minutes"), ("60", "1 hour"), ("1440", "1 day"))  # minutes; the first is the default
 _MINUTE_MS: Final = 60_000
@@ -33,8 +33,8 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
         raise UsageError("an invite lives for one of the times that the page offers")
     view = await web.operations.invite(int(minutes) * _MINUTE_MS, confirm="confirm" in form)
     web.invites.add(view)
-    context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": by_htmx(request)}
-    if by_htmx(request):
+    context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": is_htmx_request(request)}
+    if is_htmx_request(request):
         return HTMLResponse(web.render("fragments/invite.html", context))
     return HTMLResponse(web.render("invite.html", {**context, "kind": "good", "back": _HOME}))
 
@@ -42,7 +42,9 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
 async def _withdraw(web: Web, request: Request, form: Form) -> Response:
     view = await web.operations.withdraw_invite(form.get("id", ""))
     who = "" if view.who is None else f" {shown(view.who.name, 40)} ({view.who.short}), who asked, was not let in."
-    return said(web, request, f"The invite {view.id[:8]} is withdrawn: nobody comes in by it.{who}", back=_HOME)
+    return action_response(
+        web, request, f"The invite {view.id[:8]} is withdrawn: nobody comes in by it.{who}", back=_HOME
+    )
 
 
 async def _decide(web: Web, request: Request, form: Form) -> Response:
@@ -50,38 +52,38 @@ async def _decide(web: Web, request: Request, form: Form) -> Response:
     who = await web.operations.decide(form.get("site", ""), approve=yes)
     name = f"{shown(who.name, 40)} ({who.short})"
     text = f"{name} is a member now." if yes else f"{name} was not let in, and its invite is of no use any more."
-    return said(web, request, text, back=_HOME)
+    return action_response(web, request, text, back=_HOME)
 
 
 async def _nearby_open(web: Web, request: Request, _form: Form) -> Response:
     await web.operations.nearby_open()
-    return said(web, request, "This device is open to one nearby device for a short time.", back=_HOME)
+    return action_response(web, request, "This device is open to one nearby device for a short time.", back=_HOME)
 
 
 async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
     yes = form.get("answer") == "yes"
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:
-        return said(web, request, "Nobody was let in: the digits were not the same.", back=_HOME)
+        return action_response(web, request, "Nobody was let in: the digits were not the same.", back=_HOME)
     text = "is a member now." if view.state == "joined" else "becomes a member once the same is said there."
     name = "The other device" if view.who is None else shown(view.who.name, 40)
-    return said(web, request, f"{name} {text}", back=_HOME)
+    return action_response(web, request, f"{name} {text}", back=_HOME)
 
 
 async def _nearby_close(web: Web, request: Request, _form: Form) -> Response:
     await web.operations.nearby_close()
-    return said(web, request, "This device is not open to nearby ones any more.", back=_HOME)
+    return action_response(web, request, "This device is not open to nearby ones any more.", back=_HOME)
 
 
 async def _role(web: Web, request: Request, form: Form) -> Response:
     record = await web.operations.set_role(form.get("site", ""), form.get("role", ""))
     article = "an" if record.role == "authority" else "a"
-    return said(web, request, f"{_named(record)} is {article} {record.role} from now on.", back=_back(form))
+    return action_response(web, request, f"{_named(record)} is {article} {record.role} from now on.", back=_back(form))
 
 
 async def _vouch(web: Web, request: Request, form: Form) -> Response:
     record = await web.operations.vouch(form.get("subject", "").strip(), name=form.get("name", "").strip())
-    return said(web, request, f"{_named(record)} is in by the word of this device.", back=_back(form))
+    return action_response(web, request, f"{_named(record)} is in by the word of this device.", back=_back(form))
 
 
 async def _retire(web: Web, request: Request, form: Form) -> Response:
@@ -90,14 +92,14 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
     try:
         record = await web.operations.retire(site, alone=not company)
     except MembershipError as error:
-        if company or not str(error).endswith(COMPANY_ENDS):
+        if company or not str(error).endswith(CASCADE_HINT):
             raise
-        template = "fragments/company.html" if by_htmx(request) else "company.html"
+        template = "fragments/company.html" if is_htmx_request(request) else "company.html"
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}
         return HTMLResponse(web.render(template, context))
     lost = f" With it went {', '.join(shown(each, 40) for each in record.lost)}." if record.lost else ""
     warnings = "".join(f" Warning: {shown(each, 500)}." for each in record.warnings)
-    return said(web, request, f"{_named(record)} is retired.{lost}{warnings}", back=_back(form))
+    return action_response(web, request, f"{_named(record)} is retired.{lost}{warnings}", back=_back(form))
 
 
 def _named(record: RecordView) -> str:
@@ -130,6 +132,6 @@ def routes(web: Web) -> Sequence[BaseRoute]:
 
 def _route(web: Web, action: Action) -> Callable[[Request], Awaitable[Response]]:
     async def act(request: Request) -> Response:
-        return await action(web, request, await form_of(request))
+        return await action(web, request, await read_form(request))
 
     return act

@@ -12,10 +12,10 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.common import LaggingView, Status
-from meshnode.control.web.display.mesh_diagram import lag_of, members_of, pictures_of, standing_of, summary_of
+from meshnode.control.web.display.mesh_diagram import build_diagrams, lag_of, members_of, peer_state, summary_of
 from meshnode.control.web.display.texts import asked, count, shown, span
-from meshnode.control.web.live import Wake
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 
 ROWS: Final = 256  # members in the table: as many as a mesh is made for
 LINES: Final = 12  # of what needs attention; `meshnode status` has all
@@ -43,8 +43,8 @@ async def _mesh(web: Web, _query: Query) -> Context:
     return {
         "status": status,
         "summary": summary_of(status),
-        "pictures": pictures_of(status, throughput.of),
-        "members": [(peer, standing_of(peer), lag_of(peer), throughput.of(peer.short)) for peer in members],
+        "pictures": build_diagrams(status, throughput.of),
+        "members": [(peer, peer_state(peer), lag_of(peer), throughput.of(peer.short)) for peer in members],
         "retired": sum(peer.retired for peer in status.peers),
         "attention": attention[:LINES],
         "attention_more": max(len(attention) - LINES, 0),
@@ -99,11 +99,11 @@ def _lagging_text(group: LaggingView) -> str:
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
     async def request_sync(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         receipt = await web.operations.request_sync(form.get("peer") or None)
         text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
         back = "/doctor" if form.get("back") == "/doctor" else None
-        return said(web, request, text, back=back)
+        return action_response(web, request, text, back=back)
 
     return [Route("/mesh/request-sync", request_sync, methods=["POST"])]
 
@@ -113,6 +113,6 @@ PAGE: Final = Page(
     "Mesh",
     "m",
     path="/",
-    fragments=(Fragment("mesh", frozenset({Wake.TICK}), _mesh),),
+    fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _mesh),),
     routes=_routes,
 )

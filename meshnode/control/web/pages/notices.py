@@ -14,11 +14,11 @@ from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.common import NoticeView, Status
 from meshnode.control.web.display import values
-from meshnode.control.web.display.notice_help import Kind, kind_of
-from meshnode.control.web.display.pagination import part_of
+from meshnode.control.web.display.notice_help import NoticeHelp, help_for_notice
+from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.display.texts import count, shown
-from meshnode.control.web.live import Wake
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 from meshnode.errors import UsageError
 
 LINES: Final = 20  # notices on a page
@@ -31,7 +31,7 @@ class NoticeLine:
     """One notice."""
 
     view: NoticeView
-    kind: Kind
+    kind: NoticeHelp
     name: str  # of the device that it is about, empty where it is about none
     member: str = ""  # the address of that device's page, where it is or was a member
     rows: str = ""  # the address of the table's page, where it takes part
@@ -51,7 +51,7 @@ async def _lines(web: Web, query: Query) -> Context:
     kinds = Counter(each.kind for each in found)
     chosen = [each for each in found if kind in (None, each.kind)]
     kept = {name: text for name, text in (("show", "all" if everything else ""), ("kind", kind or "")) if text}
-    part = part_of(chosen, LINES, PATH, {**kept, "page": query.get("page", "1")})
+    part = paginate(chosen, LINES, PATH, {**kept, "page": query.get("page", "1")})
     return {
         "lines": [line_of(each, status, tables) for each in part.items],
         "part": part,
@@ -70,7 +70,7 @@ def line_of(view: NoticeView, status: Status, tables: Container[str] = ()) -> No
     name = (known.get(view.site) or view.site[:8]) if view.site else ""
     member = values.address("/members", device=view.site) if view.site in known else ""
     rows = values.address("/tables/rows", table=view.table) if view.table in tables else ""
-    return NoticeLine(view, kind_of(view.kind), name, member, rows)
+    return NoticeLine(view, help_for_notice(view.kind), name, member, rows)
 
 
 def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> list[tuple[str, str, bool, int | None]]:
@@ -82,12 +82,12 @@ def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> li
     if chosen is not None and chosen not in common:
         common.append(chosen)
     every = ("Every kind", address(""), chosen is None, kinds.total())
-    return [every, *((kind_of(name).title, address(name), name == chosen, kinds[name]) for name in common)]
+    return [every, *((help_for_notice(name).title, address(name), name == chosen, kinds[name]) for name in common)]
 
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
     async def acknowledge(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         number = form.get("id", "")
         if not (number.isascii() and number.isdigit() and len(number) < 19):
             raise UsageError("a notice is named by its number")
@@ -96,7 +96,7 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
 
     async def acknowledge_all(request: Request) -> Response:
         """Those that were shown or stood on further pages; not what arose since the page was drawn."""
-        form = await form_of(request)
+        form = await read_form(request)
         until = form.get("until_ms", "")
         until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
         found = await web.operations.notices(kind=form.get("kind") or None)
@@ -108,8 +108,8 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
 
     def _told(request: Request, text: str) -> Response:
         web.looks.again()
-        web.hub.wake(Wake.NOTICES)
-        return said(web, request, text, back=PATH)
+        web.hub.wake(RefreshTrigger.NOTICES)
+        return action_response(web, request, text, back=PATH)
 
     return [
         Route(f"{PATH}/acknowledge", acknowledge, methods=["POST"]),
@@ -122,7 +122,7 @@ PAGE: Final = Page(
     "Notices",
     "n",
     path=PATH,
-    fragments=(Fragment("notices", frozenset({Wake.NOTICES, Wake.COARSE}), _lines),),
+    fragments=(Fragment("notices", frozenset({RefreshTrigger.NOTICES, RefreshTrigger.COARSE}), _lines),),
     routes=_routes,
     count=lambda status: len(status.notices),
 )

@@ -11,20 +11,20 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from meshnode.api.views.common import CellView, ClockView, RowExplanation
-from meshnode.control.web.display.site_labels import People, Person
+from meshnode.control.web.display.site_labels import SiteLabel, SiteLabels
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.display.values import (
     CLEARED,
     EVICTED,
     UNMATERIALIZED,
-    Shown,
+    DisplayValue,
     address,
+    display_value,
+    element_id,
     key_of,
     key_token,
-    mark,
-    value_shown,
 )
-from meshnode.control.web.live import Wake
+from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
 
@@ -37,7 +37,7 @@ CONFLICTS: Final = 20  # of one row
 class Write:
     """Who wrote something, and when."""
 
-    by: Person
+    by: SiteLabel
     ms: int
     logical: int
     event: str
@@ -50,7 +50,7 @@ class Cell:
     name: str
     mark: str
     state: str
-    value: Shown
+    value: DisplayValue
     write: Write | None
     href: str  # of all of it, where it is long
 
@@ -60,19 +60,19 @@ async def _row(web: Web, query: Query) -> Context:
     found = await web.operations.explain(table, key)
     if found is None:
         raise NotFoundError(f"nothing was ever heard of such a row of table {shown(table)!r}")
-    people = People(await web.looks.status())
+    people = SiteLabels(await web.looks.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
     room = INSIDE // max(len(found.columns), 1)
     return {
         "found": found,
         "standing": _standing(found),
-        "keys": [(shown(name, 40), value_shown(value, INSIDE // 16, PREVIEW)) for name, value in key.items()],
+        "keys": [(shown(name, 40), display_value(value, INSIDE // 16, PREVIEW)) for name, value in key.items()],
         "cells": [_cell(query, each, people, room) for each in found.columns],
         "existence": _write(found.existence, people),
         "tombstone": _write(found.tombstone, people),
         "conflicts": [
-            (each, people.of(each.ours.site), value_shown(each.ours.value), people.of(each.theirs.site),
-             value_shown(each.theirs.value))
+            (each, people.of(each.ours.site), display_value(each.ours.value), people.of(each.theirs.site),
+             display_value(each.theirs.value))
             for each in conflicts[:CONFLICTS]
         ],
         "people": people,
@@ -87,17 +87,17 @@ def _standing(found: RowExplanation) -> tuple[str, str]:
     return "idle", "not in the table" if found.reason else "deleted"
 
 
-def _cell(query: Query, cell: CellView, people: People, room: int) -> Cell:
+def _cell(query: Query, cell: CellView, people: SiteLabels, room: int) -> Cell:
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
     if value is None:
-        value = EVICTED if cell.value is msgspec.UNSET else value_shown(cell.value, room, PREVIEW)
+        value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)
     href = ""
     if value.large and not value.whole:
         href = address("/tables/value", table=query["table"], key=query["key"], column=cell.name)
-    return Cell(shown(cell.name, 60), mark(cell.name), cell.state, value, _write(cell.clock, people), href)
+    return Cell(shown(cell.name, 60), element_id(cell.name), cell.state, value, _write(cell.clock, people), href)
 
 
-def _write(clock: ClockView | None, people: People) -> Write | None:
+def _write(clock: ClockView | None, people: SiteLabels) -> Write | None:
     return None if clock is None else Write(people.of(clock.site), *clock.hlc, clock.event)
 
 
@@ -136,7 +136,7 @@ PAGE: Final = Page(
     "Row",
     "",
     path="/tables/row",
-    fragments=(Fragment("row", frozenset({Wake.CHANGES, Wake.CONFLICTS}), _row),),
+    fragments=(Fragment("row", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.CONFLICTS}), _row),),
     context=_title,
     under="tables",
 )

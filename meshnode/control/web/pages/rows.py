@@ -8,8 +8,16 @@ from typing import Final
 
 from meshnode.api.views.common import RowView, TableView
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.display.values import Shown, address, cells_of, key_of, key_token, key_typed, mark
-from meshnode.control.web.live import Wake
+from meshnode.control.web.display.values import (
+    DisplayValue,
+    address,
+    cells_of,
+    element_id,
+    key_of,
+    key_token,
+    parse_typed_key,
+)
+from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
 
@@ -23,7 +31,7 @@ class Line:
 
     mark: str
     href: str  # empty where the key is too long for an address
-    cells: list[Shown]
+    cells: list[DisplayValue]
 
 
 async def table_named(web: Web, query: Query) -> TableView:
@@ -59,7 +67,7 @@ async def _page(web: Web, table: TableView, query: Query) -> tuple[Sequence[RowV
     read, name = web.operations.rows, table.table
     found: Sequence[RowView]
     if "k0" in query:
-        key = key_typed(table, query)
+        key = parse_typed_key(table, query)
         here = await web.operations.get(name, key)
         found = [*([here] if here is not None else []), *await read(name, limit=ROWS - 1, after=key)]
     elif "before" in query:
@@ -78,7 +86,9 @@ def _inside(query: Query) -> bool:
 
 def _line(table: str, names: Sequence[str], row: RowView) -> Line:
     token = key_token(row.key)
-    return Line(mark(token), address("/tables/row", table=table, key=token), cells_of(names, row.flat(), row.cleared))
+    return Line(
+        element_id(token), address("/tables/row", table=table, key=token), cells_of(names, row.flat(), row.cleared)
+    )
 
 
 def page(classes: Sequence[tuple[str, str]]) -> Page:
@@ -99,8 +109,8 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
         "",
         path="/tables/rows",
         fragments=(
-            Fragment("about-table", frozenset({Wake.CHANGES, Wake.TICK}), about),
-            Fragment("rows", frozenset({Wake.CHANGES}), _rows),
+            Fragment("about-table", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), about),
+            Fragment("rows", frozenset({RefreshTrigger.CHANGES}), _rows),
         ),
         context=fixed,
         under="tables",

@@ -10,9 +10,9 @@ from starlette.responses import Response
 from starlette.routing import BaseRoute, Route
 
 from meshnode.control.web.display.texts import asked, count, shown
-from meshnode.control.web.display.values import address, mark
-from meshnode.control.web.live import Wake
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, form_of, said
+from meshnode.control.web.display.values import address, element_id
+from meshnode.control.web.live import RefreshTrigger
+from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 from meshnode.control.web.pages import row, rows
 from meshnode.model.policy import TableClass
 
@@ -27,7 +27,9 @@ WHAT_CLASSES_ARE: Final = {
 async def _tables(web: Web, _query: Query) -> Context:
     status, tables = await web.looks.status(), await web.looks.tables()
     return {
-        "tables": [(each, address("/tables/rows", table=each.table), mark(each.table)) for each in tables[:LINES]],
+        "tables": [
+            (each, address("/tables/rows", table=each.table), element_id(each.table)) for each in tables[:LINES]
+        ],
         "tables_more": max(len(tables) - LINES, 0),
         "retired": status.retired,
         "waiting": sorted(status.waiting.items())[:LINES],
@@ -36,24 +38,24 @@ async def _tables(web: Web, _query: Query) -> Context:
 
 def _routes(web: Web) -> Sequence[BaseRoute]:
     async def digest(request: Request) -> Response:
-        table = (await form_of(request)).get("table", "")
+        table = (await read_form(request)).get("table", "")
         (found,) = await web.operations.digest(table)
         text = f"Digest of {shown(table)} over {count(found.rows, 'row')}: `{found.digest}`"
-        return said(web, request, text, kind="info", back="/tables")
+        return action_response(web, request, text, kind="info", back="/tables")
 
     async def request_sync(request: Request) -> Response:
-        table = (await form_of(request)).get("table", "")
+        table = (await read_form(request)).get("table", "")
         receipt = await web.operations.request_sync(table=table)
         text = asked(shown(table), len(receipt.asked), sum(each.linked for each in receipt.asked))
-        return said(web, request, text, back="/tables")
+        return action_response(web, request, text, back="/tables")
 
     async def classify(request: Request) -> Response:
-        form = await form_of(request)
+        form = await read_form(request)
         table, kind = form.get("table", ""), form.get("class", "")
         await web.operations.classify(table, kind)
         web.looks.again()
         text = f"{shown(table)} is {shown(kind)} from now on: {WHAT_CLASSES_ARE.get(kind, '')}."
-        return said(web, request, text, back=address("/tables/rows", table=table))
+        return action_response(web, request, text, back=address("/tables/rows", table=table))
 
     return [
         Route("/tables/digest", digest, methods=["POST"]),
@@ -67,7 +69,7 @@ PAGE: Final = Page(
     "tables",
     "Tables",
     "t",
-    fragments=(Fragment("tables", frozenset({Wake.CHANGES, Wake.TICK}), _tables),),
+    fragments=(Fragment("tables", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _tables),),
     routes=_routes,
 )
 PARTS: Final = (rows.page([(each.value, WHAT_CLASSES_ARE[each.value]) for each in TableClass]), row.PAGE)
