@@ -12,7 +12,7 @@ from support.engines import PLAIN, Bench, members
 from support.mesh_context import START_MS
 from support.mirror import Mirror, as_rows, follow, told
 from support.records import site_key
-from test_taking_back import judge_anew, retired
+from test_purge import judge_anew, retired
 
 from meshnode.api.views.common import ChangeView
 from meshnode.engine.apply.local_writes import LocalChange

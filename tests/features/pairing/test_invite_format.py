@@ -26,7 +26,7 @@ from meshnode.features.pairing.proofs import (
 )
 from meshnode.model.site import SiteKey
 
-VECTOR = json.loads((Path(__file__).parents[1] / "vectors" / "pairing.json").read_text())
+VECTOR = json.loads((Path(__file__).parents[2] / "vectors" / "pairing.json").read_text())
 INVITER = SiteKey.from_seed(bytes.fromhex(VECTOR["inviter"]))
 JOINER = SiteKey.from_seed(bytes.fromhex(VECTOR["joiner"]))
 SECRET = bytes.fromhex(VECTOR["secret"])

@@ -22,7 +22,7 @@ from meshnode.model.membership import Membership
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Database
 
-VECTORS = json.loads((Path(__file__).parents[1] / "vectors" / "membership.json").read_text())
+VECTORS = json.loads((Path(__file__).parents[2] / "vectors" / "membership.json").read_text())
 MESH, FOUNDER = bytes.fromhex(VECTORS["mesh_id"]), bytes.fromhex(VECTORS["founder_public_key"])
 
 
