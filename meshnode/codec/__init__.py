@@ -1,1 +1,1 @@
-"""Bytes to values and back: deterministic CBOR, COSE_Sign1, Ed25519, stream framing. Knows no SSP/1."""
+"""Encodings and cryptographic primitives that are independent of SSP/1: CBOR, COSE_Sign1, Ed25519 and framing."""

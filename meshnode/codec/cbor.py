@@ -1,4 +1,4 @@
-"""Strict deterministic CBOR over the narrowed data model, by decode, re-encode, compare (profile §2, SSP/1 §2)."""
+"""Deterministic CBOR for the profile's data model, enforced by re-encoding and comparing (profile §2, SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -16,28 +16,28 @@ Scalar: TypeAlias = "bool | int | float | str | bytes | None"
 Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any] | None"
 
 _UNSIGNED_END: Final = 2**64
-_QUOTED: Final = 120  # characters of cbor2's message that are kept: it may quote a key of any size
+_QUOTED: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length
 _ATOMS: Final = frozenset({str, bytes, bool, type(None)})
 
 
 class _NoTags(Mapping[int, Any]):
-    """Refuses every tag by name, so that no decoder of dates, patterns or shared references ever runs on peer bytes."""
+    """Rejects every tag, so that cbor2's date, regex and shared-reference decoders never run on untrusted input."""
 
     def __getitem__(self, tag: int) -> NoReturn:
-        raise ValueError(f"tag {tag} does not exist in this profile")
+        raise ValueError(f"CBOR tag {tag} is not allowed")
 
     def __iter__(self) -> Iterator[int]:
         return iter(())
 
     def __len__(self) -> int:
-        return 1  # an empty mapping would read as none given
+        return 1  # cbor2 ignores an empty mapping
 
 
 _NO_TAGS: Final = _NoTags()
 
 
 def text_order(text: str) -> tuple[int, str]:
-    """The deterministic order of text keys: shorter encodings first, then by code point, as UTF-8 bytes sort."""
+    """Return the sort key of a text map key: encoded length first, then code points (the UTF-8 byte order)."""
     return (len(text) if text.isascii() else len(text.encode()), text)
 
 
@@ -46,7 +46,7 @@ def _bytes_order(key: bytes) -> tuple[int, bytes]:
 
 
 def _ordered_keys(value: dict[Any, Any]) -> list[Any]:
-    """The keys of one map in deterministic order; one key type per map makes every rule agree (profile §2)."""
+    """Sort a map's keys. With one key type per map, all canonical CBOR orderings agree (profile §2)."""
     kinds = set(map(type, value))
     if kinds <= {str}:
         return sorted(value, key=text_order)
@@ -54,26 +54,26 @@ def _ordered_keys(value: dict[Any, Any]) -> list[Any]:
         return sorted(value, key=_bytes_order)
     if kinds == {int} and min(value) >= 0 and max(value) < _UNSIGNED_END:
         return sorted(value)
-    raise CodecError("the keys of a map are all text, all byte strings or all unsigned 64-bit integers")
+    raise CodecError("map keys must be all text, all byte strings or all unsigned 64-bit integers")
 
 
 def _checked(value: Any, depth: int) -> bool:
-    """Raise unless `value` is in the data model with its keys in order; True where it holds a float."""
+    """Validate the types and key order of `value`, and return whether it contains a float."""
     kind = type(value)
     if kind in _ATOMS:
         return False
     if kind is int:
         if not -_UNSIGNED_END <= value < _UNSIGNED_END:
-            raise CodecError("an integer has at most 64 bits")
+            raise CodecError("an integer must fit in 64 bits")
         return False
     if kind is float:
         if not math.isfinite(value):
-            raise CodecError("NaN and the infinities have no encoding")
+            raise CodecError("cannot encode NaN or infinity")
         return True
     if kind is not list and kind is not dict:
-        raise CodecError(f"a {kind.__name__} has no encoding")
+        raise CodecError(f"cannot encode a value of type {kind.__name__}")
     if depth == CBOR_DEPTH:
-        raise CodecError(f"nested deeper than {CBOR_DEPTH}")
+        raise CodecError(f"value is nested deeper than {CBOR_DEPTH} levels")
     if kind is dict:
         if len(value) > 0 and _ordered_keys(value) != list(value):
             raise CodecError("map keys are not in deterministic order")
@@ -86,7 +86,7 @@ def _checked(value: Any, depth: int) -> bool:
 
 
 def _sorted(value: Any, depth: int) -> Any:
-    """A copy of `value` with every map in deterministic order; what is too deep is left for `_checked` to refuse."""
+    """Copy `value` with every map sorted. Excessive nesting is left for `_checked` to reject."""
     if type(value) is list and depth < CBOR_DEPTH:
         return [_sorted(item, depth + 1) for item in value]
     if type(value) is dict and depth < CBOR_DEPTH:
@@ -95,26 +95,26 @@ def _sorted(value: Any, depth: int) -> Any:
 
 
 def dump(value: Value, *, floats: bool) -> bytes:
-    """Encode a value already known to be in the data model and in order; `floats` costs the slower, shortest form."""
+    """Encode a validated, sorted value. `floats` selects the slower encoder, which shortens floats."""
     try:
         return cbor2.dumps(value, canonical=floats)
     except (cbor2.CBOREncodeError, ValueError) as error:  # a lone surrogate in text is a ValueError
-        raise CodecError(f"no deterministic encoding: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"cannot encode the value: {str(error)[:_QUOTED]}") from None
 
 
 def dump_flat(keys: Iterable[bytes], values: Collection[Scalar]) -> bytes:
-    """Encode a map of scalars whose keys are encoded and in order already; with a float it beats `dump` by far."""
+    """Encode a map of scalars from sorted, pre-encoded keys. Much faster than `dump` if it contains a float."""
     pieces = [head(0xA0, len(values))]
     try:
-        for key, value in zip(keys, values):  # noqa: B905  # the check costs as much as a column
+        for key, value in zip(keys, values):  # noqa: B905  # strict=True costs as much as encoding a column
             pieces += key, cbor2.dumps(value, canonical=True)
     except (cbor2.CBOREncodeError, ValueError) as error:
-        raise CodecError(f"no deterministic encoding: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"cannot encode the value: {str(error)[:_QUOTED]}") from None
     return b"".join(pieces)
 
 
 def head(major: int, length: int) -> bytes:
-    """The shortest head of an item of this major type (in the upper three bits) and length, count or value."""
+    """Return the shortest CBOR head for a major type (in the upper three bits) and a length, count or value."""
     if length < 24:
         return (major | length).to_bytes()
     if length < 0x100:
@@ -127,9 +127,10 @@ def head(major: int, length: int) -> bytes:
 
 
 def load_untrusted(data: bytes) -> Any:
-    """Decode without the proof of determinism: no tags, no indefinite lengths, no duplicates, at most 8 deep.
+    """Decode CBOR, rejecting tags, indefinite lengths, duplicate keys and nesting beyond CBOR_DEPTH.
 
-    For callers that check types and order themselves and compare with `dump`, as the event parser does.
+    This does not check that the encoding is deterministic. The caller must check types and key order, and compare the
+    input with `dump`.
     """
     try:
         return cbor2.loads(
@@ -140,41 +141,41 @@ def load_untrusted(data: bytes) -> Any:
             allow_duplicate_keys=False,
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise CodecError(f"not CBOR of this profile: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"invalid or unsupported CBOR: {str(error)[:_QUOTED]}") from None
 
 
 def check_items_untrusted(data: bytes, most: int) -> None:
-    """CodecError where `data` has more than `most` items: an empty array is one byte here and 70 once decoded."""
+    """Raise CodecError above `most` items. This bounds memory: a one-byte empty array takes 70 once decoded."""
     at, items, end = 0, 0, len(data)
     if end <= most:
-        return  # every item takes a byte
+        return  # every item takes at least one byte
     while at < end:
         items += 1
         if items > most:
-            raise CodecError(f"more than {most} items")
+            raise CodecError(f"CBOR data has more than {most} items")
         first = data[at]
         info = first & 0x1F
         at += 1
-        if info >= 24:  # from 28 on it is no definite length, which the decoder refuses when it gets here
+        if info >= 24:  # 28 and above are not definite lengths; the decoder rejects them later
             width = 1 << (info - 24) if info < 28 else 0
             info = int.from_bytes(data[at : at + width], "big")
             at += width
-        if 0x40 <= first < 0x80:  # byte and text strings: their content holds no items
+        if 0x40 <= first < 0x80:  # skip the content of byte and text strings
             at += info
 
 
 def encode(value: Value) -> bytes:
-    """The one deterministic encoding of `value`; CodecError where it has none."""
+    """Return the deterministic encoding of `value`. Raises CodecError if it is outside the data model."""
     try:
         ordered = _sorted(value, 0)
         return dump(ordered, floats=_checked(ordered, 0))
     except UnicodeEncodeError:
-        raise CodecError("text with a lone surrogate has no encoding") from None
+        raise CodecError("cannot encode text that contains a lone surrogate") from None
 
 
 def decode_untrusted(data: bytes) -> Value:
-    """The value whose deterministic encoding is exactly `data`; CodecError for any other bytes."""
+    """Decode `data`. Raises CodecError unless it is exactly the deterministic encoding of its value."""
     value: Value = load_untrusted(data)
     if dump(value, floats=_checked(value, 0)) != data:
-        raise CodecError("not the deterministic encoding")
+        raise CodecError("the CBOR encoding is not deterministic")
     return value

@@ -1,6 +1,6 @@
-"""Site keys as COSE_Key, in the keyring and on disk (RFC 9052 §7), through pycose.
+"""Encode site keys as COSE_Key (RFC 9052 §7) for the keyring and for key files.
 
-pycose is slow to import and reading verbs need no key, so it is imported where it is used.
+pycose is imported lazily, because it is slow to load and read-only commands need no key.
 """
 
 from __future__ import annotations
@@ -10,24 +10,24 @@ from typing import Any
 from meshnode.codec.ed25519 import PUBLIC_KEY_BYTES, SEED_BYTES, secret_key_from_seed
 from meshnode.errors import CodecError
 
-_COSE_KEY_BYTES = 1024  # far more than an Ed25519 key takes; against a key file that is something else
+_COSE_KEY_BYTES = 1024  # far above the size of an Ed25519 key; rejects unrelated files early
 
 
 def public_to_cose(public_key: bytes) -> bytes:
-    """The COSE_Key of a raw public key."""
+    """Encode a raw public key as a COSE_Key."""
     if len(public_key) != PUBLIC_KEY_BYTES:
-        raise CodecError(f"an Ed25519 public key has {PUBLIC_KEY_BYTES} bytes, not {len(public_key)}")
+        raise CodecError(f"an Ed25519 public key must be {PUBLIC_KEY_BYTES} bytes, got {len(public_key)}")
     return _encode(public_key, b"")
 
 
 def private_to_cose(seed: bytes) -> bytes:
-    """The COSE_Key of a seed, public part included."""
+    """Encode a seed and its public key as a COSE_Key."""
     public_key, _ = secret_key_from_seed(seed)
     return _encode(public_key, seed)
 
 
 def public_from_cose(data: bytes) -> bytes:
-    """The raw public key in a COSE_Key."""
+    """Return the raw public key from a COSE_Key."""
     key = _decode(data)
     public_key: bytes = key.x
     if len(public_key) != PUBLIC_KEY_BYTES:
@@ -36,13 +36,13 @@ def public_from_cose(data: bytes) -> bytes:
 
 
 def private_from_cose(data: bytes) -> bytes:
-    """The seed in a COSE_Key; refused where it and the public part do not belong together."""
+    """Return the seed from a COSE_Key. Raises CodecError if it does not match the public key."""
     key = _decode(data)
     seed: bytes = key.d
     if len(seed) != SEED_BYTES:
         raise CodecError("the COSE_Key holds no Ed25519 private key")
     if secret_key_from_seed(seed)[0] != key.x:
-        raise CodecError("the COSE_Key's public and private parts do not belong together")
+        raise CodecError("the COSE_Key's public and private keys do not match")
     return seed
 
 
@@ -60,11 +60,11 @@ def _decode(data: bytes) -> Any:
     from pycose.keys.okp import OKPKey
 
     if len(data) > _COSE_KEY_BYTES:
-        raise CodecError(f"a COSE_Key of {len(data)} bytes is not a site key")
+        raise CodecError(f"a COSE_Key of {len(data)} bytes is too large to be a site key")
     try:
         key: Any = CoseKey.decode(data)
-    except Exception as error:  # pycose raises what it meets: KeyError, TypeError, its own and cbor2's errors
+    except Exception as error:  # pycose raises KeyError, TypeError, cbor2's errors and its own
         raise CodecError(f"not a COSE_Key: {error}") from None
     if not isinstance(key, OKPKey) or key.crv is not Ed25519 or _encode(key.x, key.d) != data:
-        raise CodecError("the COSE_Key is not an Ed25519 key in the form that this node writes")
+        raise CodecError("the COSE_Key is not an Ed25519 key in meshnode's format")
     return key

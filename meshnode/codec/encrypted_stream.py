@@ -1,7 +1,7 @@
-"""Bytes of any length under a passphrase, in chunks that are each authenticated in their place (known as STREAM).
+"""Encrypt a byte stream with a passphrase, using the STREAM construction.
 
-A mark, the salt, then chunks of 64 KiB under ChaCha20-Poly1305 (RFC 8439), the nonce of each its number and whether it
-is the last: a stream that was cut, extended, or put into another order does not open.
+The format is a magic prefix (`mark`), the salt, then 64 KiB chunks encrypted with ChaCha20-Poly1305 (RFC 8439). Each
+nonce is the chunk number plus a final-chunk flag, so a truncated, extended or reordered stream fails to decrypt.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ from meshnode.errors import CodecError
 
 CHUNK_BYTES = 64 * 1024
 _TAG_BYTES = 16
-_NUMBER_BYTES = 11  # of the nonce's 12
+_NUMBER_BYTES = 11  # the nonce's twelfth byte is the final-chunk flag
 
 Read = Callable[[int], bytes]
-"""The next so many bytes; fewer at the end alone."""
+"""Reads the given number of bytes, or fewer at the end of the stream."""
 
 
 def seal(mark: bytes, pieces: Iterable[bytes], passphrase: bytes, *, salt: bytes) -> Iterator[bytes]:
-    """The sealed form of the pieces one behind the other; `salt` is random and never used again."""
+    """Encrypt the concatenation of `pieces`. `salt` must be random and never reused."""
     key = passphrase_key(passphrase, salt)
     yield mark + salt
     waiting, number = bytearray(), 0
     for piece in pieces:
         waiting += piece
-        while len(waiting) > CHUNK_BYTES:  # not the last one
+        while len(waiting) > CHUNK_BYTES:  # hold back the final chunk
             yield _seal_chunk(mark, bytes(waiting[:CHUNK_BYTES]), key, number, last=False)
             del waiting[:CHUNK_BYTES]
             number += 1
@@ -37,21 +37,21 @@ def seal(mark: bytes, pieces: Iterable[bytes], passphrase: bytes, *, salt: bytes
 
 
 class StreamDecryptor:
-    """Reads a sealed stream again."""
+    """Decrypts a stream written by `seal`."""
 
     __slots__ = ("_ahead", "_first", "_key", "_mark", "_number", "_read", "_salt")
 
     def __init__(self, mark: bytes, read: Read) -> None:
-        """CodecError where it is something else."""
+        """Read the header. Raises CodecError if the stream does not start with `mark`."""
         if read(len(mark)) != mark:
-            raise CodecError("the mark in front of it is another")
+            raise CodecError("unrecognized file header")
         self._salt = read(SALT_BYTES)
         self._mark, self._read, self._number = mark, read, 0
         self._key = b""
         self._first, self._ahead = read(CHUNK_BYTES + _TAG_BYTES), read(CHUNK_BYTES + _TAG_BYTES)
 
     def first(self, passphrase: bytes) -> bytes | None:
-        """The first chunk; None under another passphrase, or where the first chunk is damaged."""
+        """Return the first chunk, or None if the passphrase is wrong or the chunk is damaged."""
         self._key = passphrase_key(passphrase, self._salt)
         try:
             return self._open(self._first, last=not self._ahead)
@@ -59,7 +59,7 @@ class StreamDecryptor:
             return None
 
     def rest(self) -> Iterator[bytes]:
-        """The other chunks. CodecError where one is damaged, missing or out of its place."""
+        """Yield the remaining chunks. Raises CodecError if one is damaged, missing or out of order."""
         while self._ahead:
             chunk, self._ahead = self._ahead, self._read(CHUNK_BYTES + _TAG_BYTES)
             yield self._open(chunk, last=not self._ahead)
@@ -70,7 +70,7 @@ class StreamDecryptor:
                 chunk, self._mark, _nonce(self._number, last=last), self._key
             )
         except (nacl.exceptions.CryptoError, ValueError) as error:
-            raise CodecError(f"damaged, or cut short, {self._number} chunks of {CHUNK_BYTES} bytes in") from error
+            raise CodecError(f"damaged or truncated after {self._number} chunks of {CHUNK_BYTES} bytes") from error
         self._number += 1
         return plain
 

@@ -9,14 +9,14 @@ PREFIX_BYTES = 4
 
 
 def frame(cbor: bytes) -> bytes:
-    """What the stream carries for one frame."""
+    """Prefix a frame with its length."""
     if len(cbor) > FRAME_BYTES:
-        raise ProtocolError(f"a frame of {len(cbor)} bytes is larger than {FRAME_BYTES}", CloseCode.LIMIT)
+        raise ProtocolError(f"a frame of {len(cbor)} bytes exceeds the limit of {FRAME_BYTES}", CloseCode.LIMIT)
     return len(cbor).to_bytes(PREFIX_BYTES, "big") + cbor
 
 
 class FrameReader:
-    """Cuts a peer's byte stream into frames; holds at most what was received of one unfinished frame."""
+    """Splits a peer's byte stream into frames, buffering at most one incomplete frame."""
 
     __slots__ = ("_buffer", "_limit")
 
@@ -25,16 +25,16 @@ class FrameReader:
         self._limit = limit
 
     def set_limit(self, limit: int) -> None:
-        """Bound the frames that come from here on (the hello is smaller than what follows, profile §12)."""
+        """Set the size limit for later frames. The hello has a lower limit than the rest (profile §12)."""
         self._limit = limit
 
     @property
     def pending_bytes(self) -> int:
-        """Bytes received of a frame that is not complete yet."""
+        """The number of buffered bytes of an incomplete frame."""
         return len(self._buffer)
 
     def feed(self, data: bytes) -> list[bytes]:
-        """Every frame that `data` completes, in order; after an error the stream is of no further use."""
+        """Return the frames that `data` completes, in order. The reader is unusable after an error."""
         self._buffer += data
         frames: list[bytes] = []
         start = 0
@@ -43,7 +43,7 @@ class FrameReader:
             body = start + PREFIX_BYTES
             length = int.from_bytes(self._buffer[start:body], "big")
             if length > self._limit:
-                raise ProtocolError(f"a frame of {length} bytes is larger than {self._limit}", CloseCode.LIMIT)
+                raise ProtocolError(f"a frame of {length} bytes exceeds the limit of {self._limit}", CloseCode.LIMIT)
             if available - body < length:
                 break
             frames.append(bytes(self._buffer[body : body + length]))

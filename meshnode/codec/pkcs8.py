@@ -1,9 +1,8 @@
-"""A site key under a passphrase: encrypted PKCS#8 (RFC 5958) by PBES2 with scrypt (RFC 7914) and AES-256-CBC, as PEM.
+"""Passphrase-protected site keys: PEM-encoded PKCS#8 (RFC 5958), using PBES2 with scrypt (RFC 7914) and AES-256-CBC.
 
-`cryptography` reads this form but writes one of 2,048 rounds of PBKDF2, with which a thousand guesses take half a
-second; so the few bytes of DER around the ciphertext are written here. What is read is exactly what is written, with
-the one cost: no file makes this node spend more. `cryptography` is imported where a key is under a passphrase, and
-nowhere else.
+`cryptography` reads this format, but only writes keys with 2,048 rounds of PBKDF2, which allows 2,000 guesses a second.
+This module therefore writes the DER itself. It accepts only the parameters that it writes, so a crafted file cannot
+raise the scrypt cost. `cryptography` is imported lazily, because unprotected keys do not need it.
 
 CBC has no integrity check, so a damaged file could decrypt to a different, valid seed. A line after the PEM block,
 which other readers ignore, holds a CRC-32 of the DER. It is optional, because older files lack it.
@@ -21,7 +20,7 @@ if TYPE_CHECKING:
     from cryptography.hazmat.primitives.ciphers import Cipher, modes
 
 SEED_BYTES, SALT_BYTES, IV_BYTES = 32, 16, 16
-_COST, _BLOCK, _PARALLEL = 1 << 14, 8, 8  # 16 MiB and some 0.3 s a guess; more memory OpenSSL does not open
+_COST, _BLOCK, _PARALLEL = 1 << 14, 8, 8  # 16 MiB and about 0.3 s per guess; OpenSSL refuses to use more memory
 _KEY_BYTES = 32
 _CIPHERTEXT_BYTES = 64  # 48 bytes of PrivateKeyInfo, padded
 _FIRST, _LAST = b"-----BEGIN ENCRYPTED PRIVATE KEY-----", b"-----END ENCRYPTED PRIVATE KEY-----"
@@ -32,18 +31,18 @@ _SEQUENCE, _INTEGER, _OCTETS, _OID = 0x30, 0x02, 0x04, 0x06
 _PBES2 = bytes.fromhex("2a864886f70d01050d")
 _SCRYPT = bytes.fromhex("2b06010401da47040b")
 _AES_256_CBC = bytes.fromhex("60864801650304012a")
-_PRIVATE_KEY_INFO = bytes.fromhex("302e020100300506032b657004220420")  # of an Ed25519 seed, which follows
+_PRIVATE_KEY_INFO = bytes.fromhex("302e020100300506032b657004220420")  # the DER that precedes an Ed25519 seed
 
 
 def is_sealed(data: bytes) -> bool:
-    """Whether a key file holds a key under a passphrase."""
+    """Return whether a key file is protected by a passphrase."""
     return _FIRST in data
 
 
 def seal_seed(seed: bytes, passphrase: bytes, *, salt: bytes, iv: bytes) -> bytes:
-    """The PEM of a seed under a passphrase; `salt` and `iv` are random and never used again."""
+    """Encrypt a seed and return the PEM. `salt` and `iv` must be random and never reused."""
     if (len(seed), len(salt), len(iv)) != (SEED_BYTES, SALT_BYTES, IV_BYTES):
-        raise CodecError(f"a seed has {SEED_BYTES} bytes, its salt {SALT_BYTES}, its initialisation vector {IV_BYTES}")
+        raise CodecError(f"seed, salt and IV must be {SEED_BYTES}, {SALT_BYTES} and {IV_BYTES} bytes")
     padding = _CIPHERTEXT_BYTES - len(_PRIVATE_KEY_INFO) - SEED_BYTES
     encryptor = _cipher(passphrase, salt, iv).encryptor()
     ciphertext = encryptor.update(_PRIVATE_KEY_INFO + seed + bytes([padding]) * padding) + encryptor.finalize()
@@ -54,15 +53,15 @@ def seal_seed(seed: bytes, passphrase: bytes, *, salt: bytes, iv: bytes) -> byte
 
 
 def open_seed(data: bytes, passphrase: bytes) -> bytes | None:
-    """The seed in what `seal_seed` wrote; None under another passphrase. CodecError for anything else."""
+    """Decrypt a seed, or return None if the passphrase is wrong. Raises CodecError for a malformed file."""
     body, _, trailer = data.partition(_FIRST)[2].partition(_LAST)
     try:
         der = base64.b64decode(b"".join(body.split()), validate=True)
     except binascii.Error as error:
-        raise CodecError(f"not a key under a passphrase: {error}") from error
+        raise CodecError(f"not a passphrase-protected key: {error}") from error
     salt, iv, ciphertext = _parts(der)
     if _der(salt, iv, ciphertext) != der:
-        raise CodecError("not a key under a passphrase in the form that this node writes")
+        raise CodecError("not a passphrase-protected key in meshnode's format")
     if _CHECKSUM in trailer and _checksum_line(der) not in trailer:
         raise CodecError("the key is damaged: its checksum does not match")
     decryptor = _cipher(passphrase, salt, iv).decryptor()
@@ -73,7 +72,7 @@ def open_seed(data: bytes, passphrase: bytes) -> bytes | None:
 
 
 def passphrase_key(passphrase: bytes, salt: bytes) -> bytes:
-    """The key of 32 bytes that a passphrase is worth; slow on purpose."""
+    """Derive a 32-byte key from a passphrase. Deliberately slow."""
     from cryptography.hazmat.primitives.kdf.scrypt import Scrypt
 
     return Scrypt(salt=salt, length=_KEY_BYTES, n=_COST, r=_BLOCK, p=_PARALLEL).derive(passphrase)
@@ -91,7 +90,7 @@ def _cipher(passphrase: bytes, salt: bytes, iv: bytes) -> Cipher[modes.CBC]:
 
 
 def _parts(der: bytes) -> tuple[bytes, bytes, bytes]:
-    """Salt, initialisation vector and ciphertext from their places, whatever stands around them."""
+    """Extract the salt, IV and ciphertext by offset, without validating the surrounding DER."""
     blank = _der(b"\x01" * SALT_BYTES, b"\x02" * IV_BYTES, b"\x03" * _CIPHERTEXT_BYTES)
     at = [blank.find(bytes([mark]) * length) for mark, length in ((1, SALT_BYTES), (2, IV_BYTES))]
     return der[at[0] :][:SALT_BYTES], der[at[1] :][:IV_BYTES], der[-_CIPHERTEXT_BYTES:]

@@ -1,1 +1,1 @@
-"""SSP/1 §13's decisions, pure: a row's state and its fold."""
+"""The merge rules of SSP/1 §13 as pure functions over row state."""

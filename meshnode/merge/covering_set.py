@@ -1,25 +1,25 @@
-"""Which events of one row can still decide something, whatever arrives later (profile §5; an extension of ours).
+"""Select the events of a row that can still affect its state, whatever arrives later (profile §5; extends SSP/1).
 
-Fed one row's events from the highest rank down, an event E is *not needed* where events that are needed stand above it
-in rank and
+Events are examined from the highest rank down. An event E is redundant if the kept events above it include:
 
-1. a delete is among them, or
-2. E is an upsert, another upsert is among them, and each column that E names is also named by one of them whose value
-   every column that takes E's value takes too (`Acceptance`: a STRICT column may refuse the later value).
+- (1) a delete, or
+- (2) if E is an upsert: another upsert and, for each column of E, a value that every column type accepting E's value
+  also accepts. The last condition matters because a STRICT column may reject the later value (see `Acceptance`).
 
-A delete is needed exactly if no delete stands above it.
+A delete is therefore kept exactly if no delete ranks above it.
 
-Proof that leaving E out changes no state. Let F be any set of further events, and the local schema, horizon H and
-membership whatever they are, the same with and without E. Existence is decided by the highest existence event: in both
-cases a kept event of a higher rank exists, so E is never it. The tombstone T is the highest delete: a delete E has a
-kept delete above it, so E is never T. A column c has the value of the highest upsert that carries c, is taken by the
-column, and beats T. In case 1 T is above E, so E never is that upsert. In case 2 a kept E' above E carries c and is
-taken wherever E is; whatever beats E' beats E, and if E beats T so does E', so E never is it. Cleared and
-unmaterialized differ by T alone. Horizons compare clocks, and E' has no lower clock than E: where E counts, E' counts.
-Only events that are kept dominate, so the argument holds for each of the others, however many are left out.
+Proof that omitting E never changes the state, for any further events, local schema, horizon and membership:
 
-What the proof takes as given is that the kept events stay: an event that is taken back later (profile §9) no longer
-brings back what it had superseded.
+- The highest event decides whether the row exists. In both cases a kept event ranks above E, so it is not E.
+- The tombstone T is the highest delete. A redundant delete has a kept delete above it, so E is not T.
+- Column c takes its value from the highest upsert that sets c, is accepted by c and ranks above T. In case 1, T is
+  above E. In case 2, a kept E' above E sets c, is accepted wherever E is, and ranks above T if E does. Either way, E is
+  not that upsert.
+- Whether a column is cleared or unmaterialized depends only on T.
+- Horizons compare clocks, and the clock of E' is not below that of E, so E' counts whenever E does.
+
+Only kept events supersede others, so any number of redundant events can be omitted together. The proof assumes that
+kept events stay: if one is purged later (profile §9), the events that it superseded do not come back.
 """
 
 from __future__ import annotations
@@ -30,22 +30,22 @@ from typing import TypeAlias
 from meshnode.model.event import Scalar
 
 Acceptance: TypeAlias = Callable[[Scalar], int]
-"""The kinds of column that take a value, as bits: what takes the later value of two must take the earlier one's."""
+"""Maps a value to a bitmask of the column types that accept it."""
 
 
 class CoveringSet:
-    """One row's events, from the highest rank down."""
+    """Filters the events of one row, which must be given from the highest rank down."""
 
     __slots__ = ("_acceptance", "_columns", "_deleted", "_upserted")
 
     def __init__(self, acceptance: Acceptance) -> None:
         self._acceptance = acceptance
-        self._columns: dict[str, list[int]] = {}  # what takes the needed values so far
+        self._columns: dict[str, list[int]] = {}  # acceptance masks of the values kept so far
         self._deleted = False
         self._upserted = False
 
     def needs(self, columns: Mapping[str, Scalar] | None) -> bool:
-        """Whether the next lower event (None: a delete) is needed."""
+        """Return whether the next lower event must be kept. `columns` is None for a delete."""
         if self._deleted:
             return False
         if columns is None:

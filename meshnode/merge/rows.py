@@ -1,9 +1,8 @@
-"""What a row becomes: per-column last writer wins bounded by the tombstone clock (SSP/1 §13.1 to §13.3, profile §5).
+"""Merge events into a row: per-column last-writer-wins, bounded by the tombstone (SSP/1 §13.1 to §13.3, profile §5).
 
-A row's state keeps only what can still decide something. A column whose rank the tombstone beats is dropped: it is
-*cleared*, and a late write below the tombstone loses to that, not to the column. So a row that has any rank above its
-tombstone exists, and a row that does not exist is its tombstone alone. Every column's rank survives a delete that it
-beats, hence a resurrection needs no rebuild from the log.
+The state keeps only the ranks that can still matter. A column ranked below the tombstone is dropped (*cleared*), since
+the tombstone alone defeats late writes below it. A row therefore exists exactly if it has a rank above its tombstone.
+Columns ranked above a delete keep their ranks, so resurrecting a row needs no rebuild from the log.
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ from meshnode.model.hlc import Rank
 
 _LOWEST: Final = b""
 _encode = msgspec.msgpack.Encoder().encode
-_ARRAY_32: Final = b"\xdd"  # how MessagePack begins an array, before its length of 4 bytes
+_ARRAY_32: Final = b"\xdd"  # MessagePack's array header; a 4-byte length follows
 _decode_all = msgspec.msgpack.Decoder(list[tuple[bytes | None, list[tuple[bytes, list[str]]]]]).decode
 _decode = msgspec.msgpack.Decoder(tuple[bytes | None, list[tuple[bytes, list[str]]]]).decode
 
 
 class RowState:
-    """The clocks of one row: highest delete, highest upsert above it, and each column's winner above it."""
+    """The ranks of one row: its highest delete and, above that, its highest upsert and each column's winning write."""
 
     __slots__ = ("columns", "tombstone", "upsert")
 
@@ -41,19 +40,19 @@ class RowState:
         return self.upsert is not None
 
     def copy(self) -> RowState:
-        """One to fold into while this stays as it is."""
+        """Return an independent copy."""
         return RowState(self.tombstone, self.upsert, self.columns.copy())
 
     def cleared(self, names: Iterable[str]) -> list[str]:
-        """Of these columns, those that a delete cleared and nothing wrote since: a null with a clock (profile §5)."""
+        """Return the columns among `names` that a delete cleared and that were not written since (profile §5)."""
         return [] if self.tombstone is None else [name for name in names if name not in self.columns]
 
     def unmaterialized(self, names: Iterable[str]) -> list[str]:
-        """Of these columns, those that nothing ever wrote or cleared: no value, and no clock (SSP/1 §13.6)."""
+        """Return the columns among `names` that were never written or cleared (SSP/1 §13.6)."""
         return [] if self.tombstone is not None else [name for name in names if name not in self.columns]
 
     def pack(self) -> bytes:
-        """The stored form: each rank once, with the columns that it won."""
+        """Serialize the state, grouping columns by rank."""
         upsert = self.upsert
         if upsert is None:
             return _encode((self.tombstone, ()))
@@ -67,7 +66,7 @@ class RowState:
 
     @classmethod
     def unpack(cls, data: bytes) -> RowState:
-        """The state behind a stored form; raises msgspec.DecodeError for anything else."""
+        """Deserialize a state. Raises msgspec.DecodeError if it is malformed."""
         tombstone, groups = _decode(data)
         if not groups:
             return cls(tombstone)
@@ -86,15 +85,15 @@ class RowState:
 
 
 def clock_groups(states: Sequence[bytes]) -> list[tuple[Rank | None, list[tuple[Rank, list[str]]]]]:
-    """Of each stored state the tombstone, and each rank with the columns that it won, the highest upsert first.
+    """Decode each packed state into its tombstone and `(rank, columns)` groups, highest upsert first.
 
-    For whoever reads so many that a `RowState` each is too much; raises msgspec.DecodeError as `unpack` does.
+    This is faster than building a `RowState` for each. Raises msgspec.DecodeError if a state is malformed.
     """
     return _decode_all(_ARRAY_32 + len(states).to_bytes(4, "big") + b"".join(states))
 
 
 class RowFold:
-    """Folds any number of events into one row; afterwards says what differs from before."""
+    """Folds events into one row's state and tracks what changed."""
 
     __slots__ = ("_upsert_before", "cleared", "existed", "state", "tombstone_before", "tombstone_moved", "values")
 
@@ -105,12 +104,12 @@ class RowFold:
         self.tombstone_before = self.state.tombstone
         self.tombstone_moved = False
         self.values: dict[str, Scalar] = {}
-        """Columns that a folded event won, with its value."""
+        """The winning values from the folded events, by column."""
         self.cleared: set[str] = set()
-        """Columns that a folded delete beat."""
+        """The columns that a folded delete cleared."""
 
     def upsert(self, rank: Rank, columns: Mapping[str, Scalar]) -> None:
-        """Write `columns`, all of which the destination can take, if they beat what is there."""
+        """Apply each column whose current rank is lower. The table must accept all of `columns`."""
         state = self.state
         if state.tombstone is not None and rank <= state.tombstone:
             return
@@ -123,7 +122,7 @@ class RowFold:
                 values[name] = value
 
     def delete(self, rank: Rank) -> None:
-        """Move the tombstone and clear what it beats, whether or not the delete wins existence (SSP/1 §13.3)."""
+        """Advance the tombstone and clear the columns below it, even if a later upsert keeps the row (SSP/1 §13.3)."""
         state = self.state
         if state.tombstone is not None and rank <= state.tombstone:
             return
@@ -138,7 +137,7 @@ class RowFold:
 
     @property
     def changed(self) -> bool:
-        """Whether anything that a reader can see may differ from before."""
+        """Whether the visible row may have changed."""
         exists = self.state.upsert is not None
         return exists != self.existed or (exists and bool(self.values or self.tombstone_moved))
 

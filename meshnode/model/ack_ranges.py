@@ -1,8 +1,8 @@
-"""What a peer's acks tell of our own events: by which time of its own clock it had them (profile §8, `ack.hlc`), pure.
+"""Track when, by its own clock, a peer received this node's events (profile §8, `ack.hlc`).
 
-An ack that settles a frame carries the peer's clock right after the commit. A later event of the peer is above it, so
-its author had seen what the frame brought. An event at or below it was written before the commit; that its author had
-not seen ours follows only where the frame was the first that can have brought ours to anybody.
+An ack carries the peer's HLC from just after it committed the frame. A peer event above that HLC was written with
+knowledge of the frame's events. A peer event at or below it was written before the commit, which proves concurrency
+only if the frame was the first that could have delivered our event to any node.
 """
 
 from __future__ import annotations
@@ -12,16 +12,16 @@ from typing import Final, NamedTuple
 
 from meshnode.model.hlc import Hlc
 
-# How a range came to be.
-ORDERED: Final = 0  # one frame in the order of the log; ranges of this kind and the next follow one another
-MERGED: Final = 1  # several such frames: all of it was there by the last of their acks
-LIVE: Final = 2  # one frame ahead of the backlog (profile §13)
-RESENT: Final = 3  # an event that was sent once more
-SENT: Final = 4  # up to here events had been sent when a stream began anew; whether they were taken is not known
+# Kinds of range.
+ORDERED: Final = 0  # one frame sent in log order; ORDERED and MERGED ranges are contiguous
+MERGED: Final = 1  # several ORDERED ranges, with the HLC of the latest ack
+LIVE: Final = 2  # one frame sent ahead of the backlog (profile §18)
+RESENT: Final = 3  # a resent event
+SENT: Final = 4  # sent before the stream restarted; delivery is unknown
 
 
 class AckRange(NamedTuple):
-    """Own events at positions `first` to `last` were in the peer's hands by `hlc`; None where it did not say."""
+    """The peer had our events at log positions `first` to `last` by `hlc`, which is None if unknown."""
 
     first: int
     last: int
@@ -30,13 +30,13 @@ class AckRange(NamedTuple):
 
 
 def acked_by(ranges: Sequence[AckRange], position: int) -> Hlc | None:
-    """A time of the peer's clock by which it had the event at `position`; None where no ack tells."""
+    """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None."""
     told = [each.hlc for each in ranges if each.hlc is not None and each.first <= position <= each.last]
     return min(told, default=None)
 
 
 def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
-    """The clock of the ack of the one frame that can first have brought the event; None where that is not known."""
+    """Return the ack HLC of the first frame that could have delivered the event, or None if it is unknown."""
     covering = [each for each in ranges if each.first <= position <= each.last]
     if not covering or any(each.hlc is None for each in covering):
         return None
@@ -45,14 +45,15 @@ def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
 
 
 def was_sent(ranges: Sequence[AckRange], position: int) -> bool:
-    """Whether the event at `position` was ever in a frame to the peer that is not in flight now."""
+    """Return whether the event at `position` was sent to the peer in a frame that is no longer in flight."""
     return any(each.first <= position <= each.last for each in ranges)
 
 
 def prune_ranges(ranges: Sequence[AckRange], limit: int) -> list[AckRange]:
-    """At most `limit` ranges. Older frames in order become one range, by the latest of their acks.
+    """Reduce to at most `limit` ranges by merging older in-order ranges under their latest ack.
 
-    Of older others it is only kept that they were sent: no later frame is the first to bring their events.
+    Older live and resent ranges lose their HLC but stay marked as sent, so that a later frame is not mistaken for the
+    first delivery.
     """
     if len(ranges) <= limit:
         return list(ranges)

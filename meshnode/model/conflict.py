@@ -1,6 +1,7 @@
-"""What a conflict is: two concurrent writes of one cell by two sites, and what is known of their order.
+"""Data types for conflicts: concurrent writes to one cell by two sites.
 
-SSP/1 lets the last writer win; the ledger keeps that the other one did not know (NEOTH, conflict records).
+SSP/1 resolves them by last-writer-wins. The conflict ledger records that neither author had seen the other's write
+(NEOTH, conflict records).
 """
 
 from __future__ import annotations
@@ -21,30 +22,30 @@ EVENT_ID_OF_RANK: Final = slice(32, 64)
 _COMPARED_AS_THEY_ARE: Final = (type(None), bool, int, str, bytes)
 
 WrittenValue: TypeAlias = "Scalar | dict[str, Scalar]"
-"""A cell's value; where the row's existence is contested, the columns that were written, None for a delete."""
+"""A cell's value. In a write/delete conflict, the written columns, or None for the delete."""
 
 
 class Relation(Enum):
-    """What a later look tells of two events of two sites."""
+    """The causal relation between two events from different sites."""
 
-    SEQUENTIAL = "sequential"  # the author of one had seen the other
+    SEQUENTIAL = "sequential"  # one author had seen the other's event
     CONCURRENT = "concurrent"  # neither had
-    UNKNOWN = "unknown"  # nothing that is stored here tells
+    UNKNOWN = "unknown"  # the stored evidence is inconclusive
 
 
 class Status(StrEnum):
-    """How far a conflict is."""
+    """The state of a conflict."""
 
     OPEN = "open"
-    ACKNOWLEDGED = "acknowledged"  # a person has seen it, and leaves it as it is
-    RESOLVED = "resolved"  # a later event superseded it, by somebody who had seen both sides
-    WITHDRAWN = "withdrawn"  # it was none, or one of its events is not acceptable any more
-    AGREED = "agreed"  # it is none, since both wrote the same; kept, and never shown, for what is written next
+    ACKNOWLEDGED = "acknowledged"  # the user has seen it and left the value unchanged
+    RESOLVED = "resolved"  # superseded by a write whose author had seen both sides
+    WITHDRAWN = "withdrawn"  # the writes were not concurrent, or one of them was revoked
+    AGREED = "agreed"  # both wrote the same value; hidden, but kept to classify later writes
 
 
 @dataclass(frozen=True, slots=True)
 class Side:
-    """One of the two writes; `kept` is False where its value is known no more."""
+    """One of the two conflicting writes. `kept` is False if its value is not available."""
 
     rank: Rank
     value: WrittenValue
@@ -52,28 +53,28 @@ class Side:
 
     @property
     def is_write(self) -> bool:
-        """Where the row's existence is contested: whether this is no delete, whose null is always kept."""
+        """Whether this is the write in a write/delete conflict. A delete's None is always kept."""
         return not self.kept or self.value is not None
 
     @property
     def site(self) -> bytes:
-        """Who wrote it."""
+        """The author's site id."""
         return self.rank[SITE_OF_RANK]
 
     @property
     def event_id(self) -> bytes:
-        """The event that it was written by."""
+        """The id of the event that made the write."""
         return self.rank[EVENT_ID_OF_RANK]
 
 
 def conflict_id(schema: str, table: str, key_bytes: bytes, column: str | None, one: Rank, other: Rank) -> bytes:
-    """The same at both authors, whichever of the two events is theirs."""
+    """Return the conflict's id, which is the same on both authors' nodes."""
     pair = sorted((one[EVENT_ID_OF_RANK], other[EVENT_ID_OF_RANK]))
     return blake3_256(cbor.encode([schema, table, key_bytes, column, *pair]))[:ID_BYTES]
 
 
 def same_value(one: Any, other: Any) -> bool:
-    """Whether two values are one as SSP/1 writes them: `true`, 1 and 1.0 are three, 0.0 and -0.0 two (profile §2)."""
+    """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (profile §2)."""
     if type(one) is not type(other):
         return False
     return bool(one == other) if type(one) in _COMPARED_AS_THEY_ARE else cbor.encode(one) == cbor.encode(other)

@@ -1,6 +1,6 @@
-"""What is measured while a node runs: plain numbers that whoever counts is handed, and a reader copies (pure).
+"""Counters and histograms for runtime metrics.
 
-Each object is written by one thread; a reader on another sees every number whole, if not all of one moment.
+Each object has one writing thread. Readers on other threads see valid numbers, but not an atomic snapshot.
 """
 
 from __future__ import annotations
@@ -12,13 +12,11 @@ from typing import Final, TypeAlias
 Labels: TypeAlias = tuple[str, ...]
 
 OTHER: Final = "other"
-SERIES: Final = (
-    256  # label values that one count tells apart, whoever chose them; what is beyond them is counted as one
-)
+SERIES: Final = 256  # label combinations per counter; further ones are counted under OTHER
 
 
 class Counts:
-    """Numbers that only grow, one for each combination of label values that occurred."""
+    """Monotonic counters, one per combination of label values."""
 
     __slots__ = ("_most", "_numbers")
 
@@ -27,19 +25,19 @@ class Counts:
         self._most = most
 
     def add(self, *labels: str, number: int = 1) -> None:
-        """Count so many more."""
+        """Add `number` to the counter with these labels."""
         numbers = self._numbers
         if labels not in numbers and len(numbers) >= self._most:
             labels = (OTHER,) * len(labels)
         numbers[labels] = numbers.get(labels, 0) + number
 
     def read(self) -> dict[Labels, int]:
-        """The numbers by now."""
+        """Return a copy of the counters."""
         return dict(self._numbers)
 
 
 class Histogram:
-    """How often what was measured came to at most each of some bounds."""
+    """A histogram with inclusive upper bucket bounds."""
 
     __slots__ = ("_counts", "_sum", "bounds")
 
@@ -49,12 +47,12 @@ class Histogram:
         self._sum = 0.0
 
     def observe(self, value: float) -> None:
-        """One more measurement."""
+        """Record one measurement."""
         self._counts[bisect_left(self.bounds, value)] += 1
         self._sum += value
 
     def read(self) -> tuple[list[int], float]:
-        """How many came to at most each bound, all of them last, and their sum."""
+        """Return the cumulative bucket counts, ending with the total count, and the sum of all measurements."""
         upto, total = [], 0
         for count in list(self._counts):
             total += count
@@ -63,6 +61,6 @@ class Histogram:
 
 
 def merged(counts: Counts, found: Mapping[Labels, int]) -> None:
-    """Add numbers that were counted elsewhere."""
+    """Add the counters in `found` to `counts`."""
     for labels, number in found.items():
         counts.add(*labels, number=number)

@@ -1,4 +1,4 @@
-"""The change event: authored, sealed, and parsed with every narrowing of the profile (SSP/1 §1, §3, §4, profile §4)."""
+"""Sign, verify and parse change events under the profile's restrictions (SSP/1 §1, §3, §4, profile §4)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ DELETE: Final = "delete"
 Scalar: TypeAlias = "bool | int | float | str | bytes | None"
 KeyValue: TypeAlias = "int | str | bytes"
 
-# The payload's fields in the order in which deterministic CBOR has them.
+# The payload's fields in deterministic CBOR order.
 _FIELDS: Final = (
     "payload",
     "row_key",
@@ -38,14 +38,14 @@ _ROW_KEY: Final = cbor.encode(_FIELDS[1])
 _NULL: Final = cbor.encode(None)
 _PLAIN: Final = frozenset({str, type(None), bool, bytes})
 _TEXT: Final = frozenset({str})
-_LAYOUTS_KEPT: Final = 128  # each of 100 KiB at most: whoever invents names costs time, and no memory
+_LAYOUTS_KEPT: Final = 128  # at most 100 KiB each, so a peer that invents names cannot exhaust memory
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
 _RESERVED_STARTS: Final = (b"sqlite_", b"meshnode_")
 
 
 class Event(msgspec.Struct, frozen=True, gc=False):
-    """One change event and the exact bytes it came in (SSP/1 §2, byte stability)."""
+    """A change event and its exact signed bytes (SSP/1 §2, byte stability)."""
 
     site: bytes
     event_id: bytes
@@ -59,7 +59,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
     @property
     def rank(self) -> Rank:
-        """clock ‖ event id (profile §1)."""
+        """The sort key: the clock followed by the event id (profile §1)."""
         return rank_bytes(self.hlc, self.site, self.event_id)
 
 
@@ -71,32 +71,32 @@ class _Layout(NamedTuple):
 
 
 def is_reserved(schema: str, table: str) -> bool:
-    """Whether either name is kept for SQLite or the node itself (profile §4)."""
-    # Bytes fold ASCII letters only, as the profile says.
+    """Return whether either name is reserved for SQLite or meshnode (profile §4)."""
+    # bytes.lower() folds only ASCII letters, as the profile requires.
     return any("." in name or name[:9].encode().lower().startswith(_RESERVED_STARTS) for name in (schema, table))
 
 
 def signers_untrusted(events: Iterable[bytes]) -> set[bytes]:
-    """The sites that events claim to be signed by; where one is no event, anything."""
+    """Return the sites that the events claim as signers. Malformed events yield arbitrary bytes."""
     return {cose.kid_at(data, CONTENT_TYPE) for data in events}
 
 
 def split_event_untrusted(data: bytes) -> cose.Envelope:
-    """Size and envelope, the first checks of profile §6; MalformedError."""
+    """Check an event's size and split its envelope (profile §6). Raises MalformedError."""
     if len(data) > EVENT_BYTES:
-        raise MalformedError(f"an event of {len(data)} bytes is larger than {EVENT_BYTES}")
+        raise MalformedError(f"an event of {len(data)} bytes exceeds the limit of {EVENT_BYTES}")
     return cose.split_untrusted(data, CONTENT_TYPE)
 
 
 def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
-    """Read the payload of an event whose signature verified; MalformedError unless every narrowing holds."""
+    """Parse an event whose signature has been verified. Raises MalformedError if it violates the profile."""
     try:
         value = cbor.load_untrusted(envelope.payload)
         if type(value) is not dict or tuple(value) != _FIELDS:
-            raise MalformedError(f"an event's payload is a map of {', '.join(_FIELDS)}, in this order")
+            raise MalformedError(f"an event's payload must be a map of {', '.join(_FIELDS)}, in this order")
         columns, key, operation, table, logical, schema, physical = value.values()
         if operation != (DELETE if columns is None else UPSERT):
-            raise MalformedError("the operation is upsert with a payload map or delete with null")
+            raise MalformedError("operation must be upsert with a payload map, or delete with null")
         key_bytes = _encode_key(key)
         if _encode(schema, table, key_bytes, columns, physical, logical) != envelope.payload:
             raise MalformedError("the payload is not deterministic CBOR")
@@ -107,7 +107,7 @@ def parse_event_untrusted(envelope: cose.Envelope, data: bytes) -> Event:
 
 
 def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> Event:
-    """Size, envelope, signer, signature, shape: the first that fails raises its EnvelopeError (profile §6)."""
+    """Check size, envelope, signer, signature and shape in that order (profile §6). Raises EnvelopeError."""
     (opened,) = open_events_untrusted([data], mesh_id=mesh_id, key_of=key_of)
     if isinstance(opened, EnvelopeError):
         raise opened
@@ -117,10 +117,10 @@ def open_event_untrusted(data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes
 def open_events_untrusted(
     events: Sequence[bytes], *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None]
 ) -> list[Event | EnvelopeError]:
-    """What `open_event_untrusted` returns or raises, of each.
+    """Verify and parse a batch, returning an event or an error for each input.
 
-    All signatures come before all payloads, which is a tenth faster: taking turns, libsodium and the interpreter push
-    each other out of the processor's caches.
+    All signatures are verified before any payload is parsed. That is 10% faster than alternating, where libsodium and
+    the interpreter evict each other from the CPU caches.
     """
     signed: list[cose.Envelope | EnvelopeError] = []
     for data in events:
@@ -140,7 +140,7 @@ def open_events_untrusted(
 
 
 def _bare(error: EnvelopeError) -> EnvelopeError:
-    """Without the frames that it came through: they hold whatever was decoded of the event."""
+    """Strip the traceback, whose frames would keep the decoded event in memory."""
     error.__context__ = None
     return error.with_traceback(None)
 
@@ -155,7 +155,7 @@ def author_event(
     columns: Mapping[str, Scalar] | None,
     hlc: Hlc,
 ) -> Event:
-    """Sign an upsert of `columns`, or a delete where they are None; UsageError for what the profile has no form of."""
+    """Sign an upsert, or a delete if `columns` is None. Raises UsageError if the write violates the profile."""
     try:
         ordered_key = None if row_key is None else _ordered(row_key)
         ordered = None if columns is None else _ordered(columns)
@@ -165,27 +165,27 @@ def author_event(
         raise UsageError(str(error)) from None
     data = cose.seal(CONTENT_TYPE, key.site, payload, external_aad=mesh_id, sign=key.sign)
     if len(data) > EVENT_BYTES:
-        raise UsageError(f"this write makes an event of {len(data)} bytes; the limit is {EVENT_BYTES}")
+        raise UsageError(f"this write needs an event of {len(data)} bytes; the limit is {EVENT_BYTES}")
     return Event(key.site, blake3_256(data), data, schema, table, ordered_key, key_bytes, ordered, hlc)
 
 
 def _ordered(given: Mapping[str, Any]) -> dict[str, Any]:
-    """A copy with its names in deterministic order."""
-    if not _TEXT.issuperset(map(type, given)):  # what only equals a text must not pass for one that is remembered
-        raise MalformedError(f"a column name is text of 1 to {NAME_BYTES} bytes")
-    if not 1 < len(given) <= PAYLOAD_COLUMNS:  # too many are refused where they are encoded
+    """Return a copy with the keys in deterministic order."""
+    if not _TEXT.issuperset(map(type, given)):  # an object that merely equals a str must not hit the layout cache
+        raise MalformedError(f"a column name must be text of 1 to {NAME_BYTES} bytes")
+    if not 1 < len(given) <= PAYLOAD_COLUMNS:  # the encoder rejects too many columns
         return dict(given)
     return {name: given[name] for name in _layout(*given).names}
 
 
 def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: Any, logical: Any) -> bytes:
-    """The deterministic bytes of a payload; MalformedError unless it has the profile's shape."""
+    """Encode an event payload. Raises MalformedError if it violates the profile."""
     if type(schema) is not str or type(table) is not str:
-        raise MalformedError(f"table_schema and table_name are text of 1 to {NAME_BYTES} bytes")
+        raise MalformedError(f"table_schema and table_name must be text of 1 to {NAME_BYTES} bytes")
     if type(physical) is not int or not 0 <= physical <= U64_MAX:
-        raise MalformedError("hlc_physical_ms is an unsigned 64-bit integer")
+        raise MalformedError("hlc_physical_ms must be an unsigned 64-bit integer")
     if type(logical) is not int or not 0 <= logical <= U64_MAX:
-        raise MalformedError("hlc_logical is an unsigned 64-bit integer")
+        raise MalformedError("hlc_logical must be an unsigned 64-bit integer")
     to_logical, to_physical = _around_logical(schema, table, DELETE if columns is None else UPSERT)
     rest = to_logical + cbor.head(0, logical) + to_physical + cbor.head(0, physical)
     return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
@@ -193,7 +193,7 @@ def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: A
 
 @lru_cache(maxsize=_LAYOUTS_KEPT)
 def _around_logical(schema: str, table: str, operation: str) -> tuple[bytes, bytes]:
-    """What stands between the row key and the logical clock, and between that and the physical one."""
+    """Return the bytes between the row key and the logical clock, and between the logical and physical clocks."""
     _check_name(schema, "table_schema")
     _check_name(table, "table_name")
     before = ("operation", operation, "table_name", table, "hlc_logical")
@@ -203,7 +203,7 @@ def _around_logical(schema: str, table: str, operation: str) -> tuple[bytes, byt
 
 @lru_cache(maxsize=_LAYOUTS_KEPT)
 def _layout(*names: Any) -> _Layout:
-    """Events name the same few columns again and again: these are checked, sorted and encoded once."""
+    """Validate, sort and encode column names. Cached, because events repeat the same few columns."""
     for name in names:
         _check_name(name, "a column name")
     ordered = tuple(sorted(names, key=cbor.text_order))
@@ -211,42 +211,40 @@ def _layout(*names: Any) -> _Layout:
 
 
 def _check_name(name: Any, what: str) -> None:
-    """Text of 1 to 128 bytes; bytes count, not letters."""
     if type(name) is not str or not 0 < len(name) <= NAME_BYTES:
-        raise MalformedError(f"{what} is text of 1 to {NAME_BYTES} bytes")
+        raise MalformedError(f"{what} must be text of 1 to {NAME_BYTES} bytes")
     if not name.isascii():
         try:
             size = len(name.encode())
-        except UnicodeEncodeError:  # only a local author can hold a lone surrogate
-            raise MalformedError(f"{what} is not well-formed text") from None
+        except UnicodeEncodeError:  # a lone surrogate, which only a local write can contain
+            raise MalformedError(f"{what} must be valid Unicode text") from None
         if size > NAME_BYTES:
-            raise MalformedError(f"{what} is text of 1 to {NAME_BYTES} bytes")
+            raise MalformedError(f"{what} must be text of 1 to {NAME_BYTES} bytes")
 
 
 def _encode_key(key: Any) -> bytes:
-    """A row key: few columns, and no value that SQLite would alias with another (profile §4)."""
+    """Encode a row key, rejecting value types that SQLite would treat as equal to others (profile §4)."""
     if key is None:
         return _NULL
     if type(key) is not dict or len(key) > KEY_COLUMNS:
-        raise MalformedError(f"row_key is null or a map of at most {KEY_COLUMNS} columns")
+        raise MalformedError(f"row_key must be null or a map of at most {KEY_COLUMNS} columns")
     if _layout(*key).names != tuple(key):
         raise MalformedError("row_key is not in deterministic order")
     for name, value in key.items():
         kind = type(value)
         if kind is int:
             if not _INT_MIN <= value <= _INT_MAX:
-                raise MalformedError(f"key column {name!r}: an integer is signed 64-bit")
+                raise MalformedError(f"key column {name!r}: an integer must be in the signed 64-bit range")
         elif kind is not str and kind is not bytes:
-            raise MalformedError(f"key column {name!r}: a key is an integer, text or a byte string")
+            raise MalformedError(f"key column {name!r}: a key must be an integer, text or a byte string")
     return cbor.dump(key, floats=False)
 
 
 def _encode_columns(columns: Any) -> bytes:
-    """The columns of an upsert, or the null of a delete."""
     if columns is None:
         return _NULL
     if type(columns) is not dict or len(columns) > PAYLOAD_COLUMNS:
-        raise MalformedError(f"a payload is null or a map of at most {PAYLOAD_COLUMNS} columns")
+        raise MalformedError(f"a payload must be null or a map of at most {PAYLOAD_COLUMNS} columns")
     layout, floats = _layout(*columns), False
     if layout.names != tuple(columns):
         raise MalformedError("the payload is not in deterministic order")
@@ -256,9 +254,9 @@ def _encode_columns(columns: Any) -> bytes:
             continue
         if kind is int:
             if not _INT_MIN <= value <= _INT_MAX:
-                raise MalformedError(f"column {name!r}: an integer is signed 64-bit")
+                raise MalformedError(f"column {name!r}: an integer must be in the signed 64-bit range")
         elif kind is float and math.isfinite(value):
             floats = True
         else:
-            raise MalformedError(f"column {name!r}: a value is null, bool, integer, finite float, text or bytes")
+            raise MalformedError(f"column {name!r}: a value must be null, bool, integer, finite float, text or bytes")
     return cbor.dump_flat(layout.items, columns.values()) if floats else cbor.dump(columns, floats=False)

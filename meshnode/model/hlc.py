@@ -1,4 +1,4 @@
-"""The hybrid logical clock with time as an argument, and the sort keys made of it (SSP/1 §5, profile §1, §4)."""
+"""The hybrid logical clock (HLC) and the sort keys built from it (SSP/1 §5, profile §1, §4)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ Rank: TypeAlias = bytes
 
 
 class Hlc(NamedTuple):
-    """One reading; pairs compare as the clock does, the site breaks ties only in a clock or rank."""
+    """An HLC reading, ordered as a tuple. `clock_bytes` and `rank_bytes` add the site to break ties."""
 
     physical: int
     logical: int
@@ -30,16 +30,16 @@ LAST: Final = Hlc(U64_MAX, U64_MAX)
 
 
 def _carried(physical: int, logical: int) -> Hlc:
-    """Carry a logical overflow into the physical part; past that there is no next reading (profile §4)."""
+    """Carry a logical overflow into the physical part, and raise if that overflows too (profile §4)."""
     if logical > U64_MAX:
         physical, logical = physical + 1, 0
     if physical > U64_MAX:
-        raise ClockExhaustedError("the clock is at its end: no later event can be authored")
+        raise ClockExhaustedError("the hybrid logical clock has reached its maximum; no more events can be written")
     return Hlc(physical, logical)
 
 
 def tick(last: Hlc, now_ms: int) -> Hlc:
-    """The reading that stamps a local event (SSP/1 §5)."""
+    """Return the HLC for a local event (SSP/1 §5)."""
     if now_ms > last.physical:
         return _carried(now_ms, 0)
     return _carried(last.physical, last.logical + 1)
@@ -64,7 +64,7 @@ class Stride(NamedTuple):
 
 
 def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
-    """The local clock after it saw `remote` (SSP/1 §5)."""
+    """Return the local HLC after receiving `remote` (SSP/1 §5)."""
     physical = max(last.physical, remote.physical, now_ms)
     logical = -1
     if last.physical == physical:
@@ -75,11 +75,11 @@ def observe(last: Hlc, remote: Hlc, now_ms: int) -> Hlc:
 
 
 def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
-    """As `observe` of one after the other; at the end of its range the clock stays there (profile §4)."""
+    """Observe each of `remotes` in turn, saturating at the clock's maximum (profile §4)."""
     physical = max(last.physical, now_ms)
     logical = (last.logical if last.physical == physical else -1) + len(remotes)
     if remotes and max(remotes).physical < physical and logical <= U64_MAX:
-        return Hlc(physical, logical)  # what is older only counts
+        return Hlc(physical, logical)  # older readings only increment the counter
     for remote in remotes:
         try:
             last = observe(last, remote, now_ms)
@@ -89,7 +89,7 @@ def observe_all(last: Hlc, remotes: Sequence[Hlc], now_ms: int) -> Hlc:
 
 
 def beyond_skew(physical: int, now_ms: int) -> bool:
-    """Whether a peer's reading is too far ahead; exactly the bound is accepted (SSP/1 §5.1, profile §6)."""
+    """Return whether a peer's reading is more than SKEW_MS ahead (SSP/1 §5.1, profile §4.5)."""
     return physical > now_ms + SKEW_MS
 
 
@@ -109,20 +109,20 @@ def redate(original: Hlc, floor: Hlc) -> Hlc:
 
 
 def clock_bytes(hlc: Hlc, site: bytes) -> bytes:
-    """The 32-byte sort key of an event's time: bytewise order is the total order of SSP/1 §5."""
+    """Return the 32-byte sort key of an event's time. Its bytewise order is the total order of SSP/1 §5."""
     return _PAIR.pack(*hlc) + site
 
 
 def rank_bytes(hlc: Hlc, site: bytes, event_id: bytes) -> Rank:
-    """What every stored winner keeps and every comparison of events uses (profile §1)."""
+    """Return an event's rank, the sort key that decides which write wins (profile §1)."""
     return _PAIR.pack(*hlc) + site + event_id
 
 
 def split_clock(rank: Rank) -> tuple[int, int, bytes]:
-    """Physical part, logical part and site of a rank or a clock."""
+    """Return the physical time, logical counter and site of a rank or clock."""
     return _CLOCK.unpack_from(rank)
 
 
 def hlc_of_rank(rank: Rank) -> Hlc:
-    """The reading inside a rank or a clock."""
+    """Return the HLC of a rank or clock."""
     return Hlc(*_PAIR.unpack_from(rank))

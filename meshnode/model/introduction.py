@@ -1,4 +1,4 @@
-"""Records shown to somebody who holds none of them yet: at an introduction and after pairing (profile §7, §10)."""
+"""Select and verify the records that prove membership, for introductions and pairing (profile §7, §10)."""
 
 from __future__ import annotations
 
@@ -11,15 +11,15 @@ from meshnode.model.record import AUTHORITY, Record, Retirement, parse_record_un
 
 
 def introduction(membership: Membership, records: Mapping[bytes, Record], site: bytes) -> list[Record]:
-    """The records that make `site` a member: its vouch, and for every signer on the way what made it an authority.
+    """Return the vouch for `site` and the records that make each signer in its chain an authority.
 
-    `records` are those that count, by their id. Empty where the site is no member.
+    `records` holds the effective records by id. The result is empty if `site` is not a member.
     """
     return list(_way_to(membership, records, [site], signing=False).values())
 
 
 def retirement_proof(membership: Membership, records: Mapping[bytes, Record], site: bytes) -> list[Record]:
-    """The retirements of `site` that count, and what makes their signers authorities: enough for the site itself."""
+    """Return the effective retirements of `site`, with the records that it needs to verify their signers."""
     ends = [
         each
         for each in records.values()
@@ -32,7 +32,7 @@ def retirement_proof(membership: Membership, records: Mapping[bytes, Record], si
 def _way_to(
     membership: Membership, records: Mapping[bytes, Record], sites: Iterable[bytes], *, signing: bool
 ) -> dict[bytes, Record]:
-    """From the founder to these sites; `signing`: what made themselves authorities too."""
+    """Collect the record chains from the founder to `sites`. `signing` includes the sites' own promotions."""
     shown: dict[bytes, Record] = {}
     waiting, seen = list(sites), {membership.founder}  # the founder needs no introduction
     first = set() if signing else set(waiting)
@@ -50,7 +50,7 @@ def _way_to(
 
 
 def evaluate_records_untrusted(records: Iterable[bytes], *, mesh_id: bytes, founder_key: bytes) -> Membership:
-    """The membership that a set of signed records amounts to; what is malformed or forged is left out."""
+    """Evaluate membership from signed records, ignoring malformed and forged ones."""
     waiting = [each for each in map(_read_untrusted, records) if each is not None]
     verified: list[Record] = []
     while True:

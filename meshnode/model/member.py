@@ -1,4 +1,4 @@
-"""One vouched-for site: its role over time, its end, and where its events are acceptable (profile §9)."""
+"""A member's role history, its retirement, and the clock spans in which its events are accepted (profile §9)."""
 
 from __future__ import annotations
 
@@ -10,44 +10,44 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.record import MEMBER, READER
 
 Step: TypeAlias = tuple[Hlc, bytes]
-"""One promotion on the way from the founder: the role's `issued` and record id."""
+"""One promotion in the chain from the founder: the role record's `issued` and id."""
 Path: TypeAlias = tuple[Step, ...]
-"""Seniority: compared element by element, a prefix is smaller, the smallest is settled first."""
+"""An authority's seniority. Paths compare lexicographically, and the smallest is the most senior."""
 Span: TypeAlias = tuple[Hlc | None, Hlc | None]
-"""HLCs above the first and up to the second; None is open."""
+"""An HLC interval that excludes its lower bound and includes its upper bound. None is unbounded."""
 
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One vouched-for site and what the counting records say of it."""
+    """A vouched-for site, as described by the effective records."""
 
     site: bytes
     public_key: bytes
     name: str
-    admitted: bytes  # record id of the vouch that let it in, by a senior
-    vouched_by: bytes  # signer of its last vouch, which also names it
+    admitted: bytes  # record id of the vouch that admitted it
+    vouched_by: bytes  # signer of the latest vouch, which also sets the name
     vouched_at: Hlc
-    path: Path | None = None  # of an authority that was settled
-    role_starts: tuple[Hlc, ...] = ()  # ascending; each role holds above its start until the next one's
+    path: Path | None = None  # None unless it is or was an authority
+    role_starts: tuple[Hlc, ...] = ()  # ascending; a role applies above its start, up to the next start
     roles: tuple[str, ...] = ()
     role_ids: tuple[bytes, ...] = ()
-    cutoff: Hlc | None = None  # of a retired site; what it dated above it does not stand
+    cutoff: Hlc | None = None  # set if retired; anything that it dated later is rejected
     honours: frozenset[bytes] = frozenset()
-    latest: Hlc = ZERO  # highest `issued` of the counting records about this site
+    latest: Hlc = ZERO  # highest `issued` of the effective records about this site
     admitted_at: Hlc = ZERO  # `issued` of its earliest vouch
 
     def role_at(self, hlc: Hlc) -> str:
-        """The role that holds at `hlc`: that of the last role record issued below it, `member` by default."""
+        """Return the role set by the last role record issued before `hlc`, or `member` if there is none."""
         index = bisect_left(self.role_starts, hlc)
         return self.roles[index - 1] if index else MEMBER
 
     @property
     def role(self) -> str:
-        """The role that holds from the last role record on."""
+        """The current role."""
         return self.roles[-1] if self.roles else MEMBER
 
     def spans(self) -> list[Span]:
-        """Where events of this site are acceptable, as disjoint ascending spans."""
+        """Return the disjoint, ascending spans in which this site's events are accepted."""
         starts: list[Hlc | None] = [None, *self.role_starts]
         ends: list[Hlc | None] = [*self.role_starts, None]
         spans: list[Span] = []
@@ -64,7 +64,7 @@ class Member:
 
 
 def acceptable_beyond(new: Member | None, old: Member | None) -> bool:
-    """Whether `new` accepts an event somewhere that `old` does not."""
+    """Return whether `new` accepts events at any HLC at which `old` does not."""
     if new is None or new is old:
         return False
     held = old.spans() if old is not None else []

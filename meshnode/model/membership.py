@@ -1,6 +1,6 @@
-"""Who belongs to the mesh: a pure function of the set of records (profile §9).
+"""Evaluate mesh membership as a pure function of the set of records (profile §9).
 
-Authorities are settled one after the other, seniors first, so that nothing a junior signs can touch a senior.
+Authorities are processed in order of seniority, so a junior authority's records cannot affect a senior one.
 """
 
 from __future__ import annotations
@@ -20,25 +20,25 @@ from meshnode.model.verdict import VOIDED
 
 @dataclass(frozen=True, slots=True)
 class Membership:
-    """What the walk admits; immutable, so it may be read from any thread."""
+    """The result of membership evaluation. Immutable, so any thread may read it."""
 
     founder: bytes
     founder_key: bytes
     counted: frozenset[bytes]
     by_site: dict[bytes, Member]
-    voids: dict[bytes, tuple[Void, ...]] = field(default_factory=dict)  # the ones that count, by signer
-    void_ids: frozenset[bytes] = frozenset()  # record ids of all voids, counting or not
+    voids: dict[bytes, tuple[Void, ...]] = field(default_factory=dict)  # effective voids, by signer
+    void_ids: frozenset[bytes] = frozenset()  # record ids of all voids, effective or not
     voided: dict[bytes, Hlc] = field(default_factory=dict)  # `issued` of the cancelled records, by record id
 
     def key_of(self, site: bytes) -> bytes | None:
-        """The public key of a vouched-for site (a retired one included) or of the founder."""
+        """Return the public key of the founder or a vouched-for site, even a retired one."""
         member = self.by_site.get(site)
         if member is not None:
             return member.public_key
         return self.founder_key if site == self.founder else None
 
     def judge(self, site: bytes, hlc: Hlc) -> str | None:
-        """None if an event by `site` at `hlc` is acceptable, else the reason; retirement before role (profile §9)."""
+        """Return why an event by `site` at `hlc` is dropped, or None. Retirement outranks role (profile §9)."""
         member = self.by_site.get(site)
         if member is None:
             return None if site == self.founder else "unknown-signer"
@@ -68,46 +68,46 @@ class Membership:
         return frozenset(each for each, issued in self.voided.items() if beyond_skew(issued.physical, now_ms))
 
     def role_at(self, site: bytes, hlc: Hlc) -> str | None:
-        """The role of `site` at `hlc`, or None if it was never admitted."""
+        """Return the role of `site` at `hlc`, or None if it was never admitted."""
         member = self.by_site.get(site)
         if member is None:
             return AUTHORITY if site == self.founder else None
         return member.role_at(hlc)
 
     def may_sign(self, site: bytes, hlc: Hlc) -> bool:
-        """Whether a new record that `site` issues at `hlc` about a junior would count."""
+        """Return whether a record that `site` issues at `hlc` about a junior site would take effect."""
         member = self.by_site.get(site)
         if member is None:
             return site == self.founder
         return member.path is not None and member.cutoff is None and member.role_at(hlc) == AUTHORITY
 
     def retired(self, site: bytes) -> Hlc | None:
-        """The cutoff of a retired site."""
+        """Return the site's cutoff, or None if it is not retired."""
         member = self.by_site.get(site)
         return None if member is None else member.cutoff
 
     def is_peer(self, site: bytes, public_key: bytes) -> bool:
-        """Whether the keyring holds `site` with that key, not retired: the last condition of profile §7."""
+        """Return whether `site` is in the keyring with this key and is not retired (profile §7)."""
         return self.key_of(site) == public_key and self.retired(site) is None
 
     def latest_about(self, site: bytes) -> Hlc:
-        """The highest `issued` of the counting records about `site`; an issuer ticks above it."""
+        """Return the highest `issued` of the effective records about `site`. A new record must be later."""
         member = self.by_site.get(site)
         return ZERO if member is None else member.latest
 
     def members(self) -> list[Member]:
-        """Every vouched-for site, in site order."""
+        """Return every vouched-for site, ordered by site id."""
         return [self.by_site[site] for site in sorted(self.by_site)]
 
 
 @dataclass(slots=True)
 class _Subject:
-    """What was settled about one site so far."""
+    """The effect on one site of the records evaluated so far."""
 
     vouches: list[tuple[Hlc, bytes, bytes, Vouch]] = field(default_factory=list)
     roles: list[tuple[Hlc, bytes, bytes, str]] = field(default_factory=list)  # sorted by issued, signer, record id
-    admitted: bytes = b""  # the first vouch that counted
-    paths: list[Path] = field(default_factory=list)  # waiting for the vouch that lets them queue
+    admitted: bytes = b""  # the first effective vouch
+    paths: list[Path] = field(default_factory=list)  # promotions that are queued once the site has a vouch
     cutoff: Hlc | None = None
     honours: frozenset[bytes] | None = None
     latest: Hlc = ZERO
@@ -123,7 +123,7 @@ class _Subject:
 
 
 class _Evaluation:
-    """One run over a set of records; `settled` maps a settled site to its path."""
+    """One evaluation of a set of records. `settled` maps each processed authority to its path."""
 
     def __init__(self, records: Iterable[Record], founder_key: bytes) -> None:
         self.founder = site_id_of(founder_key)
@@ -138,7 +138,7 @@ class _Evaluation:
         self._signed: defaultdict[bytes, list[tuple[Hlc, bytes, Record]]] = defaultdict(list)
         for record in {record.record_id: record for record in records}.values():
             body = record.body
-            # No record about the founder ever has effect.
+            # Records about the founder have no effect.
             if isinstance(body, Vouch | Role | Retirement) and body.site != self.founder:
                 self._signed[record.signer].append((body.issued, record.record_id, record))
             elif isinstance(body, Void):
@@ -224,7 +224,7 @@ class _Evaluation:
             subject = self.subjects.get(site)
             if site in self.settled or subject is None or not subject.vouches:
                 continue
-            cutoff = subject.cutoff  # the one it had from others bounds every retirement it signed about itself
+            cutoff = subject.cutoff  # self-retirements after a cutoff set by others have no effect
             for issued, record_id, record in signed:
                 body = record.body
                 if isinstance(body, Retirement) and body.site == site and (cutoff is None or issued <= cutoff):
@@ -253,8 +253,8 @@ class _Evaluation:
 
 
 def evaluate_membership(records: Iterable[Record], founder_key: bytes) -> Membership:
-    """Settle a set of verified records, in any order and with repeats, under the founder's public key.
+    """Evaluate verified records, starting from the founder's public key. Order and duplicates do not matter.
 
-    A record by a signer that the walk does not admit never has effect, so its signature does not matter yet.
+    Records whose signer is not admitted have no effect, so their signatures need not be verified yet.
     """
     return _Evaluation(records, founder_key).run()

@@ -1,4 +1,4 @@
-"""The kinds of surfaced conditions (profile §6): what `notices` can be asked for, and nothing else is ever one."""
+"""The complete list of notice kinds (profile §6)."""
 
 from __future__ import annotations
 

@@ -1,6 +1,6 @@
-"""What may cross the mesh: classes of tables, the switch for raw ones, how far back they go (NEOTH).
+"""The replication policy: table classes, the opt-in for raw tables, and their replay budget (NEOTH).
 
-One policy is asked at both ends: before an event is staged or sent again, and before one that arrived is applied.
+The policy is checked in both directions: before an event is staged or resent, and before a received one is applied.
 """
 
 from __future__ import annotations
@@ -13,27 +13,27 @@ from typing import Final
 from meshnode.model.scope import Scope
 
 DAY_MS: Final = 86_400_000
-NEVER: Final = 2**64  # beyond every HLC's milliseconds: nothing crosses
+NEVER: Final = 2**64  # above every HLC's physical time, so nothing replicates
 
 
 class TableClass(StrEnum):
-    """What a table is to the mesh; each node says it for itself."""
+    """A table's replication class. Each node sets it independently."""
 
     SHARED = "shared"
-    RAW = "raw"  # crosses only while `replicate_raw_ingress` is on, and no further back than the replay budget
-    PRIVATE = "private"  # never leaves this node, and is never taken from another
+    RAW = "raw"  # replicates only while `replicate_raw_ingress` is on, and only within the replay budget
+    PRIVATE = "private"  # never sent or accepted
 
 
 @dataclass(frozen=True, slots=True)
 class Policy:
-    """The node's settings that decide what crosses; `scope` is what it takes, and tells its peers."""
+    """The settings that decide what replicates. `scope` is the set of tables that this node asks its peers for."""
 
     scope: Scope = field(default_factory=Scope)
     replicate_raw_ingress: bool = False
-    replay_budget_days: int = 0  # 0: no bound
+    replay_budget_days: int = 0  # 0: unlimited
 
     def days(self, table_class: TableClass) -> float:
-        """How many days back events of such a table cross: 0 none at all, infinity every one."""
+        """Return how many days of history this class replicates: 0 for none, infinity for all."""
         if table_class is TableClass.SHARED:
             return math.inf
         if table_class is TableClass.PRIVATE or not self.replicate_raw_ingress:
@@ -41,16 +41,16 @@ class Policy:
         return self.replay_budget_days or math.inf
 
     def oldest_ms(self, table_class: TableClass, now_ms: int) -> int:
-        """The lowest HLC, in milliseconds, of such a table's events that cross now."""
+        """Return the physical time of the oldest events of this class that replicate now."""
         days = self.days(table_class)
         if days == math.inf:
             return 0
         return max(now_ms - int(days) * DAY_MS, 0) if days else NEVER
 
     def takes(self, schema: str, table: str, table_class: TableClass) -> bool:
-        """Whether any event of this table is taken from others."""
+        """Return whether this node accepts any events of the table from peers."""
         return self.days(table_class) > 0 and self.scope.contains(schema, table)
 
     def accepts_full_history(self, schema: str, table: str, table_class: TableClass) -> bool:
-        """Whether every event of this table is, however old: only then may a watermark of it be told or believed."""
+        """Return whether events of any age are accepted. Only then may the table's watermarks be sent or trusted."""
         return self.days(table_class) == math.inf and self.scope.contains(schema, table)

@@ -117,7 +117,7 @@ def sign_report(key: SiteKey, mesh_id: bytes, sequence: int, content: Report) ->
 def parse_report_untrusted(data: bytes) -> SignedReport:
     """Parse a report whose signature the caller has verified. Raises MalformedError."""
     if len(data) > REPORT_BYTES:
-        raise MalformedError(f"a progress report has at most {REPORT_BYTES} bytes, got {len(data)}")
+        raise MalformedError(f"a progress report must be at most {REPORT_BYTES} bytes, got {len(data)}")
     envelope = cose.split_untrusted(data, CONTENT_TYPE)
     try:
         cbor.check_items_untrusted(envelope.payload, CONTROL_FRAME_ITEMS)

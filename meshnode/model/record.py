@@ -1,4 +1,4 @@
-"""Records: what is signed and is no event, one shape per content type (profile §7, §9, §11)."""
+"""Signed records: membership changes, transport bindings and endpoint attestations (profile §7, §9, §11)."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PORT_MAX: Final = 65535
 
 @dataclass(frozen=True, slots=True)
 class Vouch:
-    """Admits a site with its key. That the two match is for the walk to judge (profile §9)."""
+    """Admits a site with its key. Membership evaluation checks that the two match (profile §9)."""
 
     site: bytes
     public_key: bytes
@@ -44,7 +44,7 @@ class Vouch:
 
 @dataclass(frozen=True, slots=True)
 class Role:
-    """What a site may do from `issued` on."""
+    """Sets a site's role from `issued` on."""
 
     site: bytes
     role: str
@@ -53,7 +53,7 @@ class Role:
 
 @dataclass(frozen=True, slots=True)
 class Retirement:
-    """Ends a site at `cutoff`; of the records it signed, those in `honours` stay valid."""
+    """Retires a site at `cutoff`. Of the records that it signed, only those in `honours` stay valid."""
 
     site: bytes
     cutoff: Hlc
@@ -91,7 +91,7 @@ class TransportBinding:
 
 @dataclass(frozen=True, slots=True)
 class EndpointAttestation:
-    """Where a site says that it listens (profile §11)."""
+    """Announces the port on which a site listens (profile §11)."""
 
     port: int
     boot: bytes
@@ -113,32 +113,32 @@ class Record:
 
     @property
     def issued(self) -> Hlc:
-        """When it was issued; the two types that do not travel carry milliseconds alone."""
+        """The issue time. Bindings and endpoint attestations have no logical counter."""
         issued = self.body.issued
         return issued if isinstance(issued, Hlc) else Hlc(issued, 0)
 
 
 def _bytes(value: Any, length: int, what: str) -> bytes:
     if type(value) is not bytes or len(value) != length:
-        raise MalformedError(f"{what} is a byte string of {length} bytes")
+        raise MalformedError(f"{what} must be a byte string of {length} bytes")
     return value
 
 
 def _unsigned(value: Any, most: int, what: str) -> int:
     if type(value) is not int or not 0 <= value <= most:
-        raise MalformedError(f"{what} is an unsigned integer of at most {most}")
+        raise MalformedError(f"{what} must be an unsigned integer of at most {most}")
     return value
 
 
 def _text(value: Any, what: str) -> str:
     if type(value) is not str:
-        raise MalformedError(f"{what} is text")
+        raise MalformedError(f"{what} must be text")
     return value
 
 
 def _hlc(value: Any, what: str) -> Hlc:
     if type(value) is not list or len(value) != 2:
-        raise MalformedError(f"{what} is a pair of physical and logical time")
+        raise MalformedError(f"{what} must be a pair of physical and logical time")
     return Hlc(_unsigned(value[0], U64_MAX, what), _unsigned(value[1], U64_MAX, what))
 
 
@@ -154,14 +154,14 @@ def _vouch(fields: dict[str, Any]) -> Vouch:
 def _role(fields: dict[str, Any]) -> Role:
     role = _text(fields["role"], "role")
     if role not in ROLES:
-        raise MalformedError("role is authority, member or reader")
+        raise MalformedError("role must be authority, member or reader")
     return Role(_bytes(fields["site"], SITE_BYTES, "site"), role, _hlc(fields["issued"], "issued"))
 
 
 def _retirement(fields: dict[str, Any]) -> Retirement:
     honours = fields["honours"]
     if type(honours) is not list:
-        raise MalformedError("honours is an array of record ids")
+        raise MalformedError("honours must be an array of record ids")
     return Retirement(
         _bytes(fields["site"], SITE_BYTES, "site"),
         _hlc(fields["cutoff"], "cutoff"),
@@ -180,7 +180,7 @@ def _void(fields: dict[str, Any]) -> Void:
 
 def _binding(fields: dict[str, Any]) -> TransportBinding:
     if fields["transport"] != TRANSPORT_QUIC:
-        raise MalformedError("transport is quic")
+        raise MalformedError("transport must be quic")
     return TransportBinding(
         TRANSPORT_QUIC,
         _bytes(fields["spki"], DIGEST_BYTES, "spki"),
@@ -192,13 +192,13 @@ def _binding(fields: dict[str, Any]) -> TransportBinding:
 def _endpoint(fields: dict[str, Any]) -> EndpointAttestation:
     port = _unsigned(fields["port"], PORT_MAX, "port")
     if port == 0:
-        raise MalformedError("port 0 names no endpoint")
+        raise MalformedError("port must not be 0")
     return EndpointAttestation(
         port, _bytes(fields["boot"], BOOT_BYTES, "boot"), _unsigned(fields["issued"], U64_MAX, "issued")
     )
 
 
-# Content type: its fields, how they are read, and what holds them.
+# The field names, parser and class of each content type.
 _SHAPES: Final[dict[str, tuple[frozenset[str], Callable[[dict[str, Any]], Body], type[Body]]]] = {
     VOUCH: (frozenset(("site", "public_key", "name", "issued")), _vouch, Vouch),
     ROLE: (frozenset(("site", "role", "issued")), _role, Role),
@@ -211,34 +211,36 @@ _TYPE_OF: Final[dict[type[Body], str]] = {shape[2]: content_type for content_typ
 
 
 def split_record_untrusted(data: bytes, content_types: tuple[str, ...] = TRAVELLING) -> cose.Envelope:
-    """Size and envelope of a record of one of these types, whose signer's key need not be known yet."""
+    """Check a record's size and type, and split its envelope. The signer's key need not be known yet."""
     if len(data) > RECORD_BYTES:
-        raise MalformedError(f"a record of {len(data)} bytes is larger than {RECORD_BYTES}")
+        raise MalformedError(f"a record of {len(data)} bytes exceeds the limit of {RECORD_BYTES}")
     content_type = cose.content_type_of_untrusted(data, content_types)
     if content_type is None:
-        raise MalformedError("not a record of a type that is expected here")
+        raise MalformedError("not a record of the expected type")
     return cose.split_untrusted(data, content_type)
 
 
 def parse_record_untrusted(envelope: cose.Envelope, data: bytes) -> Record:
-    """Read the payload of a record whose signature verified; MalformedError unless its shape is exact."""
+    """Parse a record whose signature has been verified. Raises MalformedError if its fields are invalid."""
     shape = _SHAPES.get(envelope.content_type)
     if shape is None:
-        raise MalformedError(f"{envelope.content_type} is no record")
+        raise MalformedError(f"{envelope.content_type} is not a record type")
     try:
         fields = cbor.decode_untrusted(envelope.payload)
     except CodecError as error:
         raise MalformedError(str(error)) from None
     names, read, _ = shape
     if type(fields) is not dict or fields.keys() != names:
-        raise MalformedError(f"a record of type {envelope.content_type} has exactly {', '.join(sorted(names))}")
+        raise MalformedError(
+            f"a record of type {envelope.content_type} must have exactly the fields {', '.join(sorted(names))}"
+        )
     return Record(blake3_256(data), envelope.kid, data, envelope.content_type, read(fields))
 
 
 def open_record_untrusted(
     data: bytes, *, mesh_id: bytes, key_of: Callable[[bytes], bytes | None], content_type: str | None = None
 ) -> Record:
-    """Size, envelope, signer, signature, shape of one record; without a type, of any that travels."""
+    """Verify and parse a record. Without `content_type`, any replicated type is accepted."""
     envelope = split_record_untrusted(data, TRAVELLING if content_type is None else (content_type,))
     cose.check_envelope(envelope, external_aad=mesh_id, key_of=key_of)
     return parse_record_untrusted(envelope, data)
@@ -253,11 +255,11 @@ def _payload(body: Body) -> bytes:
 
 
 def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
-    """Sign one record; UsageError where it would not be accepted by those who get it."""
+    """Sign a record. Raises UsageError if peers would reject it as malformed."""
     content_type = _TYPE_OF[type(body)]
     try:
         if isinstance(body, Vouch) and len(body.name.encode(errors="replace")) > LABEL_BYTES:
-            raise MalformedError(f"a device's name has at most {LABEL_BYTES} bytes")
+            raise MalformedError(f"a device name must be at most {LABEL_BYTES} bytes")
         data = cose.seal(content_type, key.site, _payload(body), external_aad=mesh_id, sign=key.sign)
         parse_record_untrusted(split_record_untrusted(data, (content_type,)), data)
     except (CodecError, MalformedError) as error:
@@ -266,18 +268,18 @@ def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
 
 
 def seal_binding(key: SiteKey, external_aad: bytes, spki: bytes, issued: int) -> bytes:
-    """The transport binding of `key` to the TLS key with this SubjectPublicKeyInfo digest (profile §7)."""
+    """Sign a binding between `key` and the TLS key with this SubjectPublicKeyInfo digest (profile §7)."""
     return seal_record(key, external_aad, TransportBinding(TRANSPORT_QUIC, spki, key.public_key, issued))
 
 
 def open_binding_untrusted(data: bytes, external_aad: bytes) -> tuple[TransportBinding, bytes]:
-    """A binding and the site that it authenticates; raises an EnvelopeError.
+    """Verify a binding and return it with the site that it authenticates. Raises EnvelopeError.
 
-    It certifies itself: the key is in the payload, and must be the one whose site id is the kid.
+    A binding is self-certifying: its payload holds the public key, whose site id must equal the kid.
     """
     envelope = split_record_untrusted(data, (BINDING,))
     binding = parse_record_untrusted(envelope, data).body
     if not isinstance(binding, TransportBinding) or site_id_of(binding.public_key) != envelope.kid:
-        raise MalformedError("the binding's public key is not that of its site")
+        raise MalformedError("the binding's public key does not match its site id")
     cose.check_signature(envelope, external_aad, binding.public_key)
     return binding, envelope.kid

@@ -1,4 +1,4 @@
-"""Scopes: which tables a peer wants, as patterns where the last match decides (profile §8)."""
+"""Scopes: patterns that select the tables a peer receives. The last matching pattern wins (profile §8)."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from meshnode.errors import ProtocolError
 from meshnode.limits import NAME_BYTES
 
 WILDCARD: Final = "*"
-GAINS_LOOKED_AT: Final = 4096  # combinations of mentioned schemas and tables that two scopes are compared over
+GAINS_LOOKED_AT: Final = 4096  # limit on the (schema, table) pairs checked when comparing two scopes
 _EVERYTHING: Final = ("*.*",)
 
 
 def _parse_pattern(pattern: object) -> tuple[str, str, bool]:
-    """Schema, table and whether it lets in."""
+    """Return the pattern's schema and table, and whether it includes rather than excludes."""
     if type(pattern) is not str:
-        raise ProtocolError("a scope pattern is text")
+        raise ProtocolError("a scope pattern must be text")
     excludes = pattern.startswith("!")
     schema, dot, table = pattern[excludes:].partition(".")
     if not dot:
-        raise ProtocolError("a scope pattern is schema.table, each an exact name or *")
+        raise ProtocolError("a scope pattern must be schema.table, where each part is an exact name or *")
     for part in (schema, table):
         size = len(part.encode())
-        # An asterisk inside a longer part would be globbing, which does not exist.
+        # Partial wildcards such as `log_*` are not supported.
         if not 0 < size <= NAME_BYTES or (WILDCARD in part and part != WILDCARD):
-            raise ProtocolError("a scope pattern is schema.table, each an exact name or *")
+            raise ProtocolError("a scope pattern must be schema.table, where each part is an exact name or *")
     return schema, table, not excludes
 
 
 @dataclass(frozen=True, slots=True)
 class Scope:
-    """A list of patterns, kept as it was given; the empty list means everything."""
+    """An ordered list of patterns. An empty list matches every table."""
 
     patterns: tuple[str, ...] = ()
     _rules: tuple[tuple[str, str, bool], ...] = field(init=False, repr=False, compare=False)
@@ -43,26 +43,26 @@ class Scope:
         object.__setattr__(self, "_rules", tuple(reversed(rules)))
 
     def contains(self, schema: str, table: str) -> bool:
-        """Whether events of this table are in scope; names match byte for byte."""
+        """Return whether the table is in scope. Names are compared byte for byte."""
         for rule_schema, rule_table, lets_in in self._rules:
             if rule_schema in (WILDCARD, schema) and rule_table in (WILDCARD, table):
                 return lets_in
         return False
 
     def text(self) -> str:
-        """One line that names it, the same for scopes with the same patterns."""
+        """Return the patterns as one line."""
         return " ".join(self.patterns or _EVERYTHING)
 
     def names(self) -> tuple[set[str], set[str]]:
-        """The schemas and the tables that its patterns name, wildcards among them."""
+        """Return the schema names and table names in the patterns. Both sets include the wildcard."""
         return {rule[0] for rule in self._rules} | {WILDCARD}, {rule[1] for rule in self._rules} | {WILDCARD}
 
 
 def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
-    """What `after` lets in and `before` did not, as (schema, table) with `*` for every name that neither mentions.
+    """Return the (schema, table) patterns that `after` includes and `before` did not.
 
-    Patterns tell only the names that they mention from all others, so one name that nobody mentions stands for the
-    rest: the wildcard itself is such a name, since no event is about it. Beyond a bound the answer is everything.
+    All names that neither scope mentions behave alike, so `*` represents them. If there are too many pairs to check,
+    the result matches every table.
     """
     if before.patterns == after.patterns:
         return []
@@ -79,5 +79,5 @@ def _covers(wide: tuple[str, str], narrow: tuple[str, str]) -> bool:
 
 
 def parse_scope_untrusted(patterns: Sequence[object]) -> Scope:
-    """The scope that a peer's `hello` names; ProtocolError for any other form."""
+    """Parse the scope in a peer's `hello`. Raises ProtocolError if it is malformed."""
     return Scope(tuple(pattern for pattern in patterns if _parse_pattern(pattern)))  # type: ignore[misc]

@@ -1,4 +1,4 @@
-"""Sites: site keys, the ids derived from them, and what of a mesh is public (profile §3)."""
+"""Site keys, the site ids derived from them, and the public mesh tag (profile §3)."""
 
 from __future__ import annotations
 
@@ -17,37 +17,37 @@ _HEX_DIGITS = frozenset("0123456789abcdef")
 
 
 def site_id_of(public_key: bytes) -> bytes:
-    """The id of the site that authors with `public_key`."""
+    """Derive a site id from its public key."""
     if len(public_key) != ed25519.PUBLIC_KEY_BYTES:
-        raise IdentityError(f"a site's public key has {ed25519.PUBLIC_KEY_BYTES} bytes, not {len(public_key)}")
+        raise IdentityError(f"a site's public key must be {ed25519.PUBLIC_KEY_BYTES} bytes, got {len(public_key)}")
     return blake3_256(public_key)[:SITE_BYTES]
 
 
 def site_text(site: bytes) -> str:
-    """32 lowercase hex digits."""
+    """Format a site id as 32 lowercase hex digits."""
     return site.hex()
 
 
 def short_text(site: bytes) -> str:
-    """The first 8 of them, for people."""
+    """Abbreviate a site id to 8 hex digits for display."""
     return site.hex()[:8]
 
 
 def parse_site(text: str) -> bytes:
-    """The site id that a text form names."""
+    """Parse a site id from hex. Raises IdentityError if it is malformed."""
     if len(text) != 2 * SITE_BYTES or not _HEX_DIGITS.issuperset(text):
-        raise IdentityError(f"a site id is {2 * SITE_BYTES} lowercase hex digits, not {text[:64]!r}")
+        raise IdentityError(f"a site id must be {2 * SITE_BYTES} lowercase hex digits, got {text[:64]!r}")
     return bytes.fromhex(text)
 
 
 def mesh_tag(mesh_id: bytes) -> bytes:
-    """The public hint by which members find each other; it does not reveal the mesh id."""
+    """Derive the public tag by which members discover each other. It does not reveal the mesh id."""
     return derive_key(_TAG_CONTEXT, mesh_id, MESH_TAG_BYTES)
 
 
 @dataclass(frozen=True, slots=True)
 class SiteKey:
-    """One authoring identity. The secret never shows in a repr, so never in a log."""
+    """A site's signing key. The secret is excluded from the repr to keep it out of logs."""
 
     public_key: bytes
     site: bytes
@@ -55,19 +55,19 @@ class SiteKey:
 
     @classmethod
     def from_seed(cls, seed: bytes) -> SiteKey:
-        """The key of a 32-byte seed."""
+        """Derive the key from a 32-byte seed."""
         public_key, secret = ed25519.secret_key_from_seed(seed)
         return cls(public_key, site_id_of(public_key), secret)
 
     @property
     def seed(self) -> bytes:
-        """What the key is kept as on disk."""
+        """The seed, which is the form stored on disk."""
         return self.secret[: ed25519.SEED_BYTES]
 
     def database_key(self) -> bytes:
-        """The key of this device's database, where that is encrypted."""
+        """Derive the encryption key for this device's database."""
         return derive_key(_DATABASE_CONTEXT, self.seed)
 
     def sign(self, message: bytes) -> bytes:
-        """The signature of `message` by this site."""
+        """Sign `message` as this site."""
         return ed25519.sign(self.secret, message)

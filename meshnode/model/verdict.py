@@ -1,4 +1,4 @@
-"""What the apply path did with one event, and why (profile §6)."""
+"""The outcome of applying an event, and the reason for it (profile §6)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ import msgspec
 
 
 class Verdict(StrEnum):
-    """The verdicts; which of them is retained, advances a watermark or is surfaced is the table of profile §6."""
+    """An event's outcome. Profile §6 lists which ones retain the event, advance a watermark or record a notice."""
 
     APPLIED = "applied"
     DUPLICATE = "duplicate"
@@ -19,11 +19,11 @@ class Verdict(StrEnum):
     DROPPED = "dropped"
 
 
-# Reasons of `rejected`: offered again until they pass.
+# Reasons for `rejected`. The sender retries these events until they are accepted.
 SKEW: Final = "skew"
 QUOTA: Final = "quota"
 
-# Reasons of `dropped`, in the order in which they are decided.
+# Reasons for `dropped`, in the order in which they are checked.
 MALFORMED: Final = "malformed"
 UNKNOWN_SIGNER: Final = "unknown-signer"
 BAD_SIGNATURE: Final = "bad-signature"
@@ -36,15 +36,15 @@ EMPTY_KEY: Final = "empty-key"
 FORGOTTEN: Final = "forgotten"
 UNRESOLVED_KEY: Final = "unresolved-key"
 
-# Dropped, and yet attributed to the group whose watermark it lets advance.
+# Events dropped for these reasons still advance their group's watermark.
 ADVANCING_DROPS: Final = frozenset({SCOPE, RESERVED_NAME, EMPTY_KEY, FORGOTTEN, UNRESOLVED_KEY})
 
 
 def key_mismatch_message(table: str) -> str:
-    """What `unresolved-key` means to a person, and what to do."""
+    """Explain the `unresolved-key` verdict and its fix."""
     return (
-        "the key of this table has other columns or types there than here; compare `meshnode table list` on both, make "
-        f"them the same, and then `meshnode rehydrate {table}` asks for it again"
+        "the table's key columns or their types differ between the two devices; compare `meshnode table list` on "
+        f"both, make the keys match, then run `meshnode rehydrate {table}` to fetch the rows again"
     )
 
 
@@ -55,5 +55,5 @@ class ValidationResult(msgspec.Struct, frozen=True, gc=False, cache_hash=True):
     reason: str | None = None
 
     def text(self) -> str:
-        """`dropped:scope`, `applied`: how notices and the conformance vectors spell it."""
+        """Format the result as in notices and conformance vectors: `applied`, `dropped:scope`."""
         return self.verdict.value if self.reason is None else f"{self.verdict.value}:{self.reason}"

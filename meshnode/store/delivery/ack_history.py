@@ -1,4 +1,4 @@
-"""Rows of what each peer's acks tell of our own events (`model/ack_ranges.py`)."""
+"""Store the ranges of this node's events that each peer has acknowledged (see `model/ack_ranges.py`)."""
 
 from __future__ import annotations
 
@@ -12,24 +12,24 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
-_LOOKED_AT_EVERY: Final = 16  # frames of a stream from one look at how many ranges it has to the next
+_LOOKED_AT_EVERY: Final = 16  # frames between checks of a stream's range count
 
 
 def of_peer(tx: Tx, peer_no: int) -> list[AckRange]:
-    """Every range, of all paths to the peer."""
+    """Return the peer's ranges across all transport paths."""
     rows = tx.execute("SELECT first, last, physical, logical, kind FROM meshnode_taken WHERE peer_no = ?", (peer_no,))
     return [_taken(*row) for row in rows]
 
 
 def bounds_of(tx: Tx, stream: Stream) -> tuple[int, int] | None:
-    """From where to where the ranges in the order of the log go, None where there are none."""
+    """Return the first and last log position of the in-order ranges, or None if there are none."""
     sql = f"SELECT min(first), max(last) FROM meshnode_taken WHERE peer_no = ? AND path = ? AND kind <= {MERGED}"  # noqa: S608
     first, last = tx.execute(sql, stream.key).fetchone()
     return None if first is None else (first, last)
 
 
 def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, int]) -> None:
-    """Keep what the frames from one number to another tell; of two that are alike the first ack stands."""
+    """Store the ranges from the acks of `frames` (first and last number). A duplicate keeps the earlier ack."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_taken VALUES (?, ?, ?, ?, ?, ?, ?)", _rows(stream, ranges))
     first, last = frames
     if (first - 1) // _LOOKED_AT_EVERY != last // _LOOKED_AT_EVERY:
@@ -37,9 +37,9 @@ def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, i
 
 
 def start_epoch(tx: Tx, stream: Stream, sent_to: int, *, forget: bool) -> None:
-    """Another epoch: up to `sent_to` a frame may have been taken without our knowing it.
+    """Start a new epoch, marking events up to `sent_to` as possibly delivered.
 
-    `forget` where the peer may have lost what it acknowledged.
+    Pass `forget` if the peer may have lost data that it acknowledged.
     """
     before = _of_stream(tx, stream)
     kept = [] if forget else [each for each in before if each.kind != SENT]

@@ -1,6 +1,6 @@
-"""Rows of what is still to be offered to a peer again: a request of its, or a table that was opted in (profile §8).
+"""Store pending backfills: events to resend because a peer requested them or a table was opted in (profile §8).
 
-Each stands for any number of positions; they reach the re-offer set a bounded step at a time, as the peer takes them.
+A backfill can cover any number of events. It feeds the resend queue in bounded steps as the peer consumes them.
 """
 
 from __future__ import annotations
@@ -17,29 +17,29 @@ _COLUMNS: Final = "no, schema, name, author, covering, own, passed, passed_other
 
 @dataclass(frozen=True, slots=True)
 class BackfillSelector:
-    """What is to be offered again: events of a table (`*` is every one), of one author or (empty) of all."""
+    """The events to resend. `*` matches any schema or table, and an empty `author` matches any site."""
 
     schema: str
     name: str
     author: bytes = b""
-    covering: bool = False  # what the states of the rows need, not their history
-    own: bool = False  # events that the peer itself authored too
+    covering: bool = False  # send only the covering set of each row, not its full history
+    own: bool = False  # include events that the peer authored
 
 
 @dataclass(frozen=True, slots=True)
 class Backfill:
-    """One of them and how far it has come."""
+    """A backfill and its progress."""
 
     no: int
     wanted: BackfillSelector
-    passed: int  # log position that the stream had passed of what this node wrote
-    passed_others: int  # likewise of what others wrote
+    passed: int  # the stream's log position for this node's events when the backfill started
+    passed_others: int  # the same for other sites' events
     last: int
     place: bytes
 
 
 def add(tx: Tx, stream: Stream, wanted: BackfillSelector, *, passed: int, passed_others: int, last: int) -> None:
-    """Begin, or begin again where the same was under way: what the peer was sent before may have been in vain."""
+    """Start a backfill. An identical pending one restarts, since the peer may have dropped what it was sent."""
     tx.execute(
         "INSERT INTO meshnode_backfills (site_no, path, schema, name, author, covering, own, passed,"
         " passed_others, last, place) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)"
@@ -62,7 +62,7 @@ def add(tx: Tx, stream: Stream, wanted: BackfillSelector, *, passed: int, passed
 
 
 def pending(tx: Queryable, stream: Stream, limit: int = -1) -> list[Backfill]:
-    """What is under way for a stream, the oldest first; CorruptStateError where that cannot be read."""
+    """Return the stream's backfills, oldest first. Raises CorruptStateError if one is unreadable."""
     rows = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_backfills WHERE site_no = ? AND path = ? ORDER BY no LIMIT ?",  # noqa: S608
         (*stream.key, limit),
@@ -71,13 +71,13 @@ def pending(tx: Queryable, stream: Stream, limit: int = -1) -> list[Backfill]:
 
 
 def any_pending(tx: Queryable, stream: Stream) -> bool:
-    """Whether anything is under way for a stream."""
+    """Return whether the stream has a pending backfill."""
     sql = "SELECT 1 FROM meshnode_backfills WHERE site_no = ? AND path = ? LIMIT 1"
     return tx.execute(sql, stream.key).fetchone() is not None
 
 
 def rewind(tx: Tx, stream: Stream) -> None:
-    """The stream begins at genesis: all that it had passed comes with it, what the peer wrote itself does not."""
+    """Adjust backfills for a stream that restarts from genesis, which resends all but the peer's own events."""
     tx.execute(
         "UPDATE meshnode_backfills SET passed = 0, passed_others = CASE WHEN own THEN passed_others ELSE 0 END"
         " WHERE site_no = ? AND path = ?",
@@ -86,12 +86,12 @@ def rewind(tx: Tx, stream: Stream) -> None:
 
 
 def move(tx: Tx, no: int, place: bytes) -> None:
-    """It has come so far."""
+    """Save a backfill's progress."""
     tx.execute("UPDATE meshnode_backfills SET place = ? WHERE no = ?", (place, no))
 
 
 def finish(tx: Tx, no: int) -> None:
-    """All of it is in the re-offer set, or was."""
+    """Delete a backfill whose events have all been queued."""
     tx.execute("DELETE FROM meshnode_backfills WHERE no = ?", (no,))
 
 
@@ -107,6 +107,6 @@ def _read(stream: Stream, row: tuple[object, ...]) -> Backfill:
         and isinstance(last, int)
         and isinstance(place, bytes)
     ):
-        stream.unreadable("what is to be offered again")
+        stream.unreadable("a pending backfill")
     wanted = BackfillSelector(schema, name, author, bool(covering), bool(own))
     return Backfill(no, wanted, passed, passed_others, last, place)

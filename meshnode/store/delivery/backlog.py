@@ -1,6 +1,6 @@
-"""How far a peer is behind this node and this node behind it, for `peers`, `status` and `wait` (NEOTH operations).
+"""Measure replication lag in both directions, for `peers`, `status` and `wait` (NEOTH operations).
 
-Reads only, over the writer's transaction or any read-only connection. Evidence for people: no cursor depends on it.
+The queries are read-only and work on any connection. Their results are for display; no cursor depends on them.
 """
 
 from __future__ import annotations
@@ -29,35 +29,35 @@ from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import GroupName
 
 Allows = Callable[[str, str], bool]
-"""Whether the peer should get events of this schema and table: its scope and our policy."""
+"""Returns whether the peer's scope and this node's policy allow sending a (schema, table)."""
 
-REACHED_LOOKED_AT = 8_192  # events of a site among which one as late as a peer told is looked for: it is the first
-OLDEST_LOOKED_AT = 8_192  # log rows among which the first unacknowledged event is looked for
+REACHED_LOOKED_AT = 8_192  # events scanned for one at or above a peer's watermark; normally the first matches
+OLDEST_LOOKED_AT = 8_192  # log rows scanned for the oldest unacknowledged event
 
 
 @dataclass(frozen=True, slots=True)
 class Backlog:
-    """Both streams between this node and one peer, as they are on disk."""
+    """The stored state of both streams between this node and one peer."""
 
-    epoch: bytes | None = None  # None before anything was opened to the peer
+    epoch: bytes | None = None  # None until a stream to the peer is opened
     cursor: int = 0
-    offer_cursor: int | None = None  # of events by others, where they are offered; then `cursor` is of our own
+    offer_cursor: int | None = None  # if set, tracks other sites' events, and `cursor` tracks only ours
     settled_no: int = 0
-    events_behind: int = 0  # events that the peer should get and has not acknowledged, re-offers included
-    waiting: int = 0  # further ones that wait to be offered, since the peer gets them from their authors
+    events_behind: int = 0  # unacknowledged events that the peer should receive, including resends
+    waiting: int = 0  # further events whose offer is deferred because the peer is connected to their authors
     records_behind: int = 0
     staged: int = 0  # frames in flight
-    attempts: int = 0  # how often the oldest of them was sent again
+    attempts: int = 0  # how often the oldest frame in flight was resent
     reoffers: int = 0  # events and records that the peer rejected or asked for
     unanswered: int = 0  # requests of the peer that are not marked answered
-    backfills: int = 0  # tables whose events are still to be put among those to offer again
+    backfills: int = 0  # backfills that are not fully queued yet
     requests: int = 0  # requests of ours that the peer has not answered
     inbound_epoch: bytes | None = None
     next_inbound: int = 0  # number of the peer's next frame, 0 before it opened a stream
 
     @property
     def settled(self) -> bool:
-        """Whether the peer has acknowledged all that this node holds for it."""
+        """Whether the peer has acknowledged everything that it should receive."""
         return not (
             self.events_behind
             or self.waiting
@@ -71,9 +71,9 @@ class Backlog:
 def backlog(
     reads: Queryable, peer: bytes, path: str, allows: Allows, now_ms: int = 0, linked: Collection[bytes] = ()
 ) -> Backlog:
-    """What is open between this node and `peer`, which is `linked` to these sites, of what our policy lets out now.
+    """Return the backlog with `peer` under the current policy. `linked` lists the sites connected to the peer.
 
-    Raises CorruptStateError where the peer's rows cannot be read.
+    Raises CorruptStateError if the peer's delivery state is unreadable.
     """
     row = reads.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
     stream = Stream(peer, row[0] if row else -1, path)
@@ -106,7 +106,7 @@ def backlog(
 
 
 def groups_ahead(reads: Queryable, told: Mapping[GroupName, Hlc], allows: Allows) -> int:
-    """In how many groups a peer's watermarks tell of events later than anything that is here."""
+    """Count the groups in which a peer's watermark is ahead of this node."""
     return sum(
         1
         for (site, schema, table), hlc in told.items()
@@ -115,7 +115,7 @@ def groups_ahead(reads: Queryable, told: Mapping[GroupName, Hlc], allows: Allows
 
 
 def groups_rejected(reads: Queryable, site: bytes) -> int:
-    """In how many groups events of a site were rejected and not settled since: they are not here."""
+    """Count the site's groups that are still missing rejected events."""
     row = reads.execute(
         "SELECT count(*) FROM meshnode_watermarks AS w JOIN meshnode_sites AS s ON s.no = w.site_no"
         " WHERE s.site = ? AND (w.rejected_low IS NOT NULL OR w.rejected_high IS NOT NULL)",
@@ -125,17 +125,17 @@ def groups_rejected(reads: Queryable, site: bytes) -> int:
 
 
 def sites_ahead(reads: Queryable, newest: Mapping[bytes, Hlc]) -> list[bytes]:
-    """The sites of which a peer's hello tells later events than are here (`max_hlc`: a hint)."""
+    """Return the sites for which the `max_hlc` hint in a peer's hello is ahead of this node."""
     return [site for site, hlc in newest.items() if hlc > _newest(reads, site)]
 
 
 _KINDS = (EVENT, RECORD)
 _AGAIN = (EVENTS_RESENT, RECORDS_RESENT)
-_NOBODY: Final = -1  # no number of a site
+_NOBODY: Final = -1  # matches no site number
 
 
 def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
-    """How far the peer acknowledged, on links or by a bundle of its."""
+    """Return the furthest cursors that the peer has acknowledged, by connection or by bundle."""
     bundle = read_outbound(reads, replace(stream, path=BUNDLE_PATH))
     if bundle is None:
         return at
@@ -150,7 +150,7 @@ def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
 def events_open(
     reads: Queryable, stream: Stream, at: Outbound, allows: Allows, now_ms: int, linked: Collection[bytes] = ()
 ) -> tuple[int, int]:
-    """How many events the peer should get by now, and of others than this node those that wait to be offered."""
+    """Count the events due to the peer, and the events of other sites whose offer is deferred."""
     policy = policies.read(reads)
     own_no, others_from = own_number(reads) or _NOBODY, _others_from(at)
     oldest_raw = policy.oldest_ms(TableClass.RAW, now_ms) if policy.replicate_raw_ingress else 0
@@ -174,7 +174,7 @@ def events_open(
 
 
 def _names(reads: Queryable, part: event_counts.Part) -> tuple[str, str, str, bytes] | None:
-    """Schema, table, class and author."""
+    """Return the part's schema, table, table class and author."""
     found = reads.execute(
         "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
         " WHERE t.no = ? AND s.no = ?",
@@ -185,7 +185,7 @@ def _names(reads: Queryable, part: event_counts.Part) -> tuple[str, str, str, by
 
 
 def _recent(reads: Queryable, part: event_counts.Part, after: int, oldest_ms: int) -> int:
-    """Of raw tables with a budget, what is not too old: as many are read as the author wrote within it."""
+    """Count a raw table's events within the replay budget. Scans all of the author's events in that period."""
     found = reads.execute(
         "SELECT count(*) FROM meshnode_log INDEXED BY meshnode_log_clock"
         " WHERE site_no = ? AND physical >= ? AND table_no = ? AND position > ? AND state <> 2",
@@ -197,7 +197,7 @@ def _recent(reads: Queryable, part: event_counts.Part, after: int, oldest_ms: in
 def oldest_after(
     reads: Queryable, stream: Stream, at: Outbound, allowed: Callable[[int, int | bytes], bool]
 ) -> int | None:
-    """The HLC in milliseconds of the first event beyond the cursors that the peer should get, of those looked at."""
+    """Return the physical time of the first event due to the peer, or None if a bounded scan finds none."""
     own_no, others_from = own_number(reads), _others_from(at)
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
@@ -208,7 +208,7 @@ def oldest_after(
 
 
 def own_number(reads: Queryable) -> int | None:
-    """The number of this node's own site, None before it has one."""
+    """Return this node's site number, or None if it has none yet."""
     row = reads.execute(
         "SELECT s.no FROM meshnode_meta AS m JOIN meshnode_sites AS s ON s.site = m.value WHERE m.name = 'site'"
     ).fetchone()
@@ -220,19 +220,19 @@ def _others_from(at: Outbound) -> int:
 
 
 def records_after(reads: Queryable, cursor: int) -> int:
-    """How many records there are beyond a cursor."""
+    """Count the records after a cursor."""
     return int(reads.execute("SELECT count(*) FROM meshnode_records WHERE position > ?", (cursor,)).fetchone()[0])
 
 
 def _count(reads: Queryable, stream: Stream, table: str, condition: str, value: int) -> int:
-    sql = f"SELECT count(*) FROM {table} WHERE site_no = ? AND path = ? AND {condition}"  # noqa: S608  # our own text
+    sql = f"SELECT count(*) FROM {table} WHERE site_no = ? AND path = ? AND {condition}"  # noqa: S608  # constant SQL
     return int(reads.execute(sql, (*stream.key, value)).fetchone()[0])
 
 
 def _reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hlc) -> bool:
-    """Whether a group is here up to `hlc`: claimed by our own watermark, or an event at least as late is logged.
+    """Return whether the group's local watermark or one of its logged events has reached `hlc`.
 
-    What a peer told is the clock of an event, so where that is here nothing else is looked at.
+    A peer's watermark is the clock of an event, so the scan ends at once if that event is in the log.
     """
     numbers = reads.execute(
         "SELECT s.no, t.no FROM meshnode_sites AS s, meshnode_tables AS t"

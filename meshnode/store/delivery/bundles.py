@@ -1,6 +1,4 @@
-"""Rows of the bundles that this node wrote, and where each peer stands by what it said of them
-(`features.bundles.bundle_format`).
-"""
+"""Store exported bundles and each peer's bundle cursor (see `features/bundles/bundle_format.py`)."""
 
 from __future__ import annotations
 
@@ -23,12 +21,12 @@ _COLUMNS: Final = "site_no, epoch, last_no, digest, start, cursor, record_cursor
 
 @dataclass(frozen=True, slots=True)
 class ExportedBundle:
-    """One bundle: with all before it, it carries everything up to its cursors."""
+    """An exported bundle. Together with its predecessors, it carries everything up to its cursors."""
 
     site_no: int
     epoch: bytes
     last_no: int
-    digest: bytes  # of its last frame, empty where it has none
+    digest: bytes  # of the last frame; empty if there are no frames
     start: int
     cursor: int
     record_cursor: int
@@ -36,9 +34,9 @@ class ExportedBundle:
 
 
 def add(tx: Tx, written: ExportedBundle) -> None:
-    """Keep one more, and only the last ones for the same peer."""
+    """Record a bundle, keeping only the latest BUNDLES_KEPT for its peer."""
     tx.execute(
-        f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608  # our own names
+        f"INSERT INTO meshnode_bundles ({_COLUMNS}) VALUES (?, ?, ?, ?, ?, ?, ?, ?)",  # noqa: S608  # constant SQL
         (
             written.site_no,
             written.epoch,
@@ -59,9 +57,9 @@ def add(tx: Tx, written: ExportedBundle) -> None:
 
 
 def mark_exported(tx: Tx, position: int) -> None:
-    """Up to `position` anybody may have the events: a bundle brought them, or a copy that this one was restored over.
+    """Record that any node may have the events up to `position`, through a bundle or from before a restore.
 
-    A value that cannot be read stays: whoever reads it says so.
+    A corrupt stored value is left in place so that `bundled_to` reports it.
     """
     known = meta.read(tx, meta.BUNDLED_TO)
     if known is None or (type(known) is int and known < position):
@@ -69,26 +67,26 @@ def mark_exported(tx: Tx, position: int) -> None:
 
 
 def bundled_to(tx: Tx) -> int:
-    """The log position up to which events may have left where no stream tells of it, whoever has them; 0: none."""
+    """Return the log position up to which events may have left this node outside any stream, or 0."""
     known = meta.read(tx, meta.BUNDLED_TO)
     if known is None:
         return 0
     if type(known) is not int:
-        raise CorruptStateError(f"how far bundles reached cannot be read from the database; {REPAIR_ADVICE}")
+        raise CorruptStateError(f"the bundle export position cannot be read from the database; {REPAIR_ADVICE}")
     return known
 
 
 def for_peer(tx: Tx, site_no: int) -> list[ExportedBundle]:
-    """Those that a peer may hold, the oldest first; CorruptStateError where one cannot be read."""
+    """Return the bundles that the peer may have, oldest first. Raises CorruptStateError if one is unreadable."""
     rows = tx.execute(
-        f"SELECT {_COLUMNS} FROM meshnode_bundles WHERE site_no IN (?, ?) ORDER BY no",  # noqa: S608  # our own names
+        f"SELECT {_COLUMNS} FROM meshnode_bundles WHERE site_no IN (?, ?) ORDER BY no",  # noqa: S608  # constant SQL
         (site_no, ANY),
     )
     return [_read(row) for row in rows.fetchall()]
 
 
 def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
-    """The peer holds this one to its end: what it answered is answered, and the next one goes on from there."""
+    """Advance the peer's cursor past a fully imported bundle, and clear the requests that it answered."""
     outbound_stream.write_outbound(
         tx,
         stream,
@@ -105,7 +103,7 @@ def mark_received(tx: Tx, stream: Stream, written: ExportedBundle) -> None:
 
 
 def reset_peer(tx: Tx, stream: Stream, now_ms: int) -> bool:
-    """The next bundle for this peer begins at the start of the log; whether any had not."""
+    """Make the peer's next bundle start at the beginning of the log. Return whether its cursor moved."""
     before = outbound_stream.read_outbound(tx, stream)
     if before is None or not (before.cursor or before.record_cursor):
         return False
@@ -114,7 +112,7 @@ def reset_peer(tx: Tx, stream: Stream, now_ms: int) -> bool:
 
 
 def reset_all(tx: Tx, now_ms: int) -> bool:
-    """Every next bundle begins at the start, whatever is said of those there are: they lack something."""
+    """Reset all bundle cursors and void existing bundles, which are incomplete. Return whether anything changed."""
     voided = "UPDATE meshnode_bundles SET start = 0, cursor = 0, record_cursor = 0 WHERE cursor > 0"
     written = tx.execute(voided).rowcount
     streams = [each for each in outbound_stream.streams(tx) if each.path == BUNDLE_PATH]

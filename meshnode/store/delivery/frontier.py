@@ -1,6 +1,6 @@
-"""Rows of the causal frontier: one bounded counter per site seen as an authenticated peer (NEOTH; profile §8).
+"""Store the causal frontier: one bounded counter per authenticated peer (NEOTH; profile §8).
 
-Evidence only: it decides nothing.
+The frontier is diagnostic only; no decision depends on it.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 def read(tx: Tx) -> dict[bytes, int]:
-    """Every slot."""
+    """Return the counters by site."""
     slots: dict[bytes, int] = dict(tx.execute("SELECT site, counter FROM meshnode_frontier").fetchall())
     if any(type(counter) is not int or counter < 0 for counter in slots.values()):
         raise CorruptStateError(f"the causal frontier in the database cannot be read; {REPAIR_ADVICE}")
@@ -21,7 +21,7 @@ def read(tx: Tx) -> dict[bytes, int]:
 
 
 def admit(tx: Tx, local: bytes, peer: bytes) -> bool:
-    """Give an authenticated peer its slot; False where all are taken. The local one is always reserved."""
+    """Give an authenticated peer a slot, or return False if none is free. One is reserved for this node."""
     slots = read(tx)
     if peer in slots or peer == local:
         return True
@@ -32,18 +32,18 @@ def admit(tx: Tx, local: bytes, peer: bytes) -> bool:
 
 
 def tick(slots: dict[bytes, int], local: bytes) -> dict[bytes, int]:
-    """Count one newly staged batch; returns the clock that goes into it."""
+    """Count a newly staged batch and return the vector clock to send with it."""
     slots[local] = min(slots.get(local, 0) + 1, COUNTER_MAX)
     return {site: counter for site, counter in slots.items() if counter}
 
 
 def write_local(tx: Tx, slots: Mapping[bytes, int], local: bytes) -> None:
-    """Save what was counted."""
+    """Save this node's counter."""
     tx.execute("INSERT OR REPLACE INTO meshnode_frontier (site, counter) VALUES (?, ?)", (local, slots[local]))
 
 
 def merge(tx: Tx, local: bytes, clock: Mapping[bytes, int]) -> None:
-    """Take what a committed batch knows of other sites; the local slot and sites never met are left alone."""
+    """Merge a committed batch's vector clock, ignoring this node's entry and sites without a slot."""
     if any(site != local for site in clock):
         tx.executemany(
             "UPDATE meshnode_frontier SET counter = max(counter, ?) WHERE site = ?",

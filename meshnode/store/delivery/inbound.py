@@ -1,4 +1,4 @@
-"""Rows of one receiving stream: high-water mark, stored acks, our unanswered requests (profile §8, "Receiver")."""
+"""Store an inbound stream: its high-water mark, recent acks and this node's unanswered requests (profile §8)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from meshnode.wire.frames import EPOCH_BYTES, FEATURE_COVERING, FEATURE_OFFER, A
 from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
 
 ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
-# What stored requests and acks may have in them; a session leaves out of a request what it may not say.
+# Features that stored requests and acks may use. A session strips from a request those that it did not negotiate.
 _STORED = frozenset({FEATURE_COVERING, FEATURE_OFFER})
 
 
 def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
-    """What is held of the peer's stream with the acks that may have to be repeated; None before it opened one."""
+    """Return the stream's state with its replayable acks, or None if the peer never opened it."""
     row = tx.execute(
         "SELECT epoch, next, link FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key
     ).fetchone()
@@ -40,7 +40,7 @@ def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
 
 
 def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
-    """The same, and every stored ack is one of the frame that it is stored for: it may be answered byte for byte."""
+    """Read the stream as `read_inbound` does, and check that each stored ack matches its frame."""
     held = read_inbound(tx, stream)
     for stored in held.acks if held else ():
         try:
@@ -53,14 +53,14 @@ def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
 
 
 def adopt_epoch(tx: Tx, stream: Stream, opened: AdoptEpoch) -> None:
-    """The peer opened another epoch; what was stored of the one before is over."""
+    """Switch to the peer's new epoch and discard the previous epoch's acks."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_inbound (site_no, path, epoch, next, first, link) VALUES (?, ?, ?, ?, ?, ?)",
         (*stream.key, opened.epoch, opened.next, opened.next, opened.link),
     )
     tx.execute("DELETE FROM meshnode_acks WHERE site_no = ? AND path = ?", stream.key)
     if opened.next > 1:
-        # Opened in the middle: there is a frame before, of which nothing is known.
+        # The epoch was opened mid-stream, so store a placeholder for the unknown previous frame.
         tx.execute(
             "INSERT INTO meshnode_acks (site_no, path, no, digest, ack) VALUES (?, ?, ?, x'', x'')",
             (*stream.key, opened.next - 1),
@@ -68,7 +68,7 @@ def adopt_epoch(tx: Tx, stream: Stream, opened: AdoptEpoch) -> None:
 
 
 def record(tx: Tx, stream: Stream, acks: list[StoredAck]) -> None:
-    """Move the high-water mark past these frames and keep their acks, and the last ones before them."""
+    """Store the acks, advance the high-water mark past them, and keep only the latest ACKS_KEPT."""
     tx.executemany(
         "INSERT INTO meshnode_acks (site_no, path, no, digest, ack) VALUES (?, ?, ?, ?, ?)",
         [(*stream.key, ack.no, ack.digest, ack.cbor) for ack in acks],
@@ -79,34 +79,34 @@ def record(tx: Tx, stream: Stream, acks: list[StoredAck]) -> None:
 
 
 def has_stream(tx: Tx, stream: Stream) -> bool:
-    """Whether the peer ever opened a stream to this node."""
+    """Return whether the peer ever opened a stream to this node."""
     row = tx.execute("SELECT 1 FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
     return row is not None
 
 
 def is_complete(tx: Tx, stream: Stream) -> bool:
-    """Whether every frame of the current epoch came, from the first on."""
+    """Return whether the current epoch was received from its first frame."""
     row = tx.execute("SELECT first FROM meshnode_inbound WHERE site_no = ? AND path = ?", stream.key).fetchone()
     return row is not None and row[0] == 1
 
 
 def requests(tx: Tx, stream: Stream) -> tuple[bytes, ...]:
-    """CBOR of the request frames that the peer has not answered."""
+    """Return the encoded requests that the peer has not answered."""
     rows = tx.execute("SELECT body FROM meshnode_requests WHERE site_no = ? ORDER BY request_id", (stream.no,))
     bodies = [row[0] for row in rows.fetchall()]
     if any(read_request(body) is None for body in bodies):
-        stream.unreadable("a request of this node")
+        stream.unreadable("a pending request")
     return tuple(bodies)
 
 
 def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bool]]:
-    """What the peer was asked for, None where that cannot be read; and whether only events by others may be missing."""
+    """Return each unanswered request (None if unreadable) and whether only third-party events may be missing."""
     rows = tx.execute("SELECT body, restored FROM meshnode_requests WHERE site_no = ?", (stream.no,))
     return [(read_request(body), bool(restored)) for body, restored in rows.fetchall()]
 
 
 def read_request(body: object) -> Request | None:
-    """A stored request of this node's, None where it cannot be read."""
+    """Decode a stored request, or return None if it is unreadable."""
     try:
         request = decode_control_untrusted(body, _STORED) if type(body) is bytes else None
     except ProtocolError:
@@ -115,6 +115,6 @@ def read_request(body: object) -> Request | None:
 
 
 def remove_request(tx: Tx, stream: Stream, request_id: bytes) -> bool:
-    """The peer answered; whether this node had asked."""
+    """Delete an answered request and return whether it existed."""
     cursor = tx.execute("DELETE FROM meshnode_requests WHERE site_no = ? AND request_id = ?", (stream.no, request_id))
     return bool(cursor.rowcount)

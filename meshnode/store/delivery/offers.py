@@ -1,4 +1,4 @@
-"""What there is to offer to a peer: log and record rows in the order of their positions (SSP/1 §14.1, profile §8)."""
+"""Read the events and records to send to a peer, in position order (SSP/1 §14.1, profile §8)."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from meshnode.store.log import event_log, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 
-SCAN_ROWS: Final = 8_192  # log rows looked at for one frame; more wait for the next transaction
-SCAN_BYTES: Final = 16 * MIB  # bytes of events read for one frame and not offered; likewise
+SCAN_ROWS: Final = 8_192  # log rows scanned per frame; the rest wait for the next transaction
+SCAN_BYTES: Final = 16 * MIB  # the same limit for the bytes of filtered-out events
 
 Allowed = Callable[[int, "int | bytes"], bool]
-"""Whether the peer may get an event, by the number of its table and its HLC's milliseconds as SQLite holds them."""
+"""Returns whether the peer may receive an event, given its table number and stored physical time."""
 
 
 @dataclass(slots=True)
 class Offer:
-    """The content of one frame to be, filled up to the bounds of a batch; one entry always fits."""
+    """The content of a frame being filled up to the batch limits. The first entry always fits."""
 
     positions: list[int]
     data: list[bytes]
@@ -35,11 +35,11 @@ class Offer:
 
     @classmethod
     def after(cls, position: int, most: int = BATCH_EVENTS) -> Offer:
-        """An empty one, for at most so many; fewer events may have that much fewer bytes."""
+        """Create an empty offer for up to `most` entries. The byte limit scales with `most`."""
         return cls([], [], position, most=most)
 
     def add(self, position: int, data: bytes) -> bool:
-        """Take one more; False where it does not fit."""
+        """Add an entry, or return False if it does not fit."""
         total = self._bytes + len(data)
         if self.positions and (len(self.positions) >= self.most or total * BATCH_EVENTS > BATCH_BYTES * self.most):
             return False
@@ -59,15 +59,15 @@ def events_after(
     *,
     author_no: int | None = None,
 ) -> Offer:
-    """The next events of the log that the peer gets: not its own, nothing unresolved, nothing that is filtered out.
+    """Return the next events for the peer, skipping its own, unresolved and filtered-out events.
 
-    With `author_no`, only what that site wrote. `last` is the last position given out. CorruptStateError at one that is
-    gone though nobody removed it on purpose.
+    `author_no` restricts the result to one author. `last` is the highest assigned log position. Raises
+    CorruptStateError if a position is missing and was not recorded as removed.
     """
     offer = Offer.after(position, most)
     passed = "site_no = ?" if author_no is None else "site_no <> ?"
     rows = tx.execute(
-        "SELECT position, table_no, physical, id_prefix,"  # noqa: S608  # our own text
+        "SELECT position, table_no, physical, id_prefix,"  # noqa: S608  # constant SQL
         f" CASE WHEN {passed} OR state = 2 THEN NULL ELSE event END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
         (peer_no if author_no is None else author_no, position, SCAN_ROWS),
@@ -94,7 +94,7 @@ def events_after(
 
 
 class Foreign(NamedTuple):
-    """One event that another site than this one and the peer wrote."""
+    """An event authored by neither this node nor the peer."""
 
     position: int
     site_no: int
@@ -105,9 +105,9 @@ class Foreign(NamedTuple):
 def foreign_after(
     tx: Tx, position: int, up_to: int, but: tuple[int, int], allowed: Allowed
 ) -> Iterator[tuple[int, Foreign | None]]:
-    """Each position of the log after `position`, and the event there if it may be offered to the peer.
+    """Yield up to SCAN_ROWS log positions after `position`, each with its event if that may be offered.
 
-    `but` are the sites whose events are not, by number. At most SCAN_ROWS rows; events are read one at a time.
+    `but` holds the numbers of the two sites to skip. Events are read lazily.
     """
     rows = tx.execute(
         "SELECT position, site_no, table_no, physical, logical, id_prefix,"
@@ -124,7 +124,7 @@ def foreign_after(
 
 
 def authors_after(tx: Tx, position: int, but: tuple[int, int], allowed: Allowed) -> Iterator[tuple[int, int | None]]:
-    """As `foreign_after`, but only who wrote each event, which needs none of its bytes."""
+    """Scan like `foreign_after`, but yield only author numbers, without reading the events."""
     rows = tx.execute(
         "SELECT position, table_no, physical, CASE WHEN site_no IN (?, ?) OR state = 2 THEN NULL ELSE site_no END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
@@ -135,7 +135,7 @@ def authors_after(tx: Tx, position: int, but: tuple[int, int], allowed: Allowed)
 
 
 class Passable(NamedTuple):
-    """The next rows of the log, where none of them may be offered: how many, the last one, whether any is missing."""
+    """A run of log rows with nothing to offer: its length, its last position, and whether it has no gaps."""
 
     rows: int
     last: int
@@ -143,7 +143,7 @@ class Passable(NamedTuple):
 
 
 def none_after(tx: Tx, position: int, but: tuple[int, int]) -> Passable | None:
-    """The rows that `authors_after` would look at, in one step, where it would name no author; else None."""
+    """Summarize the rows that `authors_after` would scan, or return None if any might need to be offered."""
     rows, last, others = tx.execute(
         "SELECT count(*), max(position), total(site_no NOT IN (?, ?) AND state <> 2) FROM"
         " (SELECT position, site_no, state FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?)",
@@ -155,7 +155,7 @@ def none_after(tx: Tx, position: int, but: tuple[int, int]) -> Passable | None:
 
 
 def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BATCH_EVENTS) -> tuple[Offer, list[int]]:
-    """Events at these positions, and which are done with: staged, gone, or not for the peer any more."""
+    """Return the events at `positions`, and the positions handled: included, removed or no longer allowed."""
     offer, done = Offer.after(0, most), []
     for position in positions:
         row = tx.execute(
@@ -174,7 +174,7 @@ def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BA
 
 
 def newest_of(tx: Tx, site_no: int, after: int, limit: int) -> list[int]:
-    """The positions of a site's latest events, the last one first, down to `after`: at most `limit`."""
+    """Return up to `limit` positions of a site's latest events, newest first, stopping at `after`."""
     rows = tx.execute(
         "SELECT position FROM meshnode_log WHERE site_no = ?"
         " ORDER BY physical DESC, logical DESC, id_prefix DESC LIMIT ?",
@@ -199,7 +199,7 @@ def records_after(tx: Tx, position: int, skip: Container[bytes] = ()) -> Offer:
 
 
 def records_at(tx: Tx, positions: Iterable[int], skip: Container[bytes] = ()) -> tuple[Offer, list[int]]:
-    """Records to offer again, and the positions that are done with."""
+    """Return the records at `positions`, and the positions handled."""
     offer, done = Offer.after(0), []
     for position in positions:
         row = tx.execute("SELECT record, record_id FROM meshnode_records WHERE position = ?", (position,)).fetchone()
@@ -212,17 +212,17 @@ def records_at(tx: Tx, positions: Iterable[int], skip: Container[bytes] = ()) ->
 def _checked_record(position: int, record: object, record_id: object) -> bytes:
     if type(record) is not bytes or blake3_256(record) != record_id:
         raise CorruptStateError(
-            f"the membership record at position {position} cannot be read: streams that have to carry it stop there. "
-            f"To continue, {REPAIR_ADVICE}"
+            f"the membership record at position {position} cannot be read, so sync stops there. To continue, "
+            f"{REPAIR_ADVICE}"
         )
     return record
 
 
 def skip_removed(tx: Tx, first: int, last: int) -> None:
-    """These positions are not in the log: only those recorded as removed may be passed over (profile §8)."""
+    """Raise CorruptStateError unless all of these missing positions were recorded as removed (profile §8)."""
     lost = removed_ranges.first_unrecorded(tx, first, last)
     if lost is not None:
         raise CorruptStateError(
-            f"the event at log position {lost} is missing, and nothing says that it was removed: streams that have to "
-            f"carry it stop there. {event_log.RECOVERY_HINT}"
+            f"the event at log position {lost} is missing with no record of its removal, so sync stops there. "
+            f"{event_log.RECOVERY_HINT}"
         )

@@ -1,7 +1,7 @@
-"""Rows of one sending stream: durable cursor, exact staged frames, earlier epochs (SSP/1 §14.1, NEOTH commit contract).
+"""Store an outbound stream: its cursor, staged frames and past epochs (SSP/1 §14.1, NEOTH commit contract).
 
-Every function reads or writes inside the caller's transaction. A row that cannot be read raises CorruptStateError that
-names the peer, and is never replaced by an empty one.
+Every function runs in the caller's transaction. An unreadable row raises a CorruptStateError that names the peer; it is
+never silently reset.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
 from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged, StagedFrame
 
 PAST_EPOCHS: Final = 64  # earlier epochs kept for one stream
-FRAME_FORMAT: Final = 1  # of the frames that this program stages: those of an earlier one are staged again
+FRAME_FORMAT: Final = 1  # frames staged in an older format are staged again
 
-# What a staged frame carries: the first byte of `items`.
+# Kinds of staged frame, stored in the first byte of `items`.
 EVENTS: Final = 0  # log positions that follow the cursor
 RECORDS: Final = 1  # record positions that follow the record cursor
-EVENTS_RESENT: Final = 2  # events from the re-offer set
-RECORDS_RESENT: Final = 3  # records from the re-offer set
+EVENTS_RESENT: Final = 2  # events from the resend queue
+RECORDS_RESENT: Final = 3  # records from the resend queue
 ANSWERED: Final = 4  # the id of a request of the peer
-LIVE: Final = 5  # own log positions ahead of the cursor, which comes by them later (feature `live`)
-OFFERED: Final = 6  # names of events at log positions that follow the offer cursor (feature `offer`)
+LIVE: Final = 5  # this node's events, sent ahead of the cursor (feature `live`)
+OFFERED: Final = 6  # offers of the events that follow the offer cursor (feature `offer`)
 
 
 class Queryable(Protocol):
-    """What reading needs: an open transaction, or any connection."""
+    """A transaction or connection that can run read queries."""
 
     def execute(self, sql: str, parameters: Sequence[Any] = ..., /) -> Any:
         """Run one statement and return its cursor."""
@@ -41,7 +41,7 @@ class Queryable(Protocol):
 
 @dataclass(frozen=True, slots=True)
 class Stream:
-    """Which stream: the peer, its number, and the transport path."""
+    """Identifies a stream by the peer's site id, its site number and the transport path."""
 
     peer: bytes
     no: int
@@ -53,10 +53,10 @@ class Stream:
         return (self.no, self.path)
 
     def unreadable(self, what: str) -> NoReturn:
-        """Stop: what is stored of this stream cannot be read."""
+        """Raise CorruptStateError for an unreadable part of this stream's state."""
         raise CorruptStateError(
-            f"{what} for peer {short_text(self.peer)} over {self.path} cannot be read: nothing more moves on that "
-            f"stream. To restart it, {REPAIR_ADVICE}"
+            f"{what} for peer {short_text(self.peer)} over {self.path} cannot be read, so the stream is stopped. "
+            f"To restart it, {REPAIR_ADVICE}"
         )
 
 
@@ -71,25 +71,25 @@ class Outbound:
     settled_digest: bytes = b""
     rewound_ms: int = 0
     replaces: tuple[ReplacedEpoch, ...] = ()
-    offer_cursor: int | None = None  # of events by others, where they are offered; then `cursor` is of our own
+    offer_cursor: int | None = None  # if set, tracks other sites' events, and `cursor` tracks only ours
 
 
 @dataclass(frozen=True, slots=True)
 class Items:
-    """What a staged frame carries."""
+    """The contents of a staged frame."""
 
     kind: int
     positions: tuple[int, ...] = ()
     request_id: bytes = b""
 
     def pack(self) -> bytes:
-        """The stored form."""
+        """Serialize for the `items` column."""
         return bytes([self.kind]) + struct.pack(f">{len(self.positions)}Q", *self.positions) + self.request_id
 
 
 @dataclass(frozen=True, slots=True)
 class StagedRow:
-    """One frame in flight, without its bytes, and what follows it."""
+    """The metadata of a frame in flight, including the cursors that apply once it is acknowledged."""
 
     no: int
     digest: bytes
@@ -98,18 +98,18 @@ class StagedRow:
     items: Items
     filter: str
     attempts: int = 0
-    expires_ms: int = 0  # from when on an event in it is older than the policy lets out, 0 never
+    expires_ms: int = 0  # when an event in the frame exceeds the replay budget; 0: never
     offer_cursor_after: int | None = None
 
     @property
     def staged(self) -> Staged:
-        """As a session remembers it."""
+        """The session's view of this frame."""
         kind = self.items.kind
         return Staged(self.no, self.digest, len(self.items.positions), live=kind == LIVE, offers=kind == OFFERED)
 
 
 def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
-    """The cursor, None for a peer that nothing was ever opened to."""
+    """Return the stream's cursor, or None if the stream was never opened."""
     row = tx.execute(
         "SELECT epoch, cursor, record_cursor, settled_no, settled_digest, rewound_ms, replaces, offer_cursor"
         " FROM meshnode_outbound WHERE site_no = ? AND path = ?",
@@ -130,7 +130,7 @@ def read_outbound(tx: Queryable, stream: Stream) -> Outbound | None:
 
 
 def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
-    """Set the cursor."""
+    """Save the stream's cursor."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_outbound (site_no, path, epoch, cursor, record_cursor, settled_no,"
         " settled_digest, rewound_ms, replaces, offer_cursor) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)",
@@ -149,7 +149,7 @@ def write_outbound(tx: Tx, stream: Stream, outbound: Outbound) -> None:
 
 
 def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[StagedRow]:
-    """Every frame in flight, oldest first: contiguous after the last settled one."""
+    """Return the frames in flight, oldest first, checking that they follow the last settled frame without gaps."""
     rows = tx.execute(
         "SELECT no, digest, cursor_after, record_cursor_after, items, filter, attempts, expires_ms, offer_cursor_after"
         " FROM meshnode_staged WHERE site_no = ? AND path = ? ORDER BY no",
@@ -186,7 +186,7 @@ def read_staged(tx: Queryable, stream: Stream, outbound: Outbound) -> list[Stage
 
 
 def read_frames(tx: Tx, stream: Stream, staged: list[StagedRow]) -> list[StagedFrame]:
-    """The exact bytes of these staged frames; bytes that are not those that were staged are never sent."""
+    """Return the bytes of the staged frames, verifying digests so that a corrupt frame is never sent."""
     frames = []
     for each in staged:
         (cbor,) = tx.execute(
@@ -199,7 +199,7 @@ def read_frames(tx: Tx, stream: Stream, staged: list[StagedRow]) -> list[StagedF
 
 
 def add_staged(tx: Tx, stream: Stream, row: StagedRow, cbor: bytes) -> None:
-    """Keep one more frame in flight."""
+    """Store a frame in flight."""
     tx.execute(
         "INSERT INTO meshnode_staged"
         " (site_no, path, no, frame, digest, cursor_after, record_cursor_after, items, filter, expires_ms,"
@@ -221,7 +221,7 @@ def add_staged(tx: Tx, stream: Stream, row: StagedRow, cbor: bytes) -> None:
 
 
 def has_older_frames(tx: Tx, stream: Stream) -> bool:
-    """Whether frames in flight are of an earlier format; of a later one, or of none, they cannot be read."""
+    """Return whether any staged frame has an older format. Raises CorruptStateError for an unknown format."""
     rows = tx.execute("SELECT format FROM meshnode_staged WHERE site_no = ? AND path = ?", stream.key)
     formats = {row[0] for row in rows}
     if any(type(each) is not int or not 0 < each <= FRAME_FORMAT for each in formats):
@@ -230,7 +230,7 @@ def has_older_frames(tx: Tx, stream: Stream) -> bool:
 
 
 def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
-    """Bytes of the frames in flight, by number."""
+    """Return the size in bytes of each staged frame, by frame number."""
     rows = tx.execute(
         "SELECT no, length(frame) FROM meshnode_staged WHERE site_no = ? AND path = ? AND typeof(no) = 'integer'",
         stream.key,
@@ -239,7 +239,7 @@ def frame_sizes(tx: Queryable, stream: Stream) -> dict[int, int]:
 
 
 def count_attempt(tx: Tx, stream: Stream, from_no: int) -> None:
-    """Note that these frames are sent once more."""
+    """Count a retransmission of frame `from_no` and all later frames."""
     tx.execute(
         "UPDATE meshnode_staged SET attempts = attempts + 1 WHERE site_no = ? AND path = ? AND no >= ?",
         (*stream.key, from_no),
@@ -247,7 +247,7 @@ def count_attempt(tx: Tx, stream: Stream, from_no: int) -> None:
 
 
 def remove_staged(tx: Tx, stream: Stream, up_to_no: int | None = None) -> None:
-    """Forget the frames up to a settled one, or all."""
+    """Delete the staged frames up to `up_to_no`, or all of them."""
     if up_to_no is None:
         tx.execute("DELETE FROM meshnode_staged WHERE site_no = ? AND path = ?", stream.key)
     else:
@@ -255,7 +255,7 @@ def remove_staged(tx: Tx, stream: Stream, up_to_no: int | None = None) -> None:
 
 
 def remember_epoch(tx: Tx, stream: Stream, epoch: bytes, last_no: int) -> None:
-    """Keep an epoch that is over, with the number of the last frame staged in it, and the last ones before it."""
+    """Record a finished epoch and its last staged frame number, keeping only the latest PAST_EPOCHS."""
     sql = "INSERT INTO meshnode_epochs (site_no, path, epoch, last_no) VALUES (?, ?, ?, ?)"
     tx.execute(sql, (*stream.key, epoch, last_no))
     tx.execute(
@@ -266,7 +266,7 @@ def remember_epoch(tx: Tx, stream: Stream, epoch: bytes, last_no: int) -> None:
 
 
 def past_epochs(tx: Queryable, stream: Stream) -> dict[bytes, int]:
-    """Earlier epochs of this stream, and the number of the last frame staged in each."""
+    """Return the last staged frame number of each past epoch."""
     rows = tx.execute("SELECT epoch, last_no FROM meshnode_epochs WHERE site_no = ? AND path = ?", stream.key)
     past = dict(rows.fetchall())
     if not all(_is_bytes(epoch, EPOCH_BYTES) and type(last_no) is int for epoch, last_no in past.items()):
@@ -275,24 +275,24 @@ def past_epochs(tx: Queryable, stream: Stream) -> dict[bytes, int]:
 
 
 def streams(tx: Queryable, table: str = "meshnode_outbound") -> list[Stream]:
-    """Every stream that has a row in this table, in a stable order."""
+    """Return every stream that has a row in `table`, in a stable order."""
     rows = tx.execute(
-        f"SELECT DISTINCT s.site, d.site_no, d.path FROM {table} AS d"  # noqa: S608  # our own name
+        f"SELECT DISTINCT s.site, d.site_no, d.path FROM {table} AS d"  # noqa: S608  # constant SQL
         " JOIN meshnode_sites AS s ON s.no = d.site_no ORDER BY s.site, d.path"
     ).fetchall()
     return [Stream(*row) for row in rows]
 
 
 def forget_all(tx: Tx) -> None:
-    """Every stream, either way, is another site's from now on."""
+    """Delete all inbound and outbound stream state, which belongs to this node's previous site id."""
     sending = ("outbound", "staged", "epochs", "reoffers", "answers", "backfills", "bundles")
     for name in (*sending, "inbound", "acks", "requests"):
-        tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # our own names
+        tx.execute(f"DELETE FROM meshnode_{name}")  # noqa: S608  # constant SQL
     tx.execute("DELETE FROM meshnode_taken")
 
 
 def stream_view(outbound: Outbound, staged: list[StagedRow]) -> OutboundStream:
-    """As a session mirrors it."""
+    """Return the session's view of the stream."""
     return OutboundStream(
         outbound.epoch,
         outbound.settled_no,
@@ -304,7 +304,7 @@ def stream_view(outbound: Outbound, staged: list[StagedRow]) -> OutboundStream:
 
 
 def unpack_items(stream: Stream, packed: object) -> Items:
-    """What a stored frame carries; CorruptStateError where that cannot be read."""
+    """Deserialize the `items` column. Raises CorruptStateError if it is malformed."""
     kind, body = (packed[0], packed[1:]) if type(packed) is bytes and packed else (-1, b"")
     if kind == ANSWERED and len(body) == REQUEST_ID_BYTES:
         return Items(kind, (), body)
@@ -314,7 +314,7 @@ def unpack_items(stream: Stream, packed: object) -> Items:
 
 
 def _follows(after: int | None, before: int | None) -> bool:
-    """Whether an offer cursor goes on from the one before it; a stream has one in all of its frames or in none."""
+    """Check that an offer cursor does not move back. It must be set in all of a stream's frames or in none."""
     if after is None or before is None:
         return after is before
     return type(after) is int and after >= before
@@ -325,7 +325,7 @@ def _unpack_replaced(stream: Stream, packed: object) -> tuple[ReplacedEpoch, ...
         entries: Any = cbor.decode_untrusted(packed)  # type: ignore[arg-type]
         return tuple(ReplacedEpoch(*entry) for entry in entries)
     except (CodecError, TypeError):
-        stream.unreadable("what the epoch goes on from")
+        stream.unreadable("the list of replaced epochs")
 
 
 def _is_bytes(value: object, length: int) -> bool:

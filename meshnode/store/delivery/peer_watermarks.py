@@ -1,7 +1,6 @@
-"""Watermarks that peers told, kept over restarts and while they are away: evidence for people (SSP/1 §14.2).
+"""Store the watermarks that peers report, so that status can show them while a peer is offline (SSP/1 §14.2).
 
-No cursor and no watermark of this node depends on them. A group that a peer told nothing of is not here: it counts as
-not applied there, never as up to date.
+No local cursor or watermark depends on them. A group that a peer has not reported counts as not applied there.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 class PeerWatermarkRow(NamedTuple):
-    """One group as a peer told it; its author by number."""
+    """A peer's reported watermark for one group."""
 
     site_no: int
     schema: str
@@ -25,7 +24,7 @@ class PeerWatermarkRow(NamedTuple):
 
 
 def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
-    """Everything that a peer told."""
+    """Return the peer's reported watermarks by group."""
     found = tx.execute(
         "SELECT s.site, t.schema, t.name, t.physical, t.logical, t.told_ms FROM meshnode_told AS t"
         " JOIN meshnode_sites AS p ON p.no = t.peer_no JOIN meshnode_sites AS s ON s.no = t.site_no WHERE p.site = ?",
@@ -35,7 +34,7 @@ def of_peer(tx: Tx, peer: bytes) -> dict[GroupName, PeerWatermark]:
 
 
 def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
-    """Keep these in place of what the peer told of the same groups before."""
+    """Save watermarks, replacing the peer's earlier reports for the same groups."""
     tx.executemany(
         "INSERT OR REPLACE INTO meshnode_told (peer_no, site_no, schema, name, physical, logical, told_ms)"
         " VALUES (?, ?, ?, ?, ?, ?, ?)",
@@ -47,12 +46,12 @@ def save(tx: Tx, peer_no: int, rows: Iterable[PeerWatermarkRow]) -> None:
 
 
 def clear(tx: Tx, peer_no: int) -> None:
-    """The peer begins to tell anew: only its last word counts."""
+    """Delete the peer's watermarks before it reports a new set."""
     tx.execute("DELETE FROM meshnode_told WHERE peer_no = ?", (peer_no,))
 
 
 def has(tx: Tx, peer_no: int, site_no: int, group: tuple[str, str]) -> bool:
-    """Whether the peer told something of this group."""
+    """Return whether the peer has reported a watermark for the group."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_told WHERE peer_no = ? AND site_no = ? AND schema = ? AND name = ?",
         (peer_no, site_no, *group),
@@ -61,7 +60,7 @@ def has(tx: Tx, peer_no: int, site_no: int, group: tuple[str, str]) -> bool:
 
 
 def unknown_groups(tx: Tx, peer_no: int, site_no: int) -> int:
-    """How many groups of one author that the peer told are of tables which do not take part here."""
+    """Count the peer's reported groups of one author whose tables are not registered here."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_told AS t LEFT JOIN meshnode_tables AS k"
         " ON k.schema = t.schema AND k.name = t.name AND k.registered = 1"

@@ -1,4 +1,4 @@
-"""What each peer last said of itself, and the addresses at which it answered (profile §8, §11)."""
+"""Store each peer's latest hello and the addresses at which it was reached (profile §8, §11)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ OFFSET_MAX_MS = 2**62
 
 
 class PeerRow(NamedTuple):
-    """One peer that said hello at least once."""
+    """The stored details of a peer."""
 
     site: bytes
     name: str
@@ -25,7 +25,7 @@ class PeerRow(NamedTuple):
 
 
 def save_hello(tx: Tx, row: PeerRow, scope: Scope) -> None:
-    """Keep what a peer's hello said; a clock offset that no column can hold is as wrong as the largest that one can."""
+    """Save a peer's hello, clamping the clock offset to fit its column."""
     offset = max(-OFFSET_MAX_MS, min(row.clock_offset_ms, OFFSET_MAX_MS))
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_peers (site, name, software, last_seen_ms, clock_offset_ms, scope)"
@@ -35,7 +35,7 @@ def save_hello(tx: Tx, row: PeerRow, scope: Scope) -> None:
 
 
 def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
-    """Keep what a bundle of a peer said; of one that ever linked, that link tells when it was seen, and its clock."""
+    """Save a peer's details from a bundle, keeping any existing last-seen time and clock offset."""
     tx.execute(
         "INSERT INTO meshnode_peers (site, name, software, last_seen_ms, clock_offset_ms, scope)"
         " VALUES (?, ?, ?, ?, ?, ?) ON CONFLICT (site) DO UPDATE SET"
@@ -45,18 +45,18 @@ def save_bundle_header(tx: Tx, row: PeerRow, scope: Scope) -> None:
 
 
 def update_last_seen(tx: Tx, site: bytes, now_ms: int) -> None:
-    """A link to a peer that had said hello ended."""
+    """Update a peer's last-seen time when its connection closes."""
     tx.execute("UPDATE meshnode_peers SET last_seen_ms = ? WHERE site = ?", (now_ms, site))
 
 
 def read_all(tx: Tx) -> dict[bytes, PeerRow]:
-    """Every peer that ever said hello."""
+    """Return all known peers by site id."""
     found = tx.execute("SELECT site, name, software, last_seen_ms, clock_offset_ms FROM meshnode_peers")
     return {row[0]: PeerRow(*row) for row in found}
 
 
 def scope_of(tx: Tx, site: bytes) -> Scope:
-    """What a peer wants, as its last hello said it; everything while it never did."""
+    """Return the scope from the peer's latest hello, or the full scope for an unknown peer."""
     row = tx.execute("SELECT scope FROM meshnode_peers WHERE site = ?", (site,)).fetchone()
     if row is None:
         return Scope()
@@ -65,12 +65,12 @@ def scope_of(tx: Tx, site: bytes) -> Scope:
         return parse_scope_untrusted(patterns if isinstance(patterns, list) else [patterns])
     except (CodecError, ProtocolError) as error:
         raise CorruptStateError(
-            f"what peer {short_text(site)} wants cannot be read ({error}): it is kept anew when the peer links again"
+            f"the scope of peer {short_text(site)} cannot be read ({error}); it is replaced when the peer reconnects"
         ) from error
 
 
 def save_address(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
-    """An address led to this site: keep it, and only the latest of them (profile §11)."""
+    """Save an address at which the site was reached, keeping only the latest ADDRESSES_PER_SITE (profile §11)."""
     tx.manifest_touched = True
     tx.execute("INSERT OR REPLACE INTO meshnode_addresses VALUES (?, ?, ?)", (site, address, now_ms))
     tx.execute(
@@ -81,7 +81,7 @@ def save_address(tx: Tx, site: bytes, address: str, now_ms: int) -> None:
 
 
 def addresses(tx: Tx) -> dict[bytes, list[str]]:
-    """Addresses that worked, per site, the latest first."""
+    """Return each site's known addresses, most recent first."""
     kept: dict[bytes, list[str]] = {}
     for site, address in tx.execute("SELECT site, address FROM meshnode_addresses ORDER BY last_ok_ms DESC, address"):
         kept.setdefault(site, []).append(address)

@@ -1,6 +1,6 @@
-"""The policy that is in force: what the settings said last, and a number that grows with every change (NEOTH).
+"""Store the replication policy in effect and its generation number (NEOTH).
 
-Streams were filtered by it, so it is kept beside them: what a new one widens or narrows is told by comparing the two.
+Streams were filtered by the stored policy, so comparing it with a new one shows what was widened or narrowed.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ _GENERATION: Final = "policy_generation"
 
 
 def read(tx: Queryable) -> Policy:
-    """What is in force; the default before anything was said."""
+    """Return the stored policy, or the default if there is none."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (_POLICY,)).fetchone()
     if row is None:
         return Policy()
@@ -30,29 +30,29 @@ def read(tx: Queryable) -> Policy:
         return Policy(Scope(tuple(scope)), bool(replicate), int(days))
     except (CodecError, ProtocolError, TypeError, ValueError) as error:
         raise CorruptStateError(
-            f"the policy in the database cannot be read, so nothing is staged or applied: {REPAIR_ADVICE}"
+            f"the policy in the database cannot be read, so no events are sent or applied: {REPAIR_ADVICE}"
         ) from error
 
 
 def generation(tx: Tx) -> int:
-    """The number of the policy: it grows with every change, classes of tables included."""
+    """Return the generation, which increases whenever the policy or a table's class changes."""
     return meta.read_counter(tx, _GENERATION)
 
 
 def write(tx: Tx, policy: Policy) -> None:
-    """Put a policy in force."""
+    """Save the policy."""
     value = [list(policy.scope.patterns), policy.replicate_raw_ingress, policy.replay_budget_days]
     meta.write(tx, _POLICY, cbor.encode(value))
 
 
 def bump_generation(tx: Tx) -> int:
-    """Something that decides what crosses is another now; returns the new number."""
+    """Increment the generation and return it."""
     number = generation(tx) + 1
     meta.write(tx, _GENERATION, number)
     return number
 
 
 def classes(tx: Queryable) -> dict[tuple[str, str], TableClass]:
-    """The tables that are not simply shared."""
+    """Return the class of every raw or private table."""
     found = tx.execute("SELECT schema, name, class FROM meshnode_tables WHERE class <> 'shared'")
     return {(schema, name): TableClass(table_class) for schema, name, table_class in found}

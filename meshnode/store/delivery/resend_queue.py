@@ -1,4 +1,4 @@
-"""Rows of what a peer is offered again, and of its requests that are not answered yet (profile §8)."""
+"""Store each peer's resend queue and its unanswered requests (profile §8)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ RECORD: Final = 1
 
 
 def add(tx: Tx, stream: Stream, kind: int, positions: Iterable[int], *, waiting: bool) -> None:
-    """Offer these again: at once, or (`waiting`) from the next cycle on."""
+    """Queue positions for resending: immediately, or from the next retry cycle if `waiting`."""
     tx.executemany(
         "INSERT INTO meshnode_reoffers (site_no, path, kind, position, waiting) VALUES (?, ?, ?, ?, ?)"
         " ON CONFLICT DO UPDATE SET waiting = min(waiting, excluded.waiting)",
@@ -33,7 +33,7 @@ def add(tx: Tx, stream: Stream, kind: int, positions: Iterable[int], *, waiting:
 
 
 def start_cycle(tx: Tx, stream: Stream, cursor: int) -> None:
-    """What was rejected is offered again from here on; an event beyond the cursor comes with the log first."""
+    """Make rejected items due again, except events past the cursor, which the stream will send anyway."""
     tx.execute(
         "UPDATE meshnode_reoffers SET waiting = 0"
         " WHERE site_no = ? AND path = ? AND waiting = 1 AND (kind = ? OR position <= ?)",
@@ -42,9 +42,10 @@ def start_cycle(tx: Tx, stream: Stream, cursor: int) -> None:
 
 
 def rewind(tx: Tx, stream: Stream) -> None:
-    """The stream begins at genesis: events wait until it has passed them, but for the peer's own, which it skips.
+    """Defer queued events until a stream that restarts from genesis has passed them.
 
-    A peer that begins anew may take this node's stream for whole (profile §6): its latest events first would be a hole.
+    The peer may treat the restarted stream as complete (profile §6), so sending later events first would hide a gap.
+    The peer's own events stay due, because the stream skips them.
     """
     tx.execute(
         "UPDATE meshnode_reoffers SET waiting = 1 WHERE site_no = ? AND path = ? AND kind = ? AND NOT EXISTS"
@@ -54,7 +55,7 @@ def rewind(tx: Tx, stream: Stream) -> None:
 
 
 def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
-    """The next positions to offer again."""
+    """Return the next positions to resend."""
     rows = tx.execute(
         "SELECT position FROM meshnode_reoffers INDEXED BY meshnode_reoffers_due"
         " WHERE site_no = ? AND path = ? AND kind = ? AND waiting = 0"
@@ -65,7 +66,7 @@ def due(tx: Tx, stream: Stream, kind: int, limit: int) -> list[int]:
 
 
 def lowest(tx: Queryable, stream: Stream, kind: int) -> int | None:
-    """The first position that is to be offered again, None where there is none."""
+    """Return the lowest queued position, or None if there is none."""
     row = tx.execute(
         "SELECT min(position) FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ?", (*stream.key, kind)
     ).fetchone()
@@ -82,7 +83,7 @@ def contains(tx: Queryable, stream: Stream, position: int, kind: int = EVENT) ->
 
 
 def count(tx: Queryable, stream: Stream) -> tuple[int, int]:
-    """How many there are, and how many of them wait for the next cycle."""
+    """Return the queue's length and how many entries wait for the next cycle."""
     row = tx.execute(
         "SELECT count(*), coalesce(sum(waiting), 0) FROM meshnode_reoffers WHERE site_no = ? AND path = ?", stream.key
     ).fetchone()
@@ -90,7 +91,7 @@ def count(tx: Queryable, stream: Stream) -> tuple[int, int]:
 
 
 def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
-    """Those of these events that some peer rejected or asked for and has not got, or may still reject: in flight."""
+    """Return the event positions that are queued for any peer, or are in flight and could still be rejected."""
     found: set[int] = set()
     for site_no, path, site in tx.execute(
         "SELECT o.site_no, o.path, s.site FROM meshnode_outbound AS o JOIN meshnode_sites AS s ON s.no = o.site_no"
@@ -100,7 +101,7 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
             outbound = outbound_stream.read_outbound(tx, stream)
             staged = outbound_stream.read_staged(tx, stream, outbound) if outbound else []
         except CorruptStateError:
-            staged = []  # that stream is stopped and said so: what it had in flight is not known
+            staged = []  # the stream is already stopped and reported; its frames are unknown
         whole = [row.items for row in staged if kind_of(row.items) == EVENT and row.items.kind != OFFERED]
         found.update(each for items in whole for each in items.positions)
         sql = "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?"
@@ -109,7 +110,7 @@ def pending_among(tx: Tx, positions: Sequence[int]) -> set[int]:
 
 
 def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
-    """These were staged, or may not be offered any more."""
+    """Dequeue positions that were staged or may no longer be sent."""
     tx.executemany(
         "DELETE FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
         [(*stream.key, kind, position) for position in positions],
@@ -117,7 +118,7 @@ def remove(tx: Tx, stream: Stream, kind: int, positions: Iterable[int]) -> None:
 
 
 def restore(tx: Tx, stream: Stream, items: Items) -> None:
-    """A staged frame is discarded: what no cursor would bring back goes back to where it came from."""
+    """Requeue the items of a discarded frame that no cursor would send again."""
     if items.kind == ANSWERED:
         add_answer(tx, stream, items.request_id)
     elif items.kind in (EVENTS_RESENT, RECORDS_RESENT):
@@ -125,12 +126,12 @@ def restore(tx: Tx, stream: Stream, items: Items) -> None:
 
 
 def kind_of(items: Items) -> int:
-    """Whether a staged frame carries events or records."""
+    """Return EVENT or RECORD, according to the frame's contents."""
     return RECORD if items.kind in (RECORDS, RECORDS_RESENT) else EVENT
 
 
 def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
-    """A request whose positions are queued and not yet marked answered."""
+    """Record that a peer's request is queued and still needs its `answered` frame."""
     tx.execute(
         "INSERT OR IGNORE INTO meshnode_answers (site_no, path, request_id) VALUES (?, ?, ?)",
         (*stream.key, request_id),
@@ -138,7 +139,7 @@ def add_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
 
 
 def answers(tx: Tx, stream: Stream, limit: int = -1) -> list[bytes]:
-    """The requests that are to be marked answered once everything else is staged."""
+    """Return the ids of the requests to mark as answered once everything else is staged."""
     rows = tx.execute(
         "SELECT request_id FROM meshnode_answers WHERE site_no = ? AND path = ? LIMIT ?", (*stream.key, limit)
     )
@@ -146,7 +147,7 @@ def answers(tx: Tx, stream: Stream, limit: int = -1) -> list[bytes]:
 
 
 def remove_answer(tx: Tx, stream: Stream, request_id: bytes) -> None:
-    """`answered` was staged."""
+    """Delete a request whose `answered` frame has been staged."""
     tx.execute(
         "DELETE FROM meshnode_answers WHERE site_no = ? AND path = ? AND request_id = ?", (*stream.key, request_id)
     )

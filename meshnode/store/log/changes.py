@@ -1,6 +1,6 @@
-"""The durable change sequence: what changed in which row, written in the transaction that changed it.
+"""The durable change feed: one entry per changed row, written in the transaction that changed it.
 
-`watch` and every later subscription read it by number: no gap, resumable, bounded.
+Entries are numbered without gaps, so subscribers can resume from a number. Old entries are trimmed.
 """
 
 from __future__ import annotations
@@ -16,42 +16,42 @@ from meshnode.store.sqlite.database import Tx
 UPSERT: Final = "upsert"
 DELETE: Final = "delete"
 RESURRECT: Final = "resurrect"  # a row that had been deleted exists again (SSP/1 §13.2)
-WITHHOLD: Final = "withhold"  # the row exists and its table does not allow it (profile §5)
-SHOW: Final = "show"  # the table allows a row that was withheld
-PURGED: Final = "taken-back"  # the row was rebuilt without events that are not acceptable any more (profile §9)
-FORGET: Final = "forget"  # a row of the table was forgotten here; which one is not kept
+WITHHOLD: Final = "withhold"  # the row exists, but its table rejects it (profile §5)
+SHOW: Final = "show"  # the table now accepts a withheld row
+PURGED: Final = "taken-back"  # the row was rebuilt without revoked events (profile §9)
+FORGET: Final = "forget"  # a row was forgotten; its key is not recorded
 
 HIDES: Final = frozenset((DELETE, WITHHOLD, FORGET))
-"""Operations after which no reader sees the row."""
+"""Operations after which the row is not visible."""
 
-OLD_BYTES: Final = 4096  # of one old value that is kept with a change: it bounds what changes add to the disk
+OLD_BYTES: Final = 4096  # larger previous values are omitted, to bound disk use
 _TRIM_EVERY: Final = 1024  # changes between two trims
 
 ChangeRow: TypeAlias = tuple[int, int, bytes]
 
 
 class RowChange(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """What one batch did to one row; the newest event that touched it is named by its site and clock.
+    """The effect of one batch on one row, with the site and clock of the newest event involved.
 
-    A row that no reader saw before is told whole, so who applies the changes in order has what the table shows. What
-    has a default came later: changes that were kept before are read without it.
+    A newly visible row carries all its values, so replaying the changes in order reproduces the table. Fields with
+    defaults may be absent from entries written by older versions.
     """
 
     op: str
     key_bytes: bytes  # deterministic CBOR of the row key
-    values: dict[str, Any]  # columns that got a value, null included
+    values: dict[str, Any]  # written columns, including nulls
     cleared: list[str]  # columns that a delete cleared
     site: bytes
     physical: int
     logical: int
     partial: bool = False  # possibly without values from below the horizon (SSP/1 §13.4)
-    gone: bool = False  # taken back, and no reader sees the row any more
-    unmaterialized: tuple[str, ...] = ()  # columns that lost their value as if nobody had ever written it
-    old: dict[str, Any] = {}  # what the columns held before, but for what is longer than `OLD_BYTES`
+    gone: bool = False  # a purge removed the row
+    unmaterialized: tuple[str, ...] = ()  # columns reverted to never having been written
+    old: dict[str, Any] = {}  # previous values, except those longer than `OLD_BYTES`
 
     @property
     def exists(self) -> bool:
-        """Whether a reader sees the row after this."""
+        """Whether the row is visible after this change."""
         return self.op not in HIDES and not self.gone
 
 
@@ -60,12 +60,12 @@ _decode = msgspec.msgpack.Decoder(RowChange).decode
 
 
 def row(seq: int, table_no: int, change: RowChange) -> ChangeRow:
-    """The row of one change."""
+    """Build the `meshnode_changes` row for a change."""
     return seq, table_no, _encode(change)
 
 
 def append(tx: Tx, rows: list[ChangeRow]) -> None:
-    """Write the changes of one batch and forget those that are too old."""
+    """Append the changes of one batch, periodically trimming old entries."""
     if not rows:
         return
     bulk.insert(tx, "INSERT INTO meshnode_changes", rows)
@@ -75,5 +75,5 @@ def append(tx: Tx, rows: list[ChangeRow]) -> None:
 
 
 def unpack(data: bytes) -> RowChange:
-    """The change behind a stored row."""
+    """Deserialize a stored change."""
     return _decode(data)

@@ -1,8 +1,7 @@
-"""How many events the log retains, by chunk of positions, author and table.
+"""Maintain counts of logged events by chunk of positions, author and table.
 
-What is appended is counted by the batch; what is taken out or changes its state, by triggers
-(`store/sqlite/formats.py`). Whoever asks how far behind a peer is looks at one chunk of the log at most, however long
-that is.
+Appends are counted once per batch. Triggers count deletions and state changes (`store/sqlite/formats.py`). A backlog
+query therefore scans at most one chunk, however long the log is.
 """
 
 from __future__ import annotations
@@ -16,7 +15,7 @@ from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-CHUNK_BITS: Final = 13  # 8,192 positions a chunk: what one answer may read of the log itself
+CHUNK_BITS: Final = 13  # 8,192 positions per chunk
 
 
 class Part(NamedTuple):
@@ -28,7 +27,7 @@ class Part(NamedTuple):
 
 
 def add(tx: Tx, events: Iterable[tuple[int, int, int]]) -> None:
-    """Count `(position, site, table)` of events that were appended; none of them is unresolved."""
+    """Count appended events, given as `(position, site, table)`. None may be unresolved."""
     counts = Counter([(position >> CHUNK_BITS, site_no, table_no) for position, site_no, table_no in events])
     tx.executemany(
         "INSERT INTO meshnode_log_counts VALUES (?, ?, ?, ?, 0)"
@@ -38,23 +37,23 @@ def add(tx: Tx, events: Iterable[tuple[int, int, int]]) -> None:
 
 
 def total(reads: Queryable) -> int:
-    """How many events the log retains."""
+    """Return the number of events in the log."""
     return int(reads.execute("SELECT coalesce(sum(events), 0) FROM meshnode_log_counts").fetchone()[0])
 
 
 def lost(tx: Tx) -> int:
-    """How many positions of the log have no event, beyond those that were taken out on purpose; as it is counted."""
+    """Return how many log positions, according to the counts, have neither an event nor a recorded removal."""
     return max(meta.read_counter(tx, meta.NEXT_POSITION) - 1 - total(tx) - removed_ranges.count(tx), 0)
 
 
 def read_all(reads: Queryable) -> dict[tuple[int, int, int], tuple[int, int]]:
-    """Events and unresolved ones by chunk, author and table."""
+    """Return `(events, unresolved)` by chunk, author and table."""
     found = reads.execute("SELECT chunk, site_no, table_no, events, unresolved FROM meshnode_log_counts")
     return {tuple(row[:3]): (row[3], row[4]) for row in found if row[3] or row[4]}
 
 
 def recount(tx: Tx) -> None:
-    """Forget what was counted, and count all of it."""
+    """Rebuild the counts from the log."""
     tx.execute("DELETE FROM meshnode_log_counts")
     tx.execute(
         "INSERT INTO meshnode_log_counts"
@@ -64,11 +63,11 @@ def recount(tx: Tx) -> None:
 
 
 def parts_after(reads: Queryable, position: int, author_no: int, *, of_author: bool) -> list[Part]:
-    """The events beyond a position that may be offered: those of one author, or those of all others."""
+    """Count the sendable events after `position`, either of one author or of all the others."""
     whose = "site_no = ?" if of_author else "site_no <> ?"
     next_chunk = (position >> CHUNK_BITS) + 1
     found = reads.execute(
-        "SELECT table_no, site_no, sum(events) FROM ("  # noqa: S608  # our own text
+        "SELECT table_no, site_no, sum(events) FROM ("  # noqa: S608  # constant SQL
         f"SELECT table_no, site_no, events - unresolved AS events FROM meshnode_log_counts WHERE chunk >= ? AND {whose}"
         " UNION ALL SELECT table_no, site_no, 1 FROM meshnode_log NOT INDEXED"
         f" WHERE position > ? AND position < ? AND {whose} AND state <> 2) GROUP BY table_no, site_no",

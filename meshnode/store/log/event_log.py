@@ -1,4 +1,4 @@
-"""The event log: exact bytes at positions that are never used again (SSP/1 §2, profile §1)."""
+"""The event log: the exact bytes of each event, at positions that are never reused (SSP/1 §2, profile §1)."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ APPLIED: Final = 0
 HELD: Final = 1
 UNRESOLVED: Final = 2
 RECOVERY_HINT: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
-NEWEST_LOOKED_AT: Final = 256  # of a site's last events, where those of some tables do not count
+NEWEST_LOOKED_AT: Final = 256  # events scanned by `newest_outside`
 
-# A site's clocks, but for those that a damaged row has: these stop whoever needs that row, and nobody else.
+# Skips rows with damaged clocks, so that damage stops only the operations that need that row.
 _CLOCKS: Final = (
     "SELECT physical, logical, table_no FROM meshnode_log WHERE site_no = ?"
     " AND typeof(physical) IN ('integer', 'blob') AND typeof(logical) IN ('integer', 'blob')"
@@ -30,7 +30,7 @@ LogRow: TypeAlias = tuple[int, int, int | bytes, int | bytes, int, int, int, byt
 
 
 class Logged(NamedTuple):
-    """One retained event as a sender reads it."""
+    """A logged event with its position, site number and table number."""
 
     position: int
     site_no: int
@@ -39,7 +39,7 @@ class Logged(NamedTuple):
 
 
 def row(position: int, site_no: int, table_no: int, state: int, event: Event) -> LogRow:
-    """The row of one event."""
+    """Build the `meshnode_log` row for an event."""
     physical, logical = event.hlc
     return (
         position,
@@ -54,20 +54,20 @@ def row(position: int, site_no: int, table_no: int, state: int, event: Event) ->
 
 
 def id_prefix(event_id: bytes) -> int:
-    """The first 8 bytes of an event id as SQLite's signed integer."""
+    """Return the first 8 bytes of an event id as a signed integer."""
     return int.from_bytes(event_id[:8], signed=True)
 
 
 def append(tx: Tx, rows: Sequence[LogRow]) -> None:
-    """Write the rows of one batch, each applied or held."""
+    """Append a batch of applied or held events."""
     bulk.insert(tx, "INSERT INTO meshnode_log", rows)
     event_counts.add(tx, [(row[0], row[1], row[5]) for row in rows])
 
 
 def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, bytes]]:
-    """`(position, bytes)` of the events with this clock whose ids begin alike; the caller compares.
+    """Return `(position, bytes)` of the events with this clock and id prefix. The caller must compare them.
 
-    A row that holds no bytes is not the event that it was: like other bytes, it does not keep that from coming again.
+    Damaged rows that hold no bytes are skipped, so that the event can be received again.
     """
     found = tx.execute(
         "SELECT position, event FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ?",
@@ -77,7 +77,7 @@ def find(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> list[tuple[int, byt
 
 
 def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
-    """Whether an event with this clock, whose id begins alike, is in the log."""
+    """Return whether the log has an event with this site, clock and id prefix."""
     found = tx.execute(
         "SELECT 1 FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? AND id_prefix = ? LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical), id_prefix(event_id)),
@@ -86,7 +86,7 @@ def contains(tx: Tx, site_no: int, hlc: Hlc, event_id: bytes) -> bool:
 
 
 def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
-    """Where the event of this site and clock whose id begins so is, None where it is not here."""
+    """Return the position of the event with this site, clock and short id, or None."""
     for position, event in find(tx, site_no, hlc, short_id):
         if blake3_256(event)[: len(short_id)] == short_id:
             return position
@@ -94,7 +94,7 @@ def position_of(tx: Tx, site_no: int, hlc: Hlc, short_id: bytes) -> int | None:
 
 
 def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
-    """Whether any event of the site has this clock."""
+    """Return whether any event of the site has this clock."""
     found = tx.execute(
         "SELECT 1 FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ? LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
@@ -103,7 +103,7 @@ def has_clock(tx: Tx, site_no: int, hlc: Hlc) -> bool:
 
 
 def position_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int | None:
-    """Where the newest event of a site is that is not above this clock."""
+    """Return the position of the site's newest event at or below `hlc`, or None."""
     found = tx.execute(
         "SELECT position FROM meshnode_log WHERE site_no = ? AND (physical, logical) <= (?, ?)"
         " ORDER BY physical DESC, logical DESC LIMIT 1",
@@ -113,7 +113,7 @@ def position_up_to(tx: Tx, site_no: int, hlc: Hlc) -> int | None:
 
 
 def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
-    """The lowest clock of a site that is not below this one."""
+    """Return the site's lowest clock at or above `hlc`, or None."""
     found = tx.execute(
         f"{_CLOCKS} AND (physical, logical) >= (?, ?) ORDER BY physical, logical LIMIT 1",
         (site_no, to_sql(hlc.physical), to_sql(hlc.logical)),
@@ -122,13 +122,13 @@ def clock_from(tx: Tx, site_no: int, hlc: Hlc) -> Hlc | None:
 
 
 def newest(tx: Tx, site_no: int) -> Hlc | None:
-    """The highest clock of a site."""
+    """Return the site's highest clock, or None."""
     found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT 1", (site_no,)).fetchone()
     return None if found is None else Hlc(from_sql(found[0]), from_sql(found[1]))
 
 
 def newest_outside(tx: Tx, site_no: int, tables: Collection[int | None]) -> Hlc | None:
-    """The highest clock of a site in none of these tables, among its last events: a hint, found in bounded time."""
+    """Return the site's highest clock outside `tables`. This is a hint: only its latest events are scanned."""
     found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT ?", (site_no, NEWEST_LOOKED_AT))
     clocks = (Hlc(from_sql(row[0]), from_sql(row[1])) for row in found if row[2] not in tables)
     return next(clocks, None)
@@ -147,7 +147,7 @@ def newest_of_all(tx: Tx, *, above: Hlc = ZERO, up_to: Hlc = LAST, from_position
 
 
 def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: int) -> list[Logged]:
-    """The next events of one table in one state after `position`."""
+    """Return a table's next events in the given state after `position`."""
     index = "INDEXED BY meshnode_log_held" if state == HELD else ""
     found = tx.execute(
         f"SELECT position, site_no, table_no, event FROM meshnode_log {index} "  # noqa: S608
@@ -158,16 +158,16 @@ def read_table_after(tx: Tx, table_no: int, state: int, position: int, limit: in
 
 
 def read_table_down(tx: Tx, table_no: int, above: int, from_: int, size: int) -> tuple[list[Logged], int]:
-    """The events of one table that are not held, from a position down to beyond another, newest first.
+    """Read about `size` bytes of a table's events in `(above, from_]`, newest first, skipping held ones.
 
-    No more than it takes to fill `size` bytes; with the position below which it did not read.
+    Also return the position from which to continue.
     """
     events, cut = _fill(tx, "position DESC", table_no, above, from_, size)
     return events, events[-1].position - 1 if cut else above
 
 
 def read_table_up(tx: Tx, table_no: int, above: int, up_to: int, size: int) -> tuple[list[Logged], int]:
-    """The same from beyond a position up to another, oldest first; with the position up to which it read."""
+    """Read like `read_table_down`, but oldest first. Also return the last position covered."""
     events, cut = _fill(tx, "position", table_no, above, up_to, size)
     return events, events[-1].position if cut else up_to
 
@@ -189,13 +189,13 @@ def _fill(tx: Tx, order: str, table_no: int, above: int, up_to: int, size: int) 
 
 
 def read_at(tx: Tx, position: int) -> bytes | None:
-    """The bytes of one event, None where it is not in the log any more."""
+    """Return the bytes of the event at `position`, or None if it is no longer in the log."""
     row = tx.execute("SELECT event FROM meshnode_log WHERE position = ?", (position,)).fetchone()
     return None if row is None else bytes(row[0])
 
 
 def outline_after(tx: Tx, after: int, up_to: int, limit: int) -> list[tuple[int, int, int, int]]:
-    """`(position, table, site, state)` of the next events beyond one position and up to another."""
+    """Return `(position, table, site, state)` of the first events in `(after, up_to]`."""
     return tx.execute(  # type: ignore[no-any-return]
         "SELECT position, table_no, site_no, state FROM meshnode_log WHERE position > ? AND position <= ?"
         " ORDER BY position LIMIT ?",
@@ -204,7 +204,7 @@ def outline_after(tx: Tx, after: int, up_to: int, limit: int) -> list[tuple[int,
 
 
 def read_row(tx: Tx, position: int) -> Event | None:
-    """One event, None where it is not in the log any more; CorruptStateError where its bytes are not what was kept."""
+    """Return the event at `position`, or None if it is gone. Raises CorruptStateError if it is damaged."""
     row = tx.execute("SELECT event, id_prefix FROM meshnode_log WHERE position = ?", (position,)).fetchone()
     if row is None:
         return None
@@ -215,28 +215,27 @@ def read_row(tx: Tx, position: int) -> Event | None:
 
 
 def checked_bytes(position: int, data: object, prefix: object) -> bytes:
-    """The bytes of a row, if they are those that were kept: the id of the event says so (SSP/1 §3)."""
+    """Return an event's stored bytes after checking them against its id prefix (SSP/1 §3)."""
     if type(data) is not bytes or id_prefix(blake3_256(data)) != prefix:
         unreadable(position)
     return data
 
 
 def unreadable(position: int) -> NoReturn:
-    """Stop whoever needs this event (NEOTH commit contract)."""
+    """Raise CorruptStateError for a damaged event, which must not be skipped (NEOTH commit contract)."""
     raise CorruptStateError(
-        f"the event at log position {position} cannot be read: streams that have to carry it stop there. "
-        f"{RECOVERY_HINT}"
+        f"the event at log position {position} cannot be read, so sync stops there. {RECOVERY_HINT}"
     )
 
 
 def remove(tx: Tx, positions: Iterable[int]) -> None:
-    """Take events out; whoever does records their positions (store/log/removed_ranges.py)."""
+    """Delete events. The caller must record their positions in `removed_ranges`."""
     tx.log_touched = True
     tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
 
 
 def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: Event) -> None:
-    """Make the columns of a row those of its event again."""
+    """Repair a log row's metadata columns from its event."""
     tx.log_touched = True
     tx.execute("DELETE FROM meshnode_log_sums WHERE chunk = ?", (position >> event_counts.CHUNK_BITS,))
     tx.execute(
@@ -247,7 +246,7 @@ def restore_columns(tx: Tx, position: int, site_no: int, table_no: int, event: E
 
 
 def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[tuple[int, bytes | None]]:
-    """The next `limit` positions of the log, each with its event where it is one of the table in this state."""
+    """Yield the next `limit` log positions, each with its event if that matches the table and state."""
     found = tx.execute(
         "SELECT position, CASE WHEN table_no = ? AND state = ? THEN event END FROM meshnode_log "
         "WHERE position > ? ORDER BY position LIMIT ?",
@@ -257,12 +256,12 @@ def scan(tx: Tx, table_no: int, state: int, after: int, limit: int) -> Iterator[
 
 
 def set_states(tx: Tx, state: int, positions: Iterable[int]) -> int:
-    """Note what became of events that had been held, or had named no row; how many were in another state before."""
+    """Update the state of held or unresolved events, and return how many changed."""
     tx.log_touched = True
     changed = "UPDATE meshnode_log SET state = ? WHERE position = ? AND state <> ?"
     return int(tx.executemany(changed, [(state, each, state) for each in positions]).rowcount)
 
 
 def parse(data: bytes) -> Event:
-    """A stored event: its signature was verified before it got here."""
+    """Parse a stored event. Its signature was verified before it was stored."""
     return parse_event_untrusted(split_event_untrusted(data), data)

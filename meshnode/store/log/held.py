@@ -1,4 +1,4 @@
-"""What each site holds of our disk for tables that do not exist, and what was ignored or forgotten (profile §6)."""
+"""Track held events (those for missing tables), ignored columns and forgotten rows (profile §6)."""
 
 from __future__ import annotations
 
@@ -11,17 +11,17 @@ from meshnode.limits import IGNORED_COLUMNS_PER_TABLE
 from meshnode.store.sqlite.database import Tx
 
 OTHER_COLUMNS: Final = ""
-"""The shared name of ignored columns past the bound; no event can name it."""
+"""The name under which ignored columns past the limit are counted. It is not a valid column name."""
 
 
 def held_bytes(tx: Tx, site_no: int) -> int:
-    """Bytes of events that a site has held here."""
+    """Return the total size of a site's held events."""
     row = tx.execute("SELECT sum(bytes) FROM meshnode_held WHERE site_no = ?", (site_no,)).fetchone()
     return int(row[0] or 0)
 
 
 def has_held(tx: Tx, site_no: int, table_no: int) -> bool:
-    """Whether any event of the group is held."""
+    """Return whether any event of the group is held."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_held WHERE site_no = ? AND table_no = ? AND events > 0", (site_no, table_no)
     ).fetchone()
@@ -39,7 +39,7 @@ def add_held(tx: Tx, amounts: Mapping[tuple[int, int], tuple[int, int]]) -> None
 
 
 def remove_held(tx: Tx, site_no: int, table_no: int, events: int, size: int) -> None:
-    """Some of what a site had held here was removed."""
+    """Subtract removed events from a group's held totals."""
     tx.execute(
         "UPDATE meshnode_held SET events = max(events - ?, 0), bytes = max(bytes - ?, 0) "
         "WHERE site_no = ? AND table_no = ?",
@@ -48,7 +48,7 @@ def remove_held(tx: Tx, site_no: int, table_no: int, events: int, size: int) -> 
 
 
 def recount(tx: Tx) -> None:
-    """Forget what was metered of held events, and count all of them."""
+    """Rebuild the held totals from the log."""
     tx.execute("DELETE FROM meshnode_held")
     tx.execute(
         "INSERT INTO meshnode_held (site_no, table_no, events, bytes)"
@@ -57,12 +57,12 @@ def recount(tx: Tx) -> None:
 
 
 def release_table(tx: Tx, table_no: int) -> None:
-    """Nothing of the table is held any more."""
+    """Clear a table's held totals."""
     tx.execute("DELETE FROM meshnode_held WHERE table_no = ?", (table_no,))
 
 
 def count_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) -> None:
-    """Count payload columns that no column took (SSP/1 §13.6); names past the bound share one row."""
+    """Count payload columns that the table did not accept (SSP/1 §13.6). Names past the limit share one row."""
     known: dict[int, set[str]] = {}
     folded: Counter[tuple[int, str]] = Counter()
     for (table_no, name), count in counts.items():
@@ -82,7 +82,7 @@ def count_ignored(tx: Tx, counts: Mapping[tuple[int, str], int], now_ms: int) ->
 
 
 def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[str]:
-    """The columns of a table that were ignored at `last_ms`, and already at `first_ms` or before."""
+    """Return the columns that were first ignored by `first_ms` and were still being ignored at `last_ms`."""
     found = tx.execute(
         "SELECT column_name FROM meshnode_ignored WHERE table_no = ? AND first_ms <= ? AND last_ms >= ? ORDER BY 1",
         (table_no, first_ms, last_ms),
@@ -91,7 +91,7 @@ def ignored_since(tx: Tx, table_no: int, first_ms: int, last_ms: int) -> list[st
 
 
 def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
-    """Whether this row was forgotten here (NEOTH content and privacy)."""
+    """Return whether the row was forgotten on this node (NEOTH content and privacy)."""
     row = tx.execute(
         "SELECT 1 FROM meshnode_forgotten WHERE table_no = ? AND key = ?", (table_no, blake3_256(key_bytes))
     ).fetchone()
@@ -99,16 +99,16 @@ def is_forgotten(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
 
 
 def forget(tx: Tx, table_no: int, key_bytes: bytes) -> None:
-    """Note that events of this row are dropped from now on; the key itself is not kept."""
+    """Mark a row as forgotten, so that its events are dropped. Only a hash of the key is stored."""
     tx.manifest_touched = True
     tx.execute("INSERT OR IGNORE INTO meshnode_forgotten VALUES (?, ?)", (table_no, blake3_256(key_bytes)))
 
 
 def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
-    """Events of this row are applied again from now on; whether it had been forgotten.
+    """Accept a row's events again, and return whether it had been forgotten.
 
-    A receipt does not say whose row it is of, so all of them go: an offer (profile §14) that one declined would never
-    bring the event. Those of rows that stay forgotten are made again when their events come once more.
+    A leftover receipt would make this node decline offers of the row's events (profile §14). Receipts do not identify
+    their row, so all are deleted. Rows that stay forgotten get new receipts when their events arrive again.
     """
     tx.manifest_touched = True
     sql = "DELETE FROM meshnode_forgotten WHERE table_no = ? AND key = ?"
@@ -119,18 +119,18 @@ def unforget(tx: Tx, table_no: int, key_bytes: bytes) -> bool:
 
 
 def any_forgotten(tx: Tx, table_no: int) -> bool:
-    """Whether any row of the table is forgotten."""
+    """Return whether the table has a forgotten row."""
     sql = "SELECT 1 FROM meshnode_forgotten WHERE table_no = ? LIMIT 1"
     return tx.execute(sql, (table_no,)).fetchone() is not None
 
 
 def save_receipts(tx: Tx, event_ids: Iterable[bytes]) -> None:
-    """Keep the ids of dropped events of forgotten rows, nothing else of them."""
+    """Store the ids of events that were dropped because their row is forgotten."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_receipts VALUES (?)", [(each,) for each in event_ids])
 
 
 def has_receipt(tx: Tx, short_id: bytes) -> bool:
-    """Whether an event whose id begins so was forgotten here."""
+    """Return whether a forgotten event's id starts with `short_id`."""
     row = tx.execute(
         "SELECT event_id FROM meshnode_receipts WHERE event_id >= ? ORDER BY event_id LIMIT 1", (short_id,)
     ).fetchone()

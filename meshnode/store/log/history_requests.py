@@ -1,4 +1,4 @@
-"""What a changed membership has to know of the log and of the peers that filled it (profile §9)."""
+"""Store requests for missing history, and find the events that a membership change affects (profile §9)."""
 
 from __future__ import annotations
 
@@ -15,14 +15,14 @@ FoundEvent: TypeAlias = tuple[int, int, int, int]
 
 
 def peers_that_sent(tx: Tx) -> list[int]:
-    """The site numbers of the peers whose stream this node holds a part of."""
+    """Return the site numbers of the peers that have opened a stream to this node."""
     return [row[0] for row in tx.execute("SELECT DISTINCT site_no FROM meshnode_inbound ORDER BY site_no")]
 
 
 def add_request(tx: Tx, request_id: bytes, site_no: int, body: bytes, *, restored: bool = False) -> None:
-    """Keep a request to one peer until it is answered (profile §8).
+    """Store a request to one peer until it is answered (profile §8).
 
-    `restored`: this copy may have lost what others wrote; of what the peer itself wrote nothing was dropped here.
+    `restored` means that third-party events may have been lost, but none of the peer's own were dropped.
     """
     tx.execute(
         "INSERT INTO meshnode_requests (request_id, site_no, body, restored) VALUES (?, ?, ?, ?)",
@@ -31,22 +31,22 @@ def add_request(tx: Tx, request_id: bytes, site_no: int, body: bytes, *, restore
 
 
 def mark_peer_incomplete(tx: Tx, request_id: bytes) -> None:
-    """Of what the peer itself wrote something may be missing too, until it answered this request."""
+    """Record that the peer's own events may also be missing until it answers this request."""
     tx.execute("UPDATE meshnode_requests SET restored = 0 WHERE request_id = ? AND restored <> 0", (request_id,))
 
 
 def requests(tx: Tx) -> list[tuple[bytes, int, object]]:
-    """Every request that is not answered: its id, the peer's number and, where it can be read, the frame's CBOR."""
+    """Return the id, peer number and unvalidated CBOR of every unanswered request."""
     return tx.execute("SELECT request_id, site_no, body FROM meshnode_requests").fetchall()  # type: ignore[no-any-return]
 
 
 def remove_request(tx: Tx, request_id: bytes) -> None:
-    """Ask nobody for this any more."""
+    """Cancel a request for all peers."""
     tx.execute("DELETE FROM meshnode_requests WHERE request_id = ?", (request_id,))
 
 
 def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]]:
-    """What lies in none of these disjoint ascending spans, each above its first bound and up to its second."""
+    """Return the complement of disjoint, ascending `(lower, upper]` spans."""
     gaps: list[tuple[Bound, Bound]] = []
     above: Bound = None
     for lower, upper in spans:
@@ -61,7 +61,7 @@ def complement(spans: Iterable[tuple[Bound, Bound]]) -> list[tuple[Bound, Bound]
 def events_within(
     tx: Tx, site_no: int, span: tuple[Bound, Bound], limit: int, *, max_logical: int = 2**64 - 1
 ) -> list[FoundEvent]:
-    """The first events of a site with an HLC above the first bound and up to the second, in the order of clocks."""
+    """Return the site's first events with an HLC in the span `(lower, upper]`, in clock order."""
     lower, upper = span[0] or (-1, 0), span[1] or (2**64 - 1, 2**64 - 1)
     return tx.execute(  # type: ignore[no-any-return]
         "SELECT position, table_no, state, length(event) FROM meshnode_log WHERE site_no = ?"

@@ -1,4 +1,4 @@
-"""Surfaced conditions: aggregated per (kind, site, table), bounded, kept until the operator saw them (profile §6)."""
+"""Store a bounded set of notices for the operator, aggregated by kind, site and table (profile §6)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 OTHER_TABLES: Final = "*"
-"""The shared table name of what exceeds a site's bound; no event can name it, since it would need a schema too."""
+"""The table name under which a site's notices are aggregated once they exceed its limit on tables."""
 
-SAMPLE_CHARACTERS: Final = 500  # of what a site may bring about
-OWN_SAMPLE_CHARACTERS: Final = 16_000  # of what this node says by itself: it may be SQL to run
+SAMPLE_CHARACTERS: Final = 500  # for notices that another site can cause
+OWN_SAMPLE_CHARACTERS: Final = 16_000  # for local notices, which may contain SQL to run
 
-_NEXT_SEQ: Final = "next_notice"  # of a counter in `meta`
+_NEXT_SEQ: Final = "next_notice"  # a counter in `meshnode_meta`
 _COLUMNS: Final = "kind, site, table_name, count, first_ms, last_ms, sample, no, acknowledged, seq"
 _UPSERT: Final = """
 INSERT INTO meshnode_notices (kind, site, table_name, count, first_ms, last_ms, sample, seq)
@@ -26,29 +26,29 @@ ON CONFLICT (kind, site, table_name) DO UPDATE SET count = count + excluded.coun
 sample = excluded.sample, seq = excluded.seq,
 acknowledged = CASE WHEN kind = ? AND excluded.last_ms - last_ms < ? THEN acknowledged ELSE 0 END
 """
-# What is dated ahead is offered again every cycle until its time has come: that is one condition, and was seen once.
+# Future-dated events are resent every cycle until their time comes. These repeats must not undo an acknowledgement.
 _LASTING: Final = SKEW
-LASTS_MS: Final = 10 * 60_000  # milliseconds without it after which it arises anew
+LASTS_MS: Final = 10 * 60_000  # after a pause this long, a repeat counts as a new occurrence
 
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """One aggregated condition."""
+    """An aggregated notice."""
 
     kind: str
-    site: bytes  # empty where no site is meant
-    table: str  # empty where no table is meant
+    site: bytes  # empty if not about a site
+    table: str  # empty if not about a table
     count: int
     first_ms: int
     last_ms: int
     sample: str
-    no: int = 0  # its row, 0 before it has one
-    acknowledged: bool = False  # its owner has seen it, and it has not arisen since
-    seq: int = 0  # of its last surfacing
+    no: int = 0  # row number; 0 if not read from the database
+    acknowledged: bool = False  # reset when the notice recurs
+    seq: int = 0  # sequence number of the latest occurrence
 
 
 class NoticeBuffer:
-    """Collects conditions during one transaction and writes each aggregate once, at its end."""
+    """Collects notices during a transaction and writes each aggregate once at the end."""
 
     __slots__ = ("_pending",)
 
@@ -56,13 +56,13 @@ class NoticeBuffer:
         self._pending: dict[tuple[str, bytes, str], tuple[int, str]] = {}
 
     def add(self, kind: str, site: bytes, table: str, sample: str, count: int = 1) -> None:
-        """Note a condition; the last sample of an aggregate stands."""
+        """Add an occurrence. An aggregate keeps its latest sample."""
         key = (kind, site, table)
         before = self._pending.get(key)
         self._pending[key] = (count if before is None else before[0] + count, sample)
 
     def flush(self, tx: Tx, now_ms: int) -> list[Notice]:
-        """Write what was collected; returns it for the log and the application."""
+        """Write the collected notices and return them for logging and callbacks."""
         if not self._pending:
             return []
         total = int(tx.execute("SELECT count(*) FROM meshnode_notices").fetchone()[0])
@@ -82,17 +82,17 @@ class NoticeBuffer:
 
 
 def is_active(tx: Tx, kind: str, site: bytes = b"") -> bool:
-    """Whether a condition that comes to an end has been surfaced and has not ended."""
+    """Return whether a notice was recorded and has not been cleared by `end`."""
     return _exists(tx, kind, site, "")
 
 
 def end(tx: Tx, kind: str, site: bytes = b"", table: str = "") -> None:
-    """A condition came to its end: it is not shown any more."""
+    """Delete a notice whose condition has ended."""
     tx.execute("DELETE FROM meshnode_notices WHERE kind = ? AND site = ? AND table_name = ?", (kind, site, table))
 
 
 def latest(tx: Tx, limit: int, *, kind: str | None = None, everything: bool = False) -> list[Notice]:
-    """Surfaced conditions, the latest first: of one kind or all; with `everything` acknowledged ones too."""
+    """Return notices, newest first. `everything` includes acknowledged ones."""
     found = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_notices WHERE (kind = ? OR ? IS NULL) AND acknowledged <= ?"  # noqa: S608
         " ORDER BY last_ms DESC, no LIMIT ?",
@@ -102,7 +102,7 @@ def latest(tx: Tx, limit: int, *, kind: str | None = None, everything: bool = Fa
 
 
 def recorded_after(tx: Tx, seq: int, limit: int, *, kind: str | None = None, everything: bool = False) -> list[Notice]:
-    """The next conditions that arose beyond `seq`, or arose again, in that order."""
+    """Return the notices that occurred or recurred after `seq`, in sequence order."""
     found = tx.execute(
         f"SELECT {_COLUMNS} FROM meshnode_notices WHERE seq > ? AND (kind = ? OR ? IS NULL)"  # noqa: S608
         " AND acknowledged <= ? ORDER BY seq, no LIMIT ?",
@@ -112,17 +112,17 @@ def recorded_after(tx: Tx, seq: int, limit: int, *, kind: str | None = None, eve
 
 
 def acknowledge(tx: Tx, no: int) -> bool:
-    """Its owner has seen it; False where there is no such notice (any more)."""
+    """Acknowledge a notice. Return False if it does not exist."""
     return bool(tx.execute("UPDATE meshnode_notices SET acknowledged = 1 WHERE no = ?", (no,)).rowcount)
 
 
 def acknowledge_all(tx: Tx) -> int:
-    """Its owner has seen all there are; how many were new to it."""
+    """Acknowledge all notices and return how many were unacknowledged."""
     return int(tx.execute("UPDATE meshnode_notices SET acknowledged = 1 WHERE acknowledged = 0").rowcount)
 
 
 def latest_of(tx: Tx, site: bytes, kinds: Sequence[str]) -> str:
-    """The last sample of the latest of these conditions about a site, empty where there is none."""
+    """Return the sample of the site's newest notice of these kinds, or "" if there is none."""
     marks = ", ".join("?" * len(kinds))
     row = tx.execute(
         f"SELECT sample FROM meshnode_notices WHERE site = ? AND kind IN ({marks})"  # noqa: S608  # placeholders
@@ -133,7 +133,7 @@ def latest_of(tx: Tx, site: bytes, kinds: Sequence[str]) -> str:
 
 
 def _place(tx: Tx, kind: str, site: bytes, table: str, total: int) -> tuple[bytes, str, bool]:
-    """Where a condition is counted: under its own key, or under a shared one past the bounds."""
+    """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared."""
     if _exists(tx, kind, site, table):
         return site, table, False
     if table and site:

@@ -1,4 +1,4 @@
-"""Rows of stored vouches, roles and retirements, and of the keyring they add up to (profile §9)."""
+"""Store membership records and the keyring derived from them (profile §9)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ _POSITION: Final = "next_record_position"
 
 
 class StoredRecord(NamedTuple):
-    """One record that is kept, counting or not."""
+    """A stored record, effective or not."""
 
     record_id: bytes
     data: bytes
 
 
 class KeyringRow(NamedTuple):
-    """One admitted site as the keyring keeps it: its key is a COSE_Key."""
+    """An admitted site in the keyring."""
 
     site: bytes
     cose_key: bytes
@@ -27,7 +27,7 @@ class KeyringRow(NamedTuple):
 
 
 def is_stored(tx: Tx, record_id: bytes) -> bool:
-    """Whether this record is kept, verified or not."""
+    """Return whether the record is stored, verified or not."""
     return tx.execute("SELECT 1 FROM meshnode_records WHERE record_id = ?", (record_id,)).fetchone() is not None
 
 
@@ -38,7 +38,7 @@ def positions(tx: Tx, record_ids: Iterable[bytes]) -> list[int]:
 
 
 def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bool) -> None:
-    """Keep one record at the next position; a position is never used again, not even after a removal."""
+    """Store a record at the next position. Positions are never reused."""
     tx.manifest_touched = True
     position = meta.read_counter(tx, _POSITION)
     meta.write(tx, _POSITION, position + 1)
@@ -50,13 +50,13 @@ def insert(tx: Tx, record_id: bytes, signer: bytes, data: bytes, *, verified: bo
 
 
 def verified(tx: Tx) -> list[StoredRecord]:
-    """Every record whose signature was verified: what the walk goes over."""
+    """Return the records with verified signatures, the input to membership evaluation."""
     rows = tx.execute("SELECT record_id, record FROM meshnode_records WHERE verified = 1 ORDER BY position")
     return [StoredRecord(*row) for row in rows]
 
 
 def unverified_by(tx: Tx, signer: bytes) -> list[StoredRecord]:
-    """The records of a signer whose key was not known when they came."""
+    """Return the signer's records that arrived before its key was known."""
     rows = tx.execute(
         "SELECT record_id, record FROM meshnode_records WHERE signer = ? AND verified = 0 ORDER BY position", (signer,)
     )
@@ -64,17 +64,17 @@ def unverified_by(tx: Tx, signer: bytes) -> list[StoredRecord]:
 
 
 def unverified_count(tx: Tx) -> int:
-    """How many records wait for a key, of all signers together."""
+    """Count the records whose signer's key is unknown."""
     return int(tx.execute("SELECT count(*) FROM meshnode_records WHERE verified = 0").fetchone()[0])
 
 
 def unverified_signers(tx: Tx) -> set[bytes]:
-    """The signers of the records that wait for a key."""
+    """Return the signers of all unverified records."""
     return {row[0] for row in tx.execute("SELECT DISTINCT signer FROM meshnode_records WHERE verified = 0")}
 
 
 def kept_count(tx: Tx, signer: bytes, *, counting: bool) -> int:
-    """How many verified records of a signer are stored: those that do not count, or all of them."""
+    """Count a signer's verified records. Effective ones are included only if `counting` is set."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_records WHERE signer = ? AND verified = 1 AND (counts = 0 OR ?)",
         (signer, counting),
@@ -83,37 +83,37 @@ def kept_count(tx: Tx, signer: bytes, *, counting: bool) -> int:
 
 
 def mark_verified(tx: Tx, record_id: bytes) -> None:
-    """The signer's key appeared and the signature holds."""
+    """Mark a record's signature as verified."""
     tx.execute("UPDATE meshnode_records SET verified = 1 WHERE record_id = ?", (record_id,))
 
 
 def remove(tx: Tx, record_id: bytes) -> None:
-    """Forget a record that turned out to be forged; its position stays used."""
+    """Delete a forged record. Its position is not reused."""
     tx.execute("DELETE FROM meshnode_records WHERE record_id = ?", (record_id,))
 
 
 def mark_counting(tx: Tx, before: frozenset[bytes], now: frozenset[bytes]) -> None:
-    """Note which records count since the last walk; ids that are not stored do no harm."""
+    """Update which records are marked as effective. Unknown ids are ignored."""
     tx.executemany("UPDATE meshnode_records SET counts = 0 WHERE record_id = ?", [(each,) for each in before - now])
     tx.executemany("UPDATE meshnode_records SET counts = 1 WHERE record_id = ?", [(each,) for each in now - before])
 
 
 def counting_first(tx: Tx) -> list[bytes]:
-    """The exact bytes of every stored record, those that count before the others, oldest first."""
+    """Return the bytes of all records: effective ones first, then by position."""
     return [row[0] for row in tx.execute("SELECT record FROM meshnode_records ORDER BY counts DESC, position")]
 
 
 def keyring_names(tx: Tx) -> dict[bytes, str]:
-    """The admitted sites and their names as the keyring has them."""
+    """Return the name of each site in the keyring."""
     return dict(tx.execute("SELECT site, name FROM meshnode_keyring").fetchall())
 
 
 def write_keyring(tx: Tx, rows: Iterable[KeyringRow], gone: Iterable[bytes]) -> None:
-    """Add or replace the entries that changed and drop those of sites that fell."""
+    """Add or replace keyring entries, and delete the sites in `gone`."""
     tx.executemany("DELETE FROM meshnode_keyring WHERE site = ?", [(site,) for site in gone])
     tx.executemany("INSERT OR REPLACE INTO meshnode_keyring (site, cose_key, name) VALUES (?, ?, ?)", rows)
 
 
 def rename(tx: Tx, site: bytes, name: str) -> None:
-    """A later vouch gave an admitted site another name."""
+    """Update a site's name after a later vouch."""
     tx.execute("UPDATE meshnode_keyring SET name = ? WHERE site = ?", (name, site))

@@ -1,7 +1,7 @@
-"""Up to where the log has events of a site that came by a relay or a bundle, not on that site's stream (profile §14).
+"""Track the last log position at which each site's events arrived by relay or bundle (profile §14).
 
-A site that was restored from an old copy learns from a hello that frames of its stream are lost, and asks. Nothing
-tells it of these.
+A site restored from a backup can tell from a hello that it has lost frames of its own stream, and requests them. Stream
+state does not reveal events that arrived by other routes.
 """
 
 from __future__ import annotations
@@ -11,11 +11,11 @@ from typing import Final
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-_NAME: Final = "indirect_before_"  # in `meshnode_meta`, with the number of the site
+_NAME: Final = "indirect_before_"  # prefix in `meshnode_meta`; the site number follows
 
 
 def record(tx: Tx, first: int, *, stream_of: int | None) -> None:
-    """The log from position `first` on came on the stream of this site, or in a bundle (None)."""
+    """Record that the events from position `first` on came from the peer `stream_of`, or from a bundle if None."""
     tx.execute(
         "INSERT OR REPLACE INTO meshnode_meta (name, value) SELECT ? || site_no, max(position) + 1"
         " FROM meshnode_log NOT INDEXED WHERE position >= ? AND site_no IS NOT ? GROUP BY site_no",
@@ -24,5 +24,5 @@ def record(tx: Tx, first: int, *, stream_of: int | None) -> None:
 
 
 def up_to(tx: Tx, site_no: int) -> int:
-    """The position of the last such event of a site, 0 without any; CorruptStateError where it cannot be read."""
+    """Return the position of the site's last relayed event, or 0. Raises CorruptStateError if unreadable."""
     return meta.read_counter(tx, f"{_NAME}{site_no}") - 1

@@ -1,7 +1,6 @@
-"""Positions whose events were taken out of the log on purpose: only these are passed over (profile §8, NEOTH).
+"""Record the log positions whose events were removed deliberately, as merged ranges (profile §8, NEOTH).
 
-Kept as ranges, each as long as it can be. A position that is missing and not recorded here was lost: whoever meets it
-stops.
+Only these positions may be skipped. Any other missing position means data loss, and stops the code that finds it.
 """
 
 from __future__ import annotations
@@ -16,11 +15,11 @@ EVICTED: Final = "evicted"
 FORGOTTEN: Final = "forgotten"
 COMPACTED: Final = "compacted"
 PURGED: Final = "taken back"
-LOST: Final = "lost"  # by a hand or a damaged disk; its owner said to go on without it (`check --repair`)
+LOST: Final = "lost"  # deleted by hand or by disk damage, and written off by `check --repair`
 
 
 def record(tx: Tx, positions: Iterable[int], why: str) -> None:
-    """Note positions that leave the log in this very transaction; of one that was noted before the reason stands."""
+    """Record positions that this transaction removes. An already recorded position keeps its reason."""
     for first, last in _runs(sorted(each for each in set(positions) if not is_recorded(tx, each))):
         start, end = first, last
         before = _range_at(tx, first - 1)
@@ -34,12 +33,12 @@ def record(tx: Tx, positions: Iterable[int], why: str) -> None:
 
 
 def is_recorded(tx: Tx, position: int) -> bool:
-    """Whether the event of this position was removed on purpose."""
+    """Return whether the position is recorded as removed."""
     return _range_at(tx, position) is not None
 
 
 def first_unrecorded(tx: Tx, first: int, last: int) -> int | None:
-    """The first of these positions that nobody removed on purpose; None where all were."""
+    """Return the first position in `[first, last]` that is not recorded as removed, or None."""
     while first <= last:
         found = _range_at(tx, first)
         if found is None:
@@ -49,7 +48,7 @@ def first_unrecorded(tx: Tx, first: int, last: int) -> int | None:
 
 
 def unrecorded(tx: Tx, first: int, last: int) -> Iterator[tuple[int, int]]:
-    """The ranges of these positions that nobody removed on purpose, each from its first to its last."""
+    """Yield the inclusive ranges within `[first, last]` that are not recorded as removed."""
     found = tx.execute(
         "SELECT first, last FROM meshnode_removed WHERE first <= ? AND last >= ? ORDER BY first", (last, first)
     )
@@ -62,23 +61,23 @@ def unrecorded(tx: Tx, first: int, last: int) -> Iterator[tuple[int, int]]:
 
 
 def record_lost(tx: Tx, first: int, last: int) -> None:
-    """Go on without what the log has lost between these positions, both included."""
+    """Record the unexplained positions in `[first, last]` as lost, so that they can be skipped."""
     for begins, ends in list(unrecorded(tx, first, last)):
         tx.execute("INSERT INTO meshnode_removed (first, last, why) VALUES (?, ?, ?)", (begins, ends, LOST))
 
 
 def any_recorded(tx: Tx) -> bool:
-    """Whether anything was ever removed."""
+    """Return whether any position is recorded as removed."""
     return tx.execute("SELECT 1 FROM meshnode_removed LIMIT 1").fetchone() is not None
 
 
 def count(tx: Tx) -> int:
-    """How many positions were removed."""
+    """Count the removed positions."""
     return int(tx.execute("SELECT coalesce(sum(last - first + 1), 0) FROM meshnode_removed").fetchone()[0])
 
 
 def between(tx: Tx, after: int, before: int) -> dict[str, int]:
-    """How many positions between these two were removed, by the reason."""
+    """Count the removed positions strictly between two positions, by reason."""
     if before - after < 2:
         return {}
     found = tx.execute(
@@ -90,7 +89,7 @@ def between(tx: Tx, after: int, before: int) -> dict[str, int]:
 
 
 def any_of(tx: Tx, reasons: Sequence[str]) -> bool:
-    """Whether anything was removed for one of these reasons."""
+    """Return whether any position was removed for one of these reasons."""
     found = tx.execute(
         f"SELECT 1 FROM meshnode_removed WHERE why IN ({', '.join('?' * len(reasons))}) LIMIT 1",  # noqa: S608
         tuple(reasons),
@@ -106,7 +105,7 @@ def _range_at(tx: Tx, position: int) -> tuple[int, int, str] | None:
 
 
 def _runs(positions: list[int]) -> Iterator[tuple[int, int]]:
-    """Consecutive numbers as ranges."""
+    """Group sorted positions into inclusive ranges."""
     if not positions:
         return
     first = positions[0]

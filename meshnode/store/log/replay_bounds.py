@@ -1,7 +1,7 @@
-"""Up to which clock events of a site may come (again) that had been seen here when ours were written.
+"""Track, per site, the clock up to which an arriving event may have been seen here before.
 
-Our own events that a peer brings were written by this device before its database was restored: what it had seen then is
-not known any more. Events of others were seen and left the log: evicted, compacted, forgotten, taken back.
+Conflict detection cannot treat such an event as new. Other sites' events can return after being evicted, compacted,
+forgotten or purged. This node's own events return after a restore, and what it had seen when it wrote them is unknown.
 """
 
 from __future__ import annotations
@@ -14,13 +14,13 @@ from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 
 def up_to(tx: Tx, site_no: int) -> Hlc | None:
-    """The highest such clock of a site."""
+    """Return the site's bound, or None if it has none."""
     row = tx.execute("SELECT physical, logical FROM meshnode_repeats WHERE site_no = ?", (site_no,)).fetchone()
     return None if row is None else Hlc(from_sql(row[0]), from_sql(row[1]))
 
 
 def record(tx: Tx, site_no: int, hlc: Hlc) -> None:
-    """Events up to `hlc` may be repeats from now on."""
+    """Raise the site's bound to `hlc`."""
     before = up_to(tx, site_no)
     if before is None or hlc > before:
         values = (site_no, to_sql(hlc.physical), to_sql(hlc.logical))
@@ -28,7 +28,7 @@ def record(tx: Tx, site_no: int, hlc: Hlc) -> None:
 
 
 def record_removed(tx: Tx, own: bytes, removed: Iterable[tuple[bytes, Hlc]]) -> None:
-    """Events of these sites and clocks leave the log; of our own ones it is only known once they come back."""
+    """Raise the bounds for events that leave the log. This node's own events are recorded only when they return."""
     newest: dict[bytes, Hlc] = {}
     for site, hlc in removed:
         if site != own and hlc > newest.get(site, ZERO):

@@ -1,6 +1,6 @@
-"""A temporary table that brings the log's events together by row: the log itself is in order of arrival.
+"""A temporary index that groups logged events by row, since the log itself is in arrival order.
 
-It lives on the writing connection, outside the database file, and holds hashes and ranks only.
+It lives on the write connection, outside the database file, and holds only hashes, ranks and positions.
 """
 
 from __future__ import annotations
@@ -12,17 +12,17 @@ from meshnode.codec.digest import blake3_256
 from meshnode.model.event import Event
 from meshnode.store.sqlite.database import Tx
 
-_ROW_BYTES = 16  # of the hash that brings the events of a row together; rows are told apart by their keys all the same
+_ROW_BYTES = 16  # hash length; collisions are harmless because callers also compare keys
 
 
-_TURNED = bytes(255 - each for each in range(256))  # of each byte
+_TURNED = bytes(255 - each for each in range(256))  # translation table that inverts every bit
 
 
 class RowIndexEntry(NamedTuple):
-    """Where an event is in the order by row, from the highest rank down."""
+    """An event's entry in the index, ordered by row and then by descending rank."""
 
     row: bytes
-    rank: bytes  # with every bit turned, so that the highest comes first
+    rank: bytes  # inverted, so that the highest sorts first
     position: int
 
 
@@ -30,24 +30,24 @@ FIRST = RowIndexEntry(b"", b"", 0)
 
 
 class RowIndex:
-    """One temporary table."""
+    """A named row index in a temporary table."""
 
     def __init__(self, name: str) -> None:
         self._table = f'temp."meshnode_gathered_{name}"'
 
     def create(self, tx: Tx) -> None:
-        """Make it."""
+        """Create the temporary table."""
         columns = "row BLOB, rank BLOB, position INTEGER, PRIMARY KEY (row, rank, position)"
         tx.execute(f"CREATE TABLE {self._table} ({columns}) WITHOUT ROWID")
 
     def drop(self, tx: Tx) -> None:
-        """Take it away."""
+        """Drop the temporary table."""
         tx.execute(f"DROP TABLE IF EXISTS {self._table}")
 
     def add(self, tx: Tx, events: Iterable[tuple[int, int, Event]]) -> None:
-        """Place events of tables, by number, by their positions."""
+        """Index events, given as `(position, table number, event)`."""
         tx.executemany(
-            f"INSERT OR IGNORE INTO {self._table} VALUES (?, ?, ?)",  # noqa: S608  # the name is our own
+            f"INSERT OR IGNORE INTO {self._table} VALUES (?, ?, ?)",  # noqa: S608  # internal table name
             [
                 (_row_of(table_no, event.key_bytes), event.rank.translate(_TURNED), position)
                 for position, table_no, event in events
@@ -55,7 +55,7 @@ class RowIndex:
         )
 
     def after(self, tx: Tx, placed: RowIndexEntry, limit: int) -> list[RowIndexEntry]:
-        """The next places beyond `placed`, in order."""
+        """Return the entries that follow `placed`, in order."""
         found = tx.execute(
             f"SELECT row, rank, position FROM {self._table} WHERE (row, rank, position) > (?, ?, ?)"  # noqa: S608
             " ORDER BY row, rank, position LIMIT ?",

@@ -1,4 +1,4 @@
-"""The log as somebody looks through it: which rows are meant is found before their events are read."""
+"""Search the log by metadata, without reading event bytes."""
 
 from __future__ import annotations
 
@@ -9,18 +9,18 @@ from meshnode.model.hlc import Hlc
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 
-SCAN_ROWS: Final = 16_384  # rows looked at in one snapshot: a long one lets the WAL grow
+SCAN_ROWS: Final = 16_384  # rows scanned per snapshot, because a long snapshot lets the WAL grow
 
 
 @dataclass(frozen=True, slots=True)
 class LogFilter:
-    """Which rows are meant; None is any."""
+    """Search criteria. None matches anything."""
 
     table_no: int | None = None
     site_no: int | None = None
-    since_ms: int | None = None  # by the event's own clock, both included
+    since_ms: int | None = None  # by the event's clock; both bounds are inclusive
     until_ms: int | None = None
-    state: int | None = None  # store.log: APPLIED and so on
+    state: int | None = None  # event_log.APPLIED, HELD or UNRESOLVED
 
 
 class Entry(NamedTuple):
@@ -35,20 +35,20 @@ class Entry(NamedTuple):
 
 
 class Found(NamedTuple):
-    """The next rows that are meant."""
+    """A page of matching entries."""
 
     entries: list[Entry]
-    position: int  # up to which the log was looked through
+    position: int  # the last position scanned
     more: bool  # whether there may be rows beyond it
 
 
 def entries_after(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
-    """At most `limit` rows, and no more than what fills `size` bytes of events, beyond a position."""
+    """Return the matches after `position`, stopping at `limit` entries or `size` bytes of events."""
     return _looked_through(_rows(tx, position), position, wanted, limit, size)
 
 
 def entries_before(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
-    """The same below a position, the newest first."""
+    """Search like `entries_after`, but backwards from `position`."""
     return _looked_through(_rows_back(tx, position), position, wanted, limit, size)
 
 
@@ -94,7 +94,7 @@ def _is_wanted(entry: Entry, wanted: LogFilter) -> bool:
 
 
 def event_at(tx: Tx, position: int) -> tuple[int, bytes]:
-    """The id prefix and the bytes of a row that this snapshot has."""
+    """Return the id prefix and bytes of the event at a position that exists in this snapshot."""
     row = tx.execute(
         "SELECT id_prefix, CAST(event AS BLOB) FROM meshnode_log WHERE position = ?", (position,)
     ).fetchone()

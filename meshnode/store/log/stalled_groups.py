@@ -1,6 +1,6 @@
-"""Groups whose watermark stands below what is here, and why it does not move (SSP/1 §14.2, profile §6).
+"""Find the groups whose watermark is stalled, and the reason (SSP/1 §14.2, profile §6).
 
-Reads only. Evidence for people: nothing that the node does depends on it.
+The results are for display; no decision depends on them.
 """
 
 from __future__ import annotations
@@ -17,28 +17,28 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.wire.stream_state import GroupName
 
-HELD: Final = "held"  # the table is not here
-REJECTED: Final = "rejected"  # something was rejected, and is offered again
-HOLE: Final = "hole"  # later events are here, and nothing shows that none is missing before them
+HELD: Final = "held"  # the table does not exist on this node
+REJECTED: Final = "rejected"  # a rejected event is waiting to be resent
+HOLE: Final = "hole"  # later events have arrived, but earlier ones may be missing
 
-LATEST_LOOKED_AT: Final = 256  # events of one site, the newest: a status does not read the log
+LATEST_LOOKED_AT: Final = 256  # newest events scanned per site, so that status never reads the whole log
 
 _Key: TypeAlias = tuple[int, int]  # site and table by number
 
 
 @dataclass(frozen=True, slots=True)
 class StalledGroup:
-    """One group, and up to where something of it is known here."""
+    """A stalled group, with its watermark and the highest clock known for it."""
 
-    group: GroupName  # of groups that have no row together, schema and table are `*`
+    group: GroupName  # schema and table are `*` for a site's untracked groups
     applied: Hlc
     known: Hlc
     reason: str
-    events: int = 0  # held
+    events: int = 0  # number of held events
 
 
 def find_stalled_groups(tx: Tx, own: bytes) -> list[StalledGroup]:
-    """All of them. Of its own events this node holds what it wrote: in those there is no hole."""
+    """Return all stalled groups. This node's own events are assumed to have no gaps."""
     groups = {(each.site_no, each.table_no): each for each in watermarks.read_all(tx)}
     held: dict[_Key, int] = {
         (row[0], row[1]): row[2]
@@ -66,7 +66,7 @@ def _reason(group: Group, held: int, known: Hlc, *, is_own: bool) -> str | None:
 
 
 def _newest(tx: Tx, sites: Iterable[int]) -> dict[_Key, Hlc]:
-    """The highest clocks in the log per group, of groups that are among the latest of their site."""
+    """Return the highest clock of each group that appears among its site's latest events."""
     newest: dict[_Key, Hlc] = {}
     for site_no in sites:
         found = tx.execute(

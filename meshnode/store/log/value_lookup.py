@@ -1,4 +1,4 @@
-"""Values by their ranks: a rank names the one event in the log that wrote the value (profile §5)."""
+"""Look up column values in the log by rank, which identifies the event that wrote them (profile §5)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ _EVENT_ID = slice(32, 64)
 
 
 def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict[str, Scalar]:
-    """The winning values of these columns; one whose event is not in the log any more is left out."""
+    """Return the values written at these ranks, omitting those whose event is no longer in the log."""
     values: dict[str, Scalar] = {}
     columns_of: dict[Rank, Mapping[str, Scalar]] = {}
     for name, rank in ranks.items():
@@ -28,7 +28,7 @@ def lookup_values(tx: Tx, sites: SiteNumbers, ranks: Mapping[str, Rank]) -> dict
 
 
 def lookup_side(tx: Tx, sites: SiteNumbers, side: Side, column: str | None) -> Side:
-    """A side of a conflict with its value, from the log where the ledger did not keep it and the log still has it."""
+    """Fill in a conflict side's value from the log, if the ledger did not keep it and the log still has it."""
     if side.kept:
         return side
     columns = _columns(tx, sites, side.rank)

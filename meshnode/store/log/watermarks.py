@@ -1,4 +1,4 @@
-"""Applied watermarks per group: what was seen whole, never more (SSP/1 §14.2, profile §6)."""
+"""Store each group's applied watermark: the clock up to which no event is missing (SSP/1 §14.2, profile §6)."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
 UNTRACKED: Final = 0
-"""In place of a table's number: what was rejected of a site's groups past the bound on groups, which have no row."""
+"""A pseudo table number that collects the rejections of a site's groups beyond the limit, which get no row."""
 
 _PAIR: Final = struct.Struct(">QQ")
 _SELECT: Final = (
@@ -24,7 +24,7 @@ _SELECT: Final = (
 
 
 class Watermark(NamedTuple):
-    """One group's watermark, as a peer is told it."""
+    """A group's watermark as reported to peers."""
 
     site: bytes
     schema: str
@@ -34,10 +34,10 @@ class Watermark(NamedTuple):
 
 @dataclass(slots=True)
 class Group:
-    """The progress of one (site, table). `applied` stands still while a rejected event is open or any is held.
+    """The progress of one (site, table). `applied` stalls while any event is held or awaits resending.
 
-    Of the rejected ones the lowest is kept and so many of the highest: one that came by another stream, or ahead of its
-    log (feature `live`), may settle before those below it.
+    The lowest rejected clock and the REJECTED_PER_GROUP highest are kept. One upper bound is not enough, because an
+    event that arrives by another stream or ahead of the backlog (feature `live`) can settle before lower ones.
     """
 
     site_no: int
@@ -50,24 +50,24 @@ class Group:
 
     @property
     def is_open(self) -> bool:
-        """Whether rejected events are waited for."""
+        """Whether any rejected event is outstanding."""
         return self.rejected_low is not None or bool(self.rejected_highest)
 
     @property
     def rejected(self) -> list[Hlc]:
-        """Those that are known, in order."""
+        """The known rejected clocks, ascending."""
         return sorted({*self.rejected_highest, *(() if self.rejected_low is None else (self.rejected_low,))})
 
     def reach(self, hlc: Hlc) -> None:
-        """An event of the author's own stream settled."""
+        """Record that an event from the author's own stream has settled."""
         if hlc > self.reached:
             self.reached = hlc
             self.changed = True
 
     def reject(self, hlc: Hlc) -> None:
-        """An event was rejected and will be offered again: keep the interval that is open.
+        """Record a rejected event, which stalls the watermark until it is resent.
 
-        What is claimed already is no hole, whoever repeats it while this clock is behind: nobody need offer it again.
+        An event at or below the watermark is a duplicate, rejected while the local clock is behind. It leaves no gap.
         """
         if hlc <= self.applied:
             return
@@ -77,11 +77,11 @@ class Group:
         self.changed = True
 
     def settle(self, *clocks: Hlc) -> None:
-        """Events that may have been rejected before got another verdict."""
+        """Clear any rejections at these clocks, whose events now have a final verdict."""
         self.clear_rejected(lambda rejected: rejected in clocks)
 
     def clear_rejected(self, is_void: Callable[[Hlc], bool]) -> None:
-        """Rejected events that would be dropped now are not waited for any more."""
+        """Stop waiting for the rejected events that match `is_void`."""
         if self.rejected_low is not None and is_void(self.rejected_low):
             self.rejected_low = None
             self.changed = True
@@ -91,27 +91,27 @@ class Group:
             self.changed = True
 
     def reset(self) -> None:
-        """All of it is asked for again: nothing rejected is waited for, and what was reached so far was not whole."""
+        """Discard rejections and unconfirmed progress, because the whole group is being requested again."""
         if self.is_open:
             self.rejected_low, self.rejected_highest = None, ()
             self.reached = self.applied
             self.changed = True
 
     def advance(self, *, held: bool) -> None:
-        """Claim what was reached, unless something below it is open (fail closed)."""
+        """Advance the watermark to `reached`, unless an event is held or outstanding (fail closed)."""
         if not held and not self.is_open and self.reached > self.applied:
             self.applied = self.reached
             self.changed = True
 
 
 def load(tx: Tx, site_no: int, table_no: int) -> Group | None:
-    """The stored group, None where nothing was ever claimed or rejected in it."""
+    """Return the stored group, or None if it has no row."""
     row = tx.execute(f"{_SELECT} WHERE site_no = ? AND table_no = ?", (site_no, table_no)).fetchone()
     return None if row is None else _group(row)
 
 
 def read_all(tx: Tx) -> list[Group]:
-    """All stored groups, what no row remembers included."""
+    """Return all stored groups, including the UNTRACKED ones."""
     return [_group(row) for row in tx.execute(f"{_SELECT} ORDER BY site_no, table_no").fetchall()]
 
 
@@ -135,9 +135,9 @@ def save(tx: Tx, groups: Iterable[Group]) -> None:
 
 
 def is_stalled(tx: Tx, group: Group) -> bool:
-    """Whether a group must claim no more for now: events of it are held, or may be among what no row remembers.
+    """Return whether the group has held events, or may have rejections recorded under UNTRACKED.
 
-    A group that claimed anything before had a row ever since, so what was rejected of it is remembered there.
+    A group with a nonzero watermark has its own row, so UNTRACKED cannot apply to it.
     """
     if held.has_held(tx, group.site_no, group.table_no):
         return True
@@ -146,7 +146,7 @@ def is_stalled(tx: Tx, group: Group) -> bool:
 
 
 def unknown_groups(tx: Tx, site_no: int) -> int:
-    """How many groups of tables that do not exist here a site has (profile §6)."""
+    """Count the site's groups whose tables are not registered here (profile §6)."""
     row = tx.execute(
         "SELECT count(*) FROM meshnode_watermarks AS w JOIN meshnode_tables AS t ON t.no = w.table_no "
         "WHERE w.site_no = ? AND t.registered = 0",
@@ -156,7 +156,7 @@ def unknown_groups(tx: Tx, site_no: int) -> int:
 
 
 def all_watermarks(tx: Tx) -> list[Watermark]:
-    """Every group with a claim, for the `watermarks` message and the operator."""
+    """Return every nonzero watermark."""
     rows = tx.execute(
         "SELECT s.site, t.schema, t.name, w.physical, w.logical FROM meshnode_watermarks AS w "
         "JOIN meshnode_sites AS s ON s.no = w.site_no JOIN meshnode_tables AS t ON t.no = w.table_no "
@@ -167,7 +167,7 @@ def all_watermarks(tx: Tx) -> list[Watermark]:
 
 
 def of_site(tx: Tx, site_no: int) -> list[Group]:
-    """Every group of a site, what no row remembers included."""
+    """Return the site's groups, including the UNTRACKED one."""
     return [_group(row) for row in tx.execute(f"{_SELECT} WHERE site_no = ?", (site_no,)).fetchall()]
 
 
@@ -184,27 +184,27 @@ def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
 
 
 def forget_site(tx: Tx, site_no: int) -> None:
-    """Nothing is claimed of a site's groups any more (fail closed)."""
+    """Delete all of a site's watermarks (fail closed)."""
     tx.execute("DELETE FROM meshnode_watermarks WHERE site_no = ?", (site_no,))
 
 
 def forget_group(tx: Tx, site_no: int, table_no: int) -> None:
-    """Nothing is claimed of this group any more (fail closed)."""
+    """Delete a group's watermark (fail closed)."""
     tx.execute("DELETE FROM meshnode_watermarks WHERE site_no = ? AND table_no = ?", (site_no, table_no))
 
 
 def advance_table(tx: Tx, table_no: int) -> None:
-    """Nothing of the table is held any more: claim what its groups had reached meanwhile."""
+    """Advance a table's watermarks after its held events have been applied."""
     _advance(tx, [_group(row) for row in tx.execute(f"{_SELECT} WHERE table_no = ?", (table_no,)).fetchall()])
 
 
 def advance_site(tx: Tx, site_no: int) -> None:
-    """Rejected events of the site are not waited for any more: claim what its groups had reached meanwhile."""
+    """Advance a site's watermarks after its rejections have been cleared."""
     _advance(tx, of_site(tx, site_no))
 
 
 def reset_groups(tx: Tx, schema: str, name: str) -> None:
-    """The groups of a table, `*` for every name, are asked for again."""
+    """Reset the groups of a table that is being requested again. `*` matches any name."""
     named = "SELECT no FROM meshnode_tables WHERE ? IN (?, schema) AND ? IN (?, name)"
     rows = tx.execute(f"{_SELECT} WHERE table_no IN ({named})", (schema, WILDCARD, name, WILDCARD)).fetchall()
     groups = [_group(row) for row in rows]

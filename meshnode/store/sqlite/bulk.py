@@ -1,9 +1,8 @@
-"""Many rows in one statement.
+"""Insert many rows with one statement.
 
-`executemany` runs a statement for each row, and gives the GIL up and waits for it again with every one. A list of
-VALUES does that once; it comes in few lengths, so that the prepared statements are used again. It is for rows that
-are appended: to be able to undo such a statement SQLite copies each page that it touches, which costs scattered rows
-more than is saved.
+`executemany` releases and reacquires the GIL for every row; a multi-row VALUES list does so once. Only a few list
+lengths are used, so prepared statements are reused. Use this for appends only: SQLite journals every page that a
+multi-row statement touches, which makes scattered inserts slower.
 """
 
 from __future__ import annotations
@@ -15,12 +14,12 @@ from typing import Any, Final
 from meshnode.limits import KIB
 from meshnode.store.sqlite.database import Tx
 
-_ROWS: Final = (128, 16, 4, 1)  # in one statement
-_SMALL_BYTES: Final = 16 * KIB  # of a row among them: a prepared statement keeps a copy of all that it was last given
+_ROWS: Final = (128, 16, 4, 1)  # rows per statement
+_SMALL_BYTES: Final = 16 * KIB  # larger rows go one by one, since a cached statement keeps a copy of its parameters
 
 
 def insert(tx: Tx, into: str, rows: Sequence[Sequence[Any]]) -> None:
-    """Write rows of one width in their order, each with its bytes last; `into` is the statement up to its VALUES."""
+    """Insert rows in order. `into` is the statement up to VALUES, and each row must end with its blob."""
     start = 0
     for count in _ROWS if all(len(row[-1]) <= _SMALL_BYTES for row in rows) else (1,):
         while len(rows) - start >= count:

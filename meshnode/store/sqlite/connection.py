@@ -1,7 +1,7 @@
-"""How every connection to a database is made: with the key first, where the file is encrypted.
+"""Open, copy and encrypt database files.
 
-An encrypted file is SQLCipher's: every page of the database, of its WAL and of a journal under AES-256 with a MAC of
-its own. What SQLite would put into files besides (sorting, savepoints, VACUUM) stays in memory.
+Encrypted files use SQLCipher, which protects each database, WAL and journal page with AES-256 and a MAC. Their
+temporary data (sorts, savepoints, VACUUM) stays in memory.
 """
 
 from __future__ import annotations
@@ -20,26 +20,26 @@ from meshnode.store.sqlite.error_mapping import map_sqlite_error
 
 KEY_BYTES: Final = 32
 NO_DATABASE: Final = "SQLITE_NOTADB"
-_COPY_PAGES: Final = 1024  # between two progress reports
+_COPY_PAGES: Final = 1024  # pages copied between progress reports
 
 _Inode = tuple[int, int]
 
 _encrypted_here: Final[Counter[_Inode]] = Counter()
-"""Encrypted files that this process has connections to. It is the module's since file locks are the process's."""
+"""Open connections per encrypted file. Global, because POSIX file locks belong to the whole process."""
 
 
 def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
-    """Whether a file is there that is no database to those who have no key; `sqlite` is a module that knows none.
+    """Return whether the file exists and the plain `sqlite` module does not recognize it as a database.
 
-    SQLite looks, on page one alone, past WAL and locks. Were the file opened and closed by hand, the locks of every
-    connection that this process has to it would be gone (POSIX; sqlite.org/howtocorrupt.html §2.2), and so they would
-    if another SQLite library did it than the one that has them: hence files known to be encrypted are not looked at.
-    Raises StoreError where the file cannot be read.
+    SQLite does the check, reading only page one and ignoring the WAL and locks. Opening and closing the file directly
+    would drop all of this process's locks on it (sqlite.org/howtocorrupt.html §2.2). So would opening it with a second
+    SQLite library, which is why files already open in SQLCipher are not read. Raises StoreError if the file is
+    unreadable.
     """
     if not path.exists():
         return False
     if not path.is_file():
-        raise StoreError(f"cannot read the database {path}: it is no file")
+        raise StoreError(f"cannot read the database {path}: it is not a regular file")
     if _inode(path) in _encrypted_here:
         return True
     try:
@@ -54,19 +54,19 @@ def is_encrypted(sqlite: ModuleType, path: Path) -> bool:
 
 
 def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) -> Any:
-    """A connection of a DB-API module; `key` is the file's, None where it is not encrypted.
+    """Open a connection with a DB-API module. `key` is None for an unencrypted file.
 
-    Raises the module's DatabaseError where the file cannot be read.
+    Raises the module's DatabaseError if the file cannot be read.
     """
     if key is None:
         return sqlite.connect(target, **options)
     connection = sqlite.connect(target, factory=_noted(sqlite), **options)
     try:
-        connection.execute("PRAGMA cipher_log_level = NONE")  # it would write to standard error by itself
+        connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
         connection.execute(f"PRAGMA key = {_literal(key)}")
         connection.execute("PRAGMA temp_store = MEMORY")
-        connection.execute("PRAGMA recursive_triggers = OFF")  # as sqlite3 has it
-        connection.execute("SELECT count(*) FROM sqlite_master").fetchone()  # only now is the key tried
+        connection.execute("PRAGMA recursive_triggers = OFF")  # match sqlite3's default
+        connection.execute("SELECT count(*) FROM sqlite_master").fetchone()  # the first read checks the key
         connection.note()
     except BaseException:
         connection.close()
@@ -75,18 +75,18 @@ def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) 
 
 
 class _Noted:
-    """What a module's connection is besides, so that it is noted here for as long as it is open."""
+    """A connection mixin that keeps its file registered in `_encrypted_here` while it is open."""
 
     gone: weakref.finalize[Any, Any]
 
     def note(self) -> None:
-        """Note the file that it has open."""
+        """Register the connection's file."""
         inode = _inode(Path(self.execute("PRAGMA database_list").fetchone()[2]))  # type: ignore[attr-defined]
         _encrypted_here[inode] += 1
         self.gone = weakref.finalize(self, _forget_encrypted, inode)
 
     def close(self) -> None:
-        """As the module does it."""
+        """Close the connection and unregister its file."""
         super().close()  # type: ignore[misc]
         if hasattr(self, "gone"):
             self.gone()
@@ -109,7 +109,7 @@ def _noted(sqlite: ModuleType) -> type[Any]:
 
 
 def rekey(connection: Any, key: bytes) -> None:
-    """Write every page anew under another key: one transaction, all of them or none."""
+    """Re-encrypt every page with a new key, atomically."""
     connection.execute(f"PRAGMA rekey = {_literal(key)}")
 
 
@@ -141,15 +141,12 @@ def copy_pages(
 
 
 def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> None:
-    """Write the content of a database that is not encrypted into a file that is there and empty, encrypted.
-
-    StoreError where it fails.
-    """
+    """Write an encrypted copy of the database `plain` into the existing empty file `path`. Raises StoreError."""
     try:
         with closing(connect(sqlite, str(path), key, isolation_level=None)) as connection:
             connection.execute("ATTACH ? AS plain KEY ''", (str(plain),))
             connection.execute("SELECT sqlcipher_export('main', 'plain')").fetchall()
-            for pragma in ("user_version", "application_id"):  # the application's, which an export leaves out
+            for pragma in ("user_version", "application_id"):  # sqlcipher_export does not copy these
                 number = connection.execute(f"PRAGMA plain.{pragma}").fetchone()[0]
                 connection.execute(f"PRAGMA main.{pragma} = {int(number)}")
             connection.execute("DETACH plain")
@@ -158,18 +155,18 @@ def encrypt_into(sqlite: ModuleType, plain: Path, path: Path, key: bytes) -> Non
 
 
 def unreadable_error(path: Path, error: Exception, key: bytes | None) -> StoreError:
-    """What to tell a person whose database does not open."""
+    """Build the error for a database that fails to open."""
     found = map_sqlite_error(path, f"cannot open the database {path}", error)
     if key is None or isinstance(found, NoRoomError | NotAllowedError):
         return found
     return DamagedError(
-        f"cannot open the database {path}: {error}; it is damaged, or encrypted under another key than the site key of "
-        f"this home: {REPAIR_ADVICE}, or `meshnode restore FILE`"
+        f"cannot open the database {path}: {error}; it is damaged, or was not encrypted with this home's site "
+        f"key: {REPAIR_ADVICE}, or `meshnode restore FILE`"
     )
 
 
 def _literal(key: bytes) -> str:
-    """A key as such, which no passphrase function is run over."""
+    """Format a raw key literal, which bypasses SQLCipher's key derivation."""
     if len(key) != KEY_BYTES:
-        raise StoreError(f"the key of a database has {KEY_BYTES} bytes, not {len(key)}")
+        raise StoreError(f"a database key must be {KEY_BYTES} bytes, got {len(key)}")
     return f"\"x'{key.hex()}'\""

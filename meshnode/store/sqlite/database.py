@@ -1,4 +1,4 @@
-"""The writing connection: one per node, used on one thread, one transaction per batch of work."""
+"""The write connection: one per node, used by one thread, with one transaction per batch of work."""
 
 from __future__ import annotations
 
@@ -16,39 +16,39 @@ from meshnode.store.sqlite.error_mapping import map_sqlite_error
 from meshnode.util.file_guard import FileGuard, LockFiles, no_locks
 
 Fault = Callable[[str], None]
-"""Called with a statement or point name before it happens; a test raises from it to stop the node there."""
+"""A fault injection hook, called before each statement or named step. Tests raise from it to simulate a crash."""
 
-STATEMENT_CACHE = 512  # prepared statements kept by the writing connection
+STATEMENT_CACHE = 512  # prepared statements cached by the write connection
 _SQLITE_BUSY = 5
 _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the instant after BEGIN
-CACHE_KIB = 20 * 1024  # of pages in memory: a batch of scattered rows dirties more than SQLite's 2 MiB and spills
-CHECKPOINT_PAGES = 4000  # of the WAL: with SQLite's 1000 every full batch would write its pages, and fsync, twice
-WAL_KEPT_BYTES = 16 * 1024 * 1024  # of the WAL file after a checkpoint; a long reader made it grow beyond that
-WAY_S = 0.025  # seconds at most between two transactions of a database that an application writes too
+CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
+CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would trigger a checkpoint and a second fsync
+WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
+WAY_S = 0.025  # longest pause between transactions when an application shares the database
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
 
 def no_fault(_point: str) -> None:
-    """The production fault hook: nothing ever goes wrong on purpose."""
+    """Inject no faults. This is the production hook."""
 
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """How long transactions took, told to whoever measures; without a clock it is always nothing."""
+    """Injected time functions for measuring and pacing transactions. The defaults do nothing."""
 
     now: Callable[[], float] = lambda: 0.0  # seconds, monotonic
-    committed: Callable[[float, float], None] = lambda worked_s, synced_s: None  # up to COMMIT, and in it (the fsync)
+    committed: Callable[[float, float], None] = lambda worked_s, synced_s: None  # seconds before and during COMMIT
     sleep: Callable[[float], None] = lambda _seconds: None
 
 
 class UnreadableText(bytes):
-    """The bytes of a text that is not UTF-8: SQLite stores any, and an application may have made it."""
+    """The raw bytes of a TEXT value that is not valid UTF-8, which SQLite lets applications store."""
 
     __slots__ = ()
 
 
 def read_text(data: bytes) -> str | UnreadableText:
-    """What a connection makes of a text; a value never makes a row unreadable."""
+    """Decode a TEXT value without failing the whole row on invalid UTF-8."""
     try:
         return data.decode()
     except UnicodeDecodeError:
@@ -56,7 +56,7 @@ def read_text(data: bytes) -> str | UnreadableText:
 
 
 class Tx:
-    """An open write transaction; every statement of the node goes through it."""
+    """An open transaction. All of the node's statements go through it."""
 
     __slots__ = ("_connection", "_fault", "adopted", "log_touched", "manifest_touched")
 
@@ -64,7 +64,7 @@ class Tx:
         self._connection = connection
         self._fault = fault
         self.adopted = False  # whether there are adopted tables
-        self.log_touched = False  # whether rows that the log had before are others by now, or gone
+        self.log_touched = False  # whether existing log rows were changed or deleted
         self.manifest_touched = False  # whether anything that store/tables/manifest.py copies has changed
 
     def execute(self, sql: str, parameters: Sequence[Any] = ()) -> Any:
@@ -84,7 +84,7 @@ class Tx:
 
     @contextmanager
     def savepoint(self, name: str = "meshnode_inner") -> Iterator[None]:
-        """Undo only what happens inside, if it raises."""
+        """Roll back only the enclosed statements if the block raises."""
         self.execute(f"SAVEPOINT {name}")
         try:
             yield
@@ -97,15 +97,14 @@ class Tx:
 
 
 class Database:
-    """Opens the file with what durability needs: WAL and `synchronous=FULL` (an ack follows an fsync, profile §8).
+    """The write connection, using WAL and `synchronous=FULL` so that every ack follows an fsync (profile §8).
 
-    `sqlite` is the DB-API module (sqlite3, or SQLCipher's with the file's `key`). Raises StoreError when the file
-    cannot be used.
+    `sqlite` is the DB-API module: sqlite3, or SQLCipher together with `key`. Raises StoreError if the file is unusable.
     """
 
-    shared = False  # whether an application writes here too, and wants its turn
-    _held_s = 0.0  # how long the last transaction kept it from writing
-    _ended = 0.0  # when
+    shared = False  # whether an application also writes to this file
+    _held_s = 0.0  # how long the last transaction held the write lock
+    _ended = 0.0  # when the last transaction ended
 
     def __init__(
         self,
@@ -150,9 +149,9 @@ class Database:
 
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
-        """One atomic batch: committed and on disk when the block ends, undone when it raises.
+        """Run a transaction that is durably committed when the block ends, or rolled back if it raises.
 
-        StoreError where the database or the disk fails, BusyError where another program keeps it locked.
+        Raises StoreError if the database or disk fails, and BusyError if another program holds the lock.
         """
         tx = Tx(self._connection, self._fault)
         if self.shared:
@@ -206,7 +205,7 @@ class Database:
 
     @contextmanager
     def snapshot(self) -> Iterator[Tx]:
-        """Read between two transactions, out of the pages that this connection has in memory."""
+        """Open a read snapshot between write transactions, reusing this connection's page cache."""
         self._connection.execute("BEGIN")
         try:
             yield Tx(self._connection, no_fault)
@@ -217,15 +216,17 @@ class Database:
             self._connection.rollback()
 
     def _give_way(self) -> None:
-        """Leave the database alone for as long as the last transaction held it: an application that waits looks only
-        now and then whether it can write, and would find it taken each time by one that begins again at once."""
+        """Pause for as long as the last transaction ran, up to WAY_S.
+
+        A waiting application only polls for the lock, so back-to-back transactions would starve it.
+        """
         wait = min(self._held_s, WAY_S) - (self._timing.now() - self._ended)
         if wait > 0:
             self._timing.sleep(wait)
 
     @contextmanager
     def beside(self, path: Path) -> Iterator[None]:
-        """Another file, which is not encrypted, under the name `source`. StoreError where it cannot be read."""
+        """Attach an unencrypted database as `source`. Raises StoreError if it cannot be read."""
         try:
             self._connection.execute("ATTACH ? AS source", (str(path),))
         except self.sqlite.Error as error:
@@ -236,26 +237,23 @@ class Database:
             self._connection.execute("DETACH source")
 
     def commit_early(self) -> None:
-        """A commit need not be on the disk when it returns: a power cut may undo the last ones, in their order.
-
-        For what can be made again.
-        """
+        """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
         self._connection.execute("PRAGMA synchronous = NORMAL")
 
     def commit_durably(self) -> None:
-        """Every commit is on the disk when it returns, as usual; those that were early are when this returns."""
+        """Wait for fsync on every commit again, and flush the commits made since `commit_early`."""
         self._connection.execute("PRAGMA synchronous = FULL")
         with self.transaction() as tx:
-            # Writes, so that there is a commit: its fsync is of all that is in the WAL.
+            # Force a real commit, whose fsync covers the whole WAL.
             tx.execute("INSERT INTO meshnode_meta (name) VALUES ('synced')")
             tx.execute("DELETE FROM meshnode_meta WHERE name = 'synced'")
 
     def overwrite_deleted(self) -> None:
-        """What is deleted from here on leaves no trace in the free pages."""
+        """Make later deletes overwrite the freed space."""
         self._connection.execute("PRAGMA secure_delete = ON").fetchall()
 
     def keep_journal(self, mode: str) -> None:
-        """Keep the journal as the file's owner had it, where no other program has the file open."""
+        """Restore the application's journal mode, unless another program has the file open."""
         self._guard.close()  # leaving WAL mode needs an exclusive lock and deletes the WAL
         with suppress(self.sqlite.OperationalError):
             self._connection.execute("PRAGMA busy_timeout = 0")
@@ -263,11 +261,11 @@ class Database:
             self._guard = self._guard_files()
 
     def rewrite(self) -> None:
-        """Write every page anew, so that nothing that was deleted is left in any.
+        """Run VACUUM so that no page contains deleted data.
 
-        Overwriting what is deleted would not be enough: what a page held before its rows moved to another stays in its
-        free space. Takes the time and, meanwhile, the disk space of the whole database. The old pages are in the file
-        until `empty_wal` has put the new ones over them. StoreError where it fails; nothing is lost then.
+        `secure_delete` is not enough, because rows that moved between pages leave copies in free space. VACUUM needs
+        time and temporary disk space in proportion to the database. The old pages remain in the file until `empty_wal`
+        overwrites them. On failure, raises StoreError and loses nothing.
         """
         self._check_files()
         try:
@@ -275,12 +273,12 @@ class Database:
             self._connection.execute("VACUUM")
         except self.sqlite.Error as error:
             raise StoreError(
-                f"what was deleted is gone from the tables, but not yet from the file {self.path}: {error}; "
-                "the node will try again"
+                f"the deleted data is gone from the tables, but not yet from the file {self.path}: {error}; the "
+                "node will try again"
             ) from error
 
     def empty_wal(self, wait_ms: int | None = None) -> None:
-        """Bring the WAL into the file and cut it to nothing. BusyError where another program reads on for `wait_ms`."""
+        """Checkpoint and truncate the WAL. Raises BusyError if another program is still reading after `wait_ms`."""
         self._check_files()
         usual = self._connection.execute("PRAGMA busy_timeout").fetchone()[0]
         try:
@@ -289,15 +287,15 @@ class Database:
             busy = self._connection.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchone()[0]
         except self.sqlite.Error as error:
             raise StoreError(
-                f"what was deleted is gone from the tables, but old pages of the database {self.path} are still there: "
+                f"the deleted data is gone from the tables, but remains in old pages of the database {self.path}: "
                 f"{error}; the node will try again"
             ) from error
         finally:
             self._connection.execute(f"PRAGMA busy_timeout = {usual}")
         if busy:
             raise BusyError(
-                f"what was deleted is gone from the tables, but another program reads the database {self.path} and "
-                "keeps its old pages: close it, and the node will try again"
+                "the deleted data is gone from the tables, but remains in old pages while another program reads "
+                f"the database {self.path}: close it, and the node will try again"
             )
 
     def copy_into(self, path: Path) -> None:
@@ -305,7 +303,7 @@ class Database:
         copy_pages(self.sqlite, self._connection, path, self._key)
 
     def rekey(self, key: bytes) -> None:
-        """Encrypt a file that is encrypted under another key. StoreError where it fails; then the old one opens it."""
+        """Change an encrypted database's key. On failure, raises StoreError and the old key stays valid."""
         try:
             rekey(self._connection, key)
         except self.sqlite.Error as error:
@@ -313,7 +311,7 @@ class Database:
         self._key = key
 
     def close(self) -> None:
-        """Close the writing connection."""
+        """Close the write connection."""
         with suppress(StoreError):
             self._check_files()
             # Unlocking lets SQLite checkpoint and delete the WAL, which it must not do to another writer's files.
@@ -323,9 +321,9 @@ class Database:
 
 
 def _let_go(error: BaseException) -> None:
-    """Close what the frames of a failed batch were reading, for as long as somebody keeps the error.
+    """Clear the locals in an error's traceback, so that keeping the error does not keep cursors open.
 
-    A cursor among them would keep its snapshot, and this connection would be locked by it once another program wrote.
+    An open cursor pins its snapshot, which would block this connection as soon as another program writes.
     """
     seen: BaseException | None = error
     while seen is not None:
@@ -335,5 +333,5 @@ def _let_go(error: BaseException) -> None:
 
 def _store_error(path: Path, error: Exception) -> StoreError:
     if getattr(error, "sqlite_errorcode", 0) & 0xFF == _SQLITE_BUSY or "locked" in str(error):
-        return BusyError(f"another program keeps the database {path} locked: close it, or try again")
-    return map_sqlite_error(path, f"the database {path} failed and nothing of this batch was kept", error)
+        return BusyError(f"the database {path} is locked by another program: close that program, or try again")
+    return map_sqlite_error(path, f"a transaction on the database {path} failed and was rolled back", error)

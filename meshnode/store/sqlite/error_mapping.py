@@ -1,6 +1,6 @@
-"""What an error of SQLite means to the person whose database it is: a full disk, no right to write, damage, or neither.
+"""Map SQLite errors to errors that name the cause and the fix: a full disk, missing permissions or damage.
 
-By SQLite's result code (sqlite.org/rescode.html), and by its text where a DB-API module tells no code.
+Errors are classified by result code (sqlite.org/rescode.html), or by message if the DB-API module has no codes.
 """
 
 from __future__ import annotations
@@ -10,21 +10,19 @@ from typing import Final
 
 from meshnode.errors import DamagedError, NoRoomError, NotAllowedError, StoreError
 
-FULL_BYTES: Final = (
-    128 * 1024
-)  # free bytes under which an I/O error is a full disk: one chunk of the WAL's index, twice
+FULL_BYTES: Final = 128 * 1024  # with less free space than this (two WAL index chunks), an I/O error means a full disk
 
 _KINDS: Final[tuple[tuple[type[StoreError], str, tuple[int, ...], tuple[str, ...]], ...]] = (
     (
         NoRoomError,
-        "its disk is full: make room and try again, nothing that was written before is lost "
-        "(`meshnode doctor disk` says how much is free)",
+        "the disk is full: free some space and try again; earlier writes are safe (`meshnode doctor disk` shows "
+        "the free space)",
         (13,),
         ("is full",),
     ),
     (
         NotAllowedError,
-        "this user may not write it, or the folder that it is in: `meshnode doctor home disk` says who may",
+        "this user has no permission to write the file or its folder: run `meshnode doctor home disk` for details",
         (3, 8, 14),
         ("readonly", "unable to open", "access permission denied"),
     ),
@@ -36,15 +34,15 @@ _KINDS: Final[tuple[tuple[type[StoreError], str, tuple[int, ...], tuple[str, ...
     ),
 )
 _FULL: Final = 13
-_PERHAPS_FULL: Final = ((10, "disk I/O error"), (14, "unable to open"))  # what a full disk looks like beside the file
-_DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED: it is another file now, whoever may write it
+_PERHAPS_FULL: Final = ((10, "disk I/O error"), (14, "unable to open"))  # a full disk can also cause these
+_DATABASE_MOVED: Final = 8 | 4 << 8  # SQLITE_READONLY_DBMOVED, which is not a permission problem
 
 
 def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
-    """`what` happened to the database at `path`, as the error that says what to do about it."""
+    """Convert an SQLite error into a StoreError that suggests a fix. `what` describes the failed operation."""
     text, extended = str(error), getattr(error, "sqlite_errorcode", 0)
     if extended == _DATABASE_MOVED:
-        return StoreError(f"{what}: {text}; the file was moved or replaced meanwhile")
+        return StoreError(f"{what}: {text}; the file was moved or replaced while it was open")
     code = extended & 0xFF
     if any(code == each or (not code and words in text) for each, words in _PERHAPS_FULL) and _is_full(path):
         code = _FULL
@@ -55,7 +53,7 @@ def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
 
 
 def _is_full(path: Path) -> bool:
-    from shutil import disk_usage  # of no use to who meets no error
+    from shutil import disk_usage  # imported lazily to keep startup fast
 
     try:
         return disk_usage(path.parent).free < FULL_BYTES

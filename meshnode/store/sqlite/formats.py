@@ -1,6 +1,7 @@
-"""The node's own tables, all named `meshnode_…`: the SQL that makes each format of the one before it.
+"""The schema of the internal `meshnode_*` tables, as one migration script per database format.
 
-Unsigned 64-bit clock parts are stored by `store.sqlite.u64`.
+Unsigned 64-bit clock parts are encoded by `store/sqlite/u64.py`. Scripts are split at each semicolon that ends a line,
+so a comment must not end with one.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Small numbers for sites and tables, given out once and kept; what is cached here is dropped when a batch fails."""
+"""Map sites and tables to small, permanent numbers. The caches must be discarded when a transaction rolls back."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from meshnode.model.policy import TableClass
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
-CACHED_NAMES: Final = 8192  # entries of one cache; a peer may invent names without end
+CACHED_NAMES: Final = 8192  # entries per cache; bounded because a peer can invent any number of names
 
 
 class SiteNumbers:
-    """Site ids to numbers and back; a site gets its number when something is first stored about it."""
+    """Maps site ids to numbers and back. A number is assigned on first use."""
 
     __slots__ = ("_numbers", "_sites")
 
@@ -24,7 +24,7 @@ class SiteNumbers:
         self._sites: dict[int, bytes] = {}
 
     def find(self, tx: Tx, site: bytes) -> int | None:
-        """The number of a site, None where nothing is stored about it."""
+        """Return the site's number, or None if it has none."""
         number = self._numbers.get(site)
         if number is None:
             row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (site,)).fetchone()
@@ -34,7 +34,7 @@ class SiteNumbers:
         return number
 
     def number(self, tx: Tx, site: bytes) -> int:
-        """The number of a site, given now if it had none."""
+        """Return the site's number, assigning one if needed."""
         number = self.find(tx, site)
         if number is None:
             cursor = tx.execute("INSERT INTO meshnode_sites (site) VALUES (?)", (site,))
@@ -42,7 +42,7 @@ class SiteNumbers:
         return number
 
     def site_of(self, tx: Tx, number: int) -> bytes:
-        """The site behind a number that a row holds."""
+        """Return the site id for an existing number."""
         site = self._sites.get(number)
         if site is None:
             site = bytes(tx.execute("SELECT site FROM meshnode_sites WHERE no = ?", (number,)).fetchone()[0])
@@ -60,7 +60,7 @@ class SiteNumbers:
 
 @dataclass(slots=True)
 class TableEntry:
-    """What is stored about one (schema, table); `no` is None where nothing is."""
+    """The metadata of one (schema, table). `no` is None if nothing is stored yet."""
 
     schema: str
     name: str
@@ -68,13 +68,13 @@ class TableEntry:
     registered: bool = False
     own_numbers: bool = False
     horizon: Hlc = ZERO
-    forgotten: bool = False  # whether any row of it was forgotten here
+    forgotten: bool = False  # whether the table has forgotten rows
     reserved: bool = False
     table_class: TableClass = TableClass.SHARED
 
     @property
     def text(self) -> str:
-        """`name` in schema main, else `schema.name`: also the destination's name in SQL (profile §5)."""
+        """The display and SQL name: `name` in schema main, otherwise `schema.name` (profile §5)."""
         return self.name if self.schema == "main" else f"{self.schema}.{self.name}"
 
 
@@ -82,7 +82,7 @@ _COLUMNS: Final = "no, schema, name, registered, own_numbers, horizon_physical, 
 
 
 class TableNumbers:
-    """(schema, table) pairs to what is stored about them."""
+    """Maps (schema, table) pairs to their metadata."""
 
     __slots__ = ("_entries",)
 
@@ -90,7 +90,7 @@ class TableNumbers:
         self._entries: dict[tuple[str, str], TableEntry] = {}
 
     def entry(self, tx: Tx, schema: str, name: str) -> TableEntry:
-        """What is known of a table; names match byte for byte."""
+        """Return a table's entry. Names are compared byte for byte."""
         entry = self._entries.get((schema, name))
         if entry is None:
             row = tx.execute(
@@ -102,32 +102,32 @@ class TableNumbers:
         return entry
 
     def numbered(self, tx: Tx, number: int) -> TableEntry:
-        """What is known of the table of this number, which a row holds."""
+        """Return the entry for an existing table number."""
         return self.entry(
             tx, *tx.execute("SELECT schema, name FROM meshnode_tables WHERE no = ?", (number,)).fetchone()
         )
 
     def number(self, tx: Tx, entry: TableEntry) -> int:
-        """The number of a table, given now if it had none."""
+        """Return the table's number, assigning one if needed."""
         if entry.no is None:
             cursor = tx.execute("INSERT INTO meshnode_tables (schema, name) VALUES (?, ?)", (entry.schema, entry.name))
             entry.no = int(cursor.lastrowid)
         return entry.no
 
     def registered(self, tx: Tx) -> list[TableEntry]:
-        """Every destination, in the order of their names."""
+        """Return the registered tables, ordered by name."""
         rows = tx.execute(
             f"SELECT {_COLUMNS} FROM meshnode_tables WHERE registered = 1 ORDER BY schema, name"  # noqa: S608
         ).fetchall()
         return [self.entry(tx, row[1], row[2]) for row in rows]
 
     def known(self, tx: Tx) -> list[TableEntry]:
-        """Every table that an event or this node ever named, in the order of their names."""
+        """Return all tables that have a number, registered or not, ordered by name."""
         rows = tx.execute("SELECT schema, name FROM meshnode_tables ORDER BY schema, name").fetchall()
         return [self.entry(tx, *row) for row in rows]
 
     def mark_registered(self, tx: Tx, entry: TableEntry, *, own_numbers: bool) -> None:
-        """Make a table a destination."""
+        """Register a table for replication."""
         tx.manifest_touched = True
         number = self.number(tx, entry)
         tx.execute(
@@ -136,7 +136,7 @@ class TableNumbers:
         entry.registered, entry.own_numbers = True, own_numbers
 
     def set_horizon(self, tx: Tx, entry: TableEntry, horizon: Hlc) -> None:
-        """Freeze what is below `horizon` (profile §5)."""
+        """Set the horizon, below which events no longer change the table (profile §5)."""
         tx.execute(
             "UPDATE meshnode_tables SET horizon_physical = ?, horizon_logical = ? WHERE no = ?",
             (to_sql(horizon.physical), to_sql(horizon.logical), self.number(tx, entry)),
@@ -144,7 +144,7 @@ class TableNumbers:
         entry.horizon = horizon
 
     def set_class(self, tx: Tx, entry: TableEntry, table_class: TableClass) -> None:
-        """Say what a table is to the mesh (NEOTH, content and privacy)."""
+        """Set the table's replication class (NEOTH, content and privacy)."""
         tx.manifest_touched = True
         tx.execute("UPDATE meshnode_tables SET class = ? WHERE no = ?", (table_class.value, self.number(tx, entry)))
         entry.table_class = table_class

@@ -1,4 +1,4 @@
-"""Single values by name in `meshnode_meta`: what the mesh is, who this node is, the clock and the counters."""
+"""Named values in `meshnode_meta`: the mesh and site identity, the clock and counters."""
 
 from __future__ import annotations
 
@@ -20,22 +20,22 @@ NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"
 BUNDLED_TO: Final = "bundled_to"
-PROJECTION: Final = "projection"  # of an attached app's database: what it is a copy of
+PROJECTION: Final = "projection"  # in an attached app's database: identifies the source of the copy
 
 _PAIR: Final = struct.Struct(">QQ")
 
 
 def read(tx: Tx, name: str) -> Any:
-    """The value of `name`, None where there is none."""
+    """Return the value of `name`, or None if it is not set."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = ?", (name,)).fetchone()
     return row[0] if row else None
 
 
 def read_bytes(tx: Tx, name: str) -> bytes:
-    """A value that must be there as a byte string."""
+    """Return a required byte string. Raises CorruptStateError if it is missing or has another type."""
     value = read(tx, name)
     if not isinstance(value, bytes):
-        raise CorruptStateError(f"the database holds no usable {name}: {REPAIR_ADVICE}")
+        raise CorruptStateError(f"{name} is missing or invalid in the database: {REPAIR_ADVICE}")
     return value
 
 
@@ -45,12 +45,12 @@ def write(tx: Tx, name: str, value: int | str | bytes) -> None:
 
 
 def remove(tx: Tx, name: str) -> None:
-    """There is no `name` any more."""
+    """Delete `name`."""
     tx.execute("DELETE FROM meshnode_meta WHERE name = ?", (name,))
 
 
 def read_counter(tx: Tx, name: str) -> int:
-    """The next number of a counter that never goes back; the first is 1."""
+    """Return the next value of a monotonic counter, starting at 1."""
     value = read(tx, name)
     if value is None:
         return 1
@@ -60,7 +60,7 @@ def read_counter(tx: Tx, name: str) -> int:
 
 
 def read_clock(tx: Tx) -> Hlc:
-    """The saved HLC."""
+    """Return the saved HLC."""
     value = read(tx, CLOCK)
     if value is None:
         return ZERO

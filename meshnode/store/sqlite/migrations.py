@@ -1,7 +1,7 @@
-"""Whether the node's own tables (`store/sqlite/formats.py`) are there, in which format, and their forward migration.
+"""Detect the format of the internal tables (`store/sqlite/formats.py`) and migrate them forward.
 
-They may live inside an application's database, so `user_version` and `application_id` are never touched: the format
-number is a row of `meshnode_meta`.
+The tables may live in an application's database, so the format number is stored in `meshnode_meta`, leaving
+`user_version` and `application_id` to the application.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
 
 
 def migrate(tx: Tx) -> None:
-    """Bring the tables to `FORMAT`; raises StoreError for a database newer than this program."""
+    """Migrate the tables to `FORMAT`. Raises StoreError if the database is newer than this program."""
     found = format_of(tx)
     _refuse_newer(found)
     if found == _GATED_FORMAT:
@@ -37,7 +37,7 @@ def migrate(tx: Tx) -> None:
 
 
 def _ungate(tx: Tx) -> None:
-    """Triggers that capture must not name a table that goes: every write of the application would fail."""
+    """Remove `meshnode_gate` from the capture triggers before it is dropped, or application writes would fail."""
     for name, sql in tx.execute("SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
         if is_trigger(name):
             tx.execute(f"DROP TRIGGER main.{name}")
@@ -45,13 +45,13 @@ def _ungate(tx: Tx) -> None:
 
 
 def check_readable(tx: Tx) -> None:
-    """Refuse to read what this program would misread: reading alone migrates nothing. StoreError says what to do."""
+    """Raise StoreError unless the database has the current format. Read-only access cannot migrate it."""
     found = format_of(tx)
     _refuse_newer(found)
     if found < FORMAT:
         raise StoreError(
-            f"the database was written by an older meshnode (format {found}, this program reads {FORMAT}): "
-            "`meshnode up`, or any verb that writes, brings it up to date"
+            f"the database was written by an older meshnode (format {found}, this program reads {FORMAT}): run "
+            "`meshnode up`, or any command that writes, to upgrade it"
         )
 
 
@@ -63,13 +63,13 @@ def is_older(tx: Tx) -> bool:
 def _refuse_newer(found: int) -> None:
     if found > FORMAT:
         raise StoreError(
-            f"the database was written by a newer meshnode (format {found}, this program knows {FORMAT}): "
+            f"the database was written by a newer meshnode (format {found}, this program supports {FORMAT}): "
             "upgrade meshnode on this device"
         )
 
 
 def format_of(tx: Tx) -> int:
-    """The format that a database says it has; 0 where it holds no tables of a node."""
+    """Return the database's format number, or 0 if it has no meshnode tables."""
     if not is_present(tx):
         return 0
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = 'format'").fetchone()
@@ -77,19 +77,19 @@ def format_of(tx: Tx) -> int:
 
 
 def is_present(tx: Tx) -> bool:
-    """Whether the database holds tables of a node."""
+    """Return whether the database has meshnode's tables."""
     found = tx.execute("SELECT name FROM pragma_table_info('meshnode_meta', 'main')").fetchall()
     return [name for (name,) in found] == ["name", "value"]
 
 
 def names_in_use(tx: Tx) -> list[str]:
-    """The names of the node's tables that the database has, in whatever letter case: anything may have them."""
+    """Return the names of schema objects that match an internal table's name, ignoring case."""
     found = tx.execute("SELECT name FROM sqlite_master ORDER BY name").fetchall()
     return [name for (name,) in found if name.lower() in OWN]
 
 
 def remove(tx: Tx) -> None:
-    """Take the node's own tables out again, and leave everything else, an application's `meshnode_…` too."""
+    """Drop the internal tables. Application tables stay, even those named `meshnode_*`."""
     found = tx.execute("SELECT name FROM sqlite_master WHERE type = 'table'").fetchall()
     for (name,) in found:
         if name in OWN:

@@ -1,4 +1,4 @@
-"""Read-only connections: for other threads and other processes, which take no lock and disturb no writer."""
+"""Read-only connections for other threads and processes. They do not block the writer."""
 
 from __future__ import annotations
 
@@ -14,17 +14,17 @@ from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault, read_text
 from meshnode.store.sqlite.error_mapping import map_sqlite_error
 
 STATEMENT_CACHE = 64
-# Actions and answers of an authorizer (https://www.sqlite.org/c3ref/c_alter_table.html).
+# Authorizer return codes and action codes (https://www.sqlite.org/c3ref/c_alter_table.html).
 _OK, _DENY = 0, 1
 _READ = 20
-_READING = frozenset({_READ, 21, 31, 33})  # and SELECT, a function, a recursive part
-_LOOK_STEPS = 20_000  # of SQLite's virtual machine between two looks at the clock: some milliseconds
+_READING = frozenset({_READ, 21, 31, 33})  # READ, SELECT, FUNCTION, RECURSIVE
+_LOOK_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
 
 class Reader:
-    """One read-only connection; use it on one thread at a time. StoreError where the file cannot be read.
+    """A read-only connection for one thread at a time. Raises StoreError if the file cannot be read.
 
-    `immutable`: the file stands alone and nobody writes it, so no WAL is shared.
+    Pass `immutable` for a standalone file with no writers, to bypass the WAL.
     """
 
     def __init__(self, path: Path, *, sqlite: ModuleType, key: bytes | None = None, immutable: bool = False) -> None:
@@ -51,7 +51,7 @@ class Reader:
 
     @contextmanager
     def snapshot(self) -> Iterator[Tx]:
-        """One state of the database for every query inside; keep it short, a long one lets the WAL grow."""
+        """Run the enclosed queries on one snapshot. Keep it short, because the WAL grows while it is open."""
         try:
             tx = Tx(self._connection, no_fault)
             tx.execute("BEGIN")
@@ -68,9 +68,9 @@ class Reader:
         copy_pages(self._sqlite, self._connection, path, self._key, progress)
 
     def quick_check(self, most: int, late: Callable[[], bool]) -> tuple[list[str], bool]:
-        """At most so many things that are wrong with the file, and whether all of it was looked at before `late`.
+        """Return up to `most` integrity problems, and whether the check finished before `late()` became true.
 
-        Raises StoreError where another program keeps it locked.
+        Raises StoreError if another program holds the lock.
         """
         found: list[str] = []
         self._connection.set_progress_handler(lambda: int(late()), _LOOK_STEPS)
@@ -81,19 +81,19 @@ class Reader:
             if late():
                 return found, False
             if "locked" in str(error):
-                raise StoreError(f"another program keeps the database {self._path} locked: {error}") from error
+                raise StoreError(f"the database {self._path} is locked by another program: {error}") from error
             met = map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
             if isinstance(met, NoRoomError | NotAllowedError):
                 raise met from error
-            found.append(str(error))  # it goes on beyond most damage, and not beyond all
+            found.append(str(error))  # some damage aborts the check instead of being reported as a row
         finally:
             self._connection.set_progress_handler(None, 0)
         return [line for line in found if line != "ok"], True
 
     def select(self, tx: Tx, sql: str, parameters: Any, reads: set[str]) -> Any:
-        """The cursor of one SELECT, whatever it names; the SQL tables that it reads are added to `reads`.
+        """Run an arbitrary SELECT and return its cursor, adding the tables that it reads to `reads`.
 
-        Anything but reading is refused as the module's DatabaseError, with "not authorized" in it.
+        Any other statement raises the module's DatabaseError with the message "not authorized".
         """
 
         def allow(action: int, table: str | None, _other: str | None, _database: str | None, _by: str | None) -> int:
@@ -108,7 +108,7 @@ class Reader:
             self._connection.set_authorizer(None)
 
     def interrupt(self) -> None:
-        """End the statement that runs, from another thread."""
+        """Abort the running statement from another thread."""
         self._connection.interrupt()
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
-"""Unsigned 64-bit clock parts in SQLite's signed integers, keeping their order.
+"""Store unsigned 64-bit clock parts in SQLite, preserving their order.
 
-Below 2^63 a value is an INTEGER; from there on it is its 8 big-endian bytes. SQLite sorts every INTEGER before every
-BLOB, so columns without affinity compare as the unsigned numbers do, and common values stay short.
+Values below 2^63 are stored as INTEGER, and larger ones as 8 big-endian bytes. SQLite sorts every INTEGER before every
+BLOB, so a column without affinity sorts correctly and common values stay small.
 """
 
 from __future__ import annotations
@@ -10,10 +10,10 @@ _SIGNED_END = 2**63
 
 
 def to_sql(value: int) -> int | bytes:
-    """The stored form of an unsigned 64-bit integer."""
+    """Encode an unsigned 64-bit integer for storage."""
     return value if value < _SIGNED_END else value.to_bytes(8, "big")
 
 
 def from_sql(stored: int | bytes) -> int:
-    """The unsigned 64-bit integer behind a stored form."""
+    """Decode a stored unsigned 64-bit integer."""
     return stored if isinstance(stored, int) else int.from_bytes(stored, "big")

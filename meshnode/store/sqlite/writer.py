@@ -1,7 +1,8 @@
-"""One thread owns the writing connection; whoever has work takes turns there, and gets a future for it.
+"""The writer thread, which owns the write connection, and its fair job queue (profile §8.11).
 
-This node's own work waits for at most one job of a peer besides its own kind, and a peer for at most one job of every
-other peer and as many of this node's: a queue that one of them fills is its own (profile §13).
+Local jobs alternate with peer jobs, and peers are served round-robin. The next local job waits for at most one peer
+job. A peer's next job waits for at most one job per other peer and as many local jobs, so a flood delays only its own
+lane.
 """
 
 from __future__ import annotations
@@ -19,35 +20,35 @@ T = TypeVar("T")
 J = TypeVar("J")
 
 OWN: Final = None
-"""The lane of this node's own work; any other lane is a peer's site id."""
+"""The lane for local jobs. Every other lane is a peer's site id."""
 
 
 class Turns(Generic[J]):
-    """Jobs that wait: this node's and the peers' alternate, and among the peers it is one job of each in turn."""
+    """A queue that alternates between local and peer jobs, and rotates among peers."""
 
     __slots__ = ("_own", "_own_was_last", "_peers")
 
     def __init__(self) -> None:
         self._own: deque[J] = deque()
-        self._peers: dict[bytes, deque[J]] = {}  # in the order in which it is their turn
+        self._peers: dict[bytes, deque[J]] = {}  # in round-robin order
         self._own_was_last = False
 
     def __len__(self) -> int:
         return sum(self.waiting())
 
     def waiting(self) -> tuple[int, int]:
-        """How many of this node's jobs wait, and how many of all peers together."""
+        """Return the number of queued local jobs and peer jobs."""
         return len(self._own), sum(map(len, self._peers.values()))
 
     def add(self, job: J, lane: bytes | None) -> None:
-        """One more, behind those of its lane."""
+        """Append a job to its lane."""
         if lane is OWN:
             self._own.append(job)
         else:
             self._peers.setdefault(lane, deque()).append(job)
 
     def withdraw(self, lane: bytes | None) -> None:
-        """Take back what was added last to a lane."""
+        """Remove the job most recently added to a lane."""
         if lane is OWN:
             self._own.pop()
         elif len(self._peers[lane]) > 1:
@@ -56,15 +57,15 @@ class Turns(Generic[J]):
             del self._peers[lane]
 
     def peek(self) -> J:
-        """What `next` would give."""
+        """Return the next job without removing it."""
         return self._own[0] if self._is_own_turn() else next(iter(self._peers.values()))[0]
 
     def reset(self) -> None:
-        """Whoever had the last turn, the next one may be this node's."""
+        """Give the next turn to the local lane."""
         self._own_was_last = False
 
     def next(self) -> J:
-        """The job whose turn it is; there has to be one."""
+        """Remove and return the next job. The queue must not be empty."""
         self._own_was_last = self._is_own_turn()
         if self._own_was_last:
             return self._own.popleft()
@@ -72,7 +73,7 @@ class Turns(Generic[J]):
         waiting = self._peers.pop(lane)
         job = waiting.popleft()
         if waiting:
-            self._peers[lane] = waiting  # behind every other one
+            self._peers[lane] = waiting  # move the lane to the back
         return job
 
     def _is_own_turn(self) -> bool:
@@ -81,64 +82,64 @@ class Turns(Generic[J]):
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """Work and where its answer goes; one that is `joinable` may have its transaction in common with its like."""
+    """A unit of work and its future. Consecutive `joinable` jobs may share a transaction."""
 
     work: Callable[[], Any]
     joinable: bool = False
     future: Future[Any] = field(default_factory=Future)
 
     def attempt(self) -> Callable[[], None]:
-        """Do the work; calling what is returned tells its result, or its error, to whoever waits."""
+        """Run the work and return a callback that completes the future with its result or error."""
         try:
             return partial(self.future.set_result, self.work())
         except BaseException as error:  # the future carries whatever the work raised
             return partial(self.future.set_exception, error)
 
     def run(self) -> None:
-        """Do the work, and answer."""
+        """Run the work and complete the future."""
         self.attempt()()
 
 
 Together = Callable[[Job, Iterable[Job]], None]
-"""Runs a joinable job, and as many as it takes of the joinable ones whose turns follow."""
+"""A group commit: runs a joinable job with any number of the joinable jobs that follow it."""
 
 
 class Writer:
-    """Runs jobs one at a time on `executor`, whose thread it has for itself, in the order of their turns."""
+    """Runs jobs one at a time, in fair order, on a dedicated `executor`."""
 
     def __init__(self, executor: Executor, together: Together = lambda job, _waiting: job.run()) -> None:
         self._executor = executor
         self._together = together
-        self._lock = RLock()  # an executor may run what it is given at once, on this very thread
+        self._lock = RLock()  # reentrant, because an inline executor runs jobs on the submitting thread
         self._turns: Turns[Job] = Turns()
 
     def submit(self, work: Callable[[], T], lane: bytes | None = OWN, *, joinable: bool = False) -> Future[T]:
-        """Let `work` run when it is its turn; this node's is next where nothing waits. RuntimeError after shutdown."""
+        """Queue `work`. A local job that finds the queue empty runs next. Raises RuntimeError after shutdown."""
         job = Job(work, joinable)
         with self._lock:
             if lane is OWN and not self._turns:
                 self._turns.reset()
             self._turns.add(job, lane)
             try:
-                self._executor.submit(self._next)  # one call for each job, whichever it runs
+                self._executor.submit(self._next)  # one call per job, though not necessarily for this job
             except RuntimeError:
                 self._turns.withdraw(lane)
                 raise
         return job.future
 
     def waiting(self) -> tuple[int, int]:
-        """How many of this node's jobs wait for their turn, and how many of all peers together."""
+        """Return the number of queued local jobs and peer jobs."""
         with self._lock:
             return self._turns.waiting()
 
     def shutdown(self) -> None:
-        """Take no more work, and return when all that waits is done."""
+        """Stop accepting jobs and wait for the queued ones to finish."""
         self._executor.shutdown()
 
     def _next(self) -> None:
         job = self._take(joining=False)
         if job is None:
-            return  # it joined an earlier one
+            return  # the job was cancelled or ran in an earlier group commit
         if job.joinable:
             self._together(job, iter(partial(self._take, joining=True), None))
         else:
@@ -154,7 +155,7 @@ class Writer:
 
 
 class InlineExecutor(Executor):
-    """Runs work at once on the caller's thread: for the simulation, and for verbs that need no loop."""
+    """Runs work immediately on the caller's thread, for the simulator and for commands without an event loop."""
 
     def submit(self, fn: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> Future[T]:
         """Run `fn` now; its result or exception is in the returned future."""
@@ -167,5 +168,5 @@ class InlineExecutor(Executor):
 
 
 def writer_executor() -> Executor:
-    """The executor of a running node: a single thread."""
+    """Create the single-threaded executor for a running node."""
     return ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-writer")

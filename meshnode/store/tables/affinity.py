@@ -1,7 +1,7 @@
-"""What SQLite makes of a value in a column: affinity and STRICT types, decided before anything is written (profile §5).
+"""Predict how SQLite stores a value, given a column's affinity or STRICT type (profile §5).
 
-https://www.sqlite.org/datatype3.html §3 and https://www.sqlite.org/stricttables.html are the rules; the tests compare
-with SQLite itself.
+The rules are in https://www.sqlite.org/datatype3.html §3 and https://www.sqlite.org/stricttables.html. The tests check
+the predictions against SQLite.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ _RULES: Final = (
     (("BLOB",), Affinity.BLOB),
     (("REAL", "FLOA", "DOUB"), Affinity.REAL),
 )
-# What SQLite reads as a number: ASCII digits, its own six spaces around, no hexadecimal, no underscores.
+# SQLite's numeric text: ASCII digits with optional surrounding whitespace, and no hexadecimal or underscores.
 _NUMBER: Final = re.compile(r"[ \t\n\v\f\r]*[+-]?(?:[0-9]+\.?[0-9]*|\.[0-9]+)(?:[eE][+-]?[0-9]+)?[ \t\n\v\f\r]*\Z")
 _STRICT_TYPES: Final = ("INTEGER", "REAL", "TEXT", "BLOB")
 _INT_MIN: Final = -(2**63)
@@ -37,7 +37,7 @@ _INT_MAX: Final = 2**63 - 1
 
 
 def affinity_of(declared: str, *, strict: bool) -> Affinity:
-    """The affinity of a declared type; STRICT's ANY keeps values as they are."""
+    """Return the affinity of a declared type. ANY in a STRICT table converts nothing."""
     if not declared or (strict and declared.upper() == "ANY"):
         return Affinity.BLOB
     folded = declared.upper()
@@ -48,14 +48,14 @@ def affinity_of(declared: str, *, strict: bool) -> Affinity:
 
 
 def reads_as_number(text: str) -> bool:
-    """Whether a numeric affinity would turn this text into a number."""
+    """Return whether a numeric affinity would convert this text to a number."""
     return _NUMBER.match(text) is not None
 
 
 def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, rowid: bool) -> bool:
-    """Whether a key value comes back from the column with its type and value unchanged.
+    """Return whether the column stores a key value with its type and value unchanged.
 
-    `strict` is the STRICT type, None in an ordinary table; an alias of the `rowid` takes integers only.
+    `strict` is the STRICT type, or None in an ordinary table. A `rowid` alias accepts only integers.
     """
     if type(value) is int:
         return affinity in (Affinity.INTEGER, Affinity.NUMERIC) or (affinity is Affinity.BLOB and strict != "BLOB")
@@ -71,7 +71,7 @@ def key_survives(value: KeyValue, affinity: Affinity, *, strict: str | None, row
 
 
 def strict_accepts(value: Scalar, strict: str) -> bool:
-    """Whether a column of this STRICT type stores the value, after its affinity was applied."""
+    """Return whether a column of this STRICT type accepts the value after affinity conversion."""
     if value is None or strict == "ANY":
         return True
     if isinstance(value, bytes):
@@ -88,7 +88,7 @@ def strict_accepts(value: Scalar, strict: str) -> bool:
 
 
 def acceptance(value: Scalar) -> int:
-    """Which STRICT types store the value, a bit each; an ordinary column and ANY store everything."""
+    """Return a bitmask of the STRICT types that accept the value. Ordinary and ANY columns accept everything."""
     return sum(1 << at for at, strict in enumerate(_STRICT_TYPES) if strict_accepts(value, strict))
 
 

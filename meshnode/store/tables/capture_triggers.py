@@ -1,13 +1,14 @@
-"""Writes to adopted tables by plain SQL, noted by triggers that any program's SQLite carries out (profile §5).
+"""Capture plain SQL writes to adopted tables with triggers that run in any program's SQLite (profile §5).
 
-A trigger notes only which row was written: its table, its key, and whether the key still names a row. What the row says
-is read when that is signed, so an application pays for one short row, and several writes of one row in between become
-one event. The note commits and rolls back with the write itself. No trigger uses a function, a clause or an affinity
-that an older SQLite, another language's, or a connection with other settings does not know: REPLACE without recursive
-triggers fires no DELETE trigger, but the INSERT of the same key says all that is needed.
+A trigger records only the table, the key and whether the row still exists, in the same transaction as the write. Values
+are read later, when the change is signed. Each write therefore costs the application one short row, and repeated writes
+to a row collapse into one event.
 
-A trigger does not ask who writes, which would cost the application one more table to open for every row: the node takes
-the notes of its own writes out again before it commits, so no other connection ever sees them.
+The triggers use nothing that depends on the SQLite version, language binding or connection settings. REPLACE fires no
+DELETE trigger unless recursive triggers are on, but the INSERT of the same key is enough.
+
+The triggers do not check who is writing, which would cost another table lookup per row. Instead, the node deletes the
+entries for its own writes before it commits.
 """
 
 from __future__ import annotations
@@ -28,31 +29,31 @@ from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 PREFIX: Final = "meshnode_capture_"
 _TRIGGER: Final = re.compile(f"{PREFIX}[0-9]+_(insert|update|move|delete)")
 BEGINNING: Final = b""
-"""No row was compared yet."""
+"""The scan cursor before any row has been compared."""
 
 _encode = msgspec.msgpack.Encoder().encode
 _decode = msgspec.msgpack.Decoder(list[tuple[bool, Any]]).decode
 
 
 class CapturedWrite(NamedTuple):
-    """One write of one row."""
+    """A captured write to one row."""
 
     seq: int
     table_no: int
     gone: bool
-    key: tuple[Any, ...]  # in the order of the primary key; of tables with fewer columns, null follows
+    key: tuple[Any, ...]  # in primary key order, padded with nulls
 
 
 # --- triggers
 
 
 def triggers(destination: ReplicatedTable) -> dict[str, str]:
-    """The SQL of each trigger of a table, by name. They name key columns alone, so other columns come and go."""
+    """Return a table's trigger SQL by name. It mentions only key columns, so other columns can change freely."""
     moved = " OR ".join(_differs(column) for column in destination.key)
     parts = {
         "insert": ("INSERT", "", _note(destination, "NEW", gone=False)),
         "update": ("UPDATE", "", _note(destination, "NEW", gone=False)),
-        # UPDATE may name the rowid, by any of its names, in place of the column that is an alias of it.
+        # An UPDATE can also change a rowid alias through any of the rowid's names.
         "move": (_moves(destination), f"WHEN ({moved}) ", _note(destination, "OLD", gone=True)),
         "delete": ("DELETE", "", _note(destination, "OLD", gone=True)),
     }
@@ -79,19 +80,19 @@ def _moves(destination: ReplicatedTable) -> str:
 
 
 def _differs(column: Column) -> str:
-    """1 IS 1.0, but a column that makes nothing of its values holds either."""
+    """Build the test for a changed key. Without affinity, types must be compared too, since 1 IS 1.0."""
     name = quote(column.name)
     exact = f" OR typeof(OLD.{name}) <> typeof(NEW.{name})" if column.affinity is Affinity.BLOB else ""
     return f"OLD.{name} IS NOT NEW.{name}{exact}"
 
 
 def is_trigger(name: str | UnreadableText) -> bool:
-    """Whether this names one of them; an application's own name may begin alike."""
+    """Return whether `name` is a capture trigger's. An application's trigger may share the prefix."""
     return isinstance(name, str) and _TRIGGER.fullmatch(name) is not None
 
 
 def is_watched(tx: Tx, destination: ReplicatedTable) -> bool:
-    """Whether every trigger of a table is there, and on it."""
+    """Return whether all of the table's capture triggers are installed and unmodified."""
     own = f"{PREFIX}{destination.no}_"
     found = tx.execute(
         "SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? AND substr(name, 1, ?) = ?",
@@ -101,7 +102,7 @@ def is_watched(tx: Tx, destination: ReplicatedTable) -> bool:
 
 
 def watch(tx: Tx, destination: ReplicatedTable) -> None:
-    """Make the triggers of a table, in place of any that are there."""
+    """Install the table's capture triggers, replacing existing ones."""
     have = {row[1] for row in tx.execute("PRAGMA main.table_info(meshnode_captured)")}
     for at in range(1, min(len(destination.key), KEY_COLUMNS)):
         if f"k{at}" not in have:
@@ -112,7 +113,7 @@ def watch(tx: Tx, destination: ReplicatedTable) -> None:
 
 
 def unwatch(tx: Tx, table_no: int) -> None:
-    """Drop the triggers of a table, wherever a renaming took them."""
+    """Drop the table's capture triggers, even if the table was renamed."""
     found = tx.execute(
         "SELECT name FROM main.sqlite_master WHERE type = 'trigger' AND substr(name, 1, ?) = ?",
         (len(f"{PREFIX}{table_no}_"), f"{PREFIX}{table_no}_"),
@@ -123,7 +124,7 @@ def unwatch(tx: Tx, table_no: int) -> None:
 
 @contextmanager
 def suppress_capture(tx: Tx) -> Iterator[None]:
-    """What is written inside is the node's own, and so is what the application's triggers make of it."""
+    """Discard captures of the enclosed writes, including those made by the application's triggers."""
     if not tx.adopted:
         yield
         return
@@ -132,54 +133,54 @@ def suppress_capture(tx: Tx) -> Iterator[None]:
     tx.execute("DELETE FROM meshnode_captured WHERE seq > ?", (last,))
 
 
-# --- which tables, and how far their rows were looked at
+# --- adopted tables and their scan cursors
 
 
 def adopted(tx: Tx) -> dict[int, bytes | None]:
-    """Every adopted table, with the place up to which its rows were compared; None: all of them."""
+    """Return the scan cursor of each adopted table. None means that all rows have been compared."""
     return dict(tx.execute("SELECT table_no, looked FROM meshnode_adopted").fetchall())
 
 
 def adopt(tx: Tx, table_no: int, looked: bytes | None) -> None:
-    """Note a table, or how far it is."""
+    """Mark a table as adopted, or update its scan cursor."""
     tx.execute("INSERT OR REPLACE INTO meshnode_adopted VALUES (?, ?)", (table_no, looked))
 
 
 def release(tx: Tx, table_no: int) -> None:
-    """Watch a table no longer."""
+    """Stop capturing a table's writes and discard the pending ones."""
     unwatch(tx, table_no)
     tx.execute("DELETE FROM meshnode_adopted WHERE table_no = ?", (table_no,))
     tx.execute("DELETE FROM meshnode_captured WHERE table_no = ?", (table_no,))
 
 
 def pack_cursor(key: Sequence[Any]) -> bytes:
-    """The place behind a row."""
+    """Encode a scan cursor that points just past the row with this key."""
     unreadable = [isinstance(value, UnreadableText) for value in key]
     return _encode([(text, bytes(value) if text else value) for text, value in zip(unreadable, key, strict=True)])
 
 
 def unpack_cursor(place: bytes) -> list[Any]:
-    """The key of the last row that was compared."""
+    """Decode a scan cursor into the key of the last row compared."""
     try:
         return [UnreadableText(value) if text else value for text, value in _decode(place)]
     except msgspec.DecodeError as error:
         raise CorruptStateError(
-            f"how far an adopted table was read cannot be read: {error}; {REPAIR_ADVICE}"
+            f"the scan position of an adopted table cannot be read: {error}; {REPAIR_ADVICE}"
         ) from error
 
 
 def has_keyless(tx: Tx, destination: ReplicatedTable) -> bool:
-    """Whether a row has null in its key, as SQLite allows it in a table with a rowid."""
+    """Return whether any row has NULL in its key, which SQLite allows in rowid tables."""
     null = " OR ".join(f"{quote(column.name)} IS NULL" for column in destination.key)
     found = tx.execute(f"SELECT 1 FROM {destination.quoted} WHERE {null} LIMIT 1")  # noqa: S608
     return found.fetchone() is not None
 
 
-# --- what was captured
+# --- captured writes
 
 
 def pending(tx: Tx, table_nos: Collection[int], limit: int) -> list[CapturedWrite]:
-    """The oldest writes of these tables that are not signed yet."""
+    """Return the oldest unsigned writes to these tables."""
     places = ", ".join("?" * len(table_nos))
     found = tx.execute(
         f"SELECT * FROM meshnode_captured WHERE table_no IN ({places}) ORDER BY seq LIMIT ?",  # noqa: S608
@@ -189,7 +190,7 @@ def pending(tx: Tx, table_nos: Collection[int], limit: int) -> list[CapturedWrit
 
 
 def last_of(tx: Tx, table_no: int, key: Sequence[Any]) -> CapturedWrite | None:
-    """The last of them of one row; reads all there are."""
+    """Return the latest unsigned write to a row, or None. May scan all captured writes."""
     same = "".join(f" AND k{at} IS ?" for at in range(len(key)))
     row = tx.execute(
         f"SELECT * FROM meshnode_captured WHERE table_no = ?{same} ORDER BY seq DESC LIMIT 1",  # noqa: S608
@@ -199,19 +200,19 @@ def last_of(tx: Tx, table_no: int, key: Sequence[Any]) -> CapturedWrite | None:
 
 
 def remove_row(tx: Tx, table_no: int, key: Sequence[Any]) -> None:
-    """Keep nothing of what was written to a row."""
+    """Discard a row's captured writes."""
     if any_pending(tx):
         same = "".join(f" AND k{at} IS ?" for at in range(len(key)))
         tx.execute(f"DELETE FROM meshnode_captured WHERE table_no = ?{same}", (table_no, *key))  # noqa: S608
 
 
 def any_pending(tx: Tx) -> bool:
-    """Whether there is one."""
+    """Return whether any captured write is unsigned."""
     return tx.execute("SELECT 1 FROM meshnode_captured LIMIT 1").fetchone() is not None
 
 
 def is_unsigned(tx: Tx, table_no: int) -> bool:
-    """Whether rows of a table may say what no event does."""
+    """Return whether the table may have changes that are not yet events."""
     looking = tx.execute("SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked IS NOT NULL", (table_no,))
     if looking.fetchone() is not None:
         return True
@@ -220,10 +221,10 @@ def is_unsigned(tx: Tx, table_no: int) -> bool:
 
 
 def count_pending(tx: Tx, most: int) -> int:
-    """How many there are, up to `most`."""
+    """Count the unsigned writes, up to `most`."""
     return int(tx.execute("SELECT count(*) FROM (SELECT 1 FROM meshnode_captured LIMIT ?)", (most,)).fetchone()[0])
 
 
 def mark_signed(tx: Tx, seqs: Sequence[int]) -> None:
-    """These are events now, or can be none."""
+    """Delete captured writes that were signed or cannot be signed."""
     tx.executemany("DELETE FROM meshnode_captured WHERE seq = ?", [(seq,) for seq in seqs])

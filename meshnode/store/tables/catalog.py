@@ -1,9 +1,8 @@
-"""Which tables are certainly the same as at the last look at the schema: their rows are not looked at (SSP/1 §13.6).
+"""Find the tables that a schema change certainly left alone, so that their rows need no rescan (SSP/1 §13.6).
 
-A table that was dropped and made again, a column that was dropped and added again, may leave no trace in
-`sqlite_master`. But every statement that changes the schema adds one to SQLite's `schema_version`. So the statements
-that what differs must have taken are counted, and where there were so many more that something may have been undone and
-done again, no table is certain.
+Dropping and recreating a table or column may leave no trace in `sqlite_master`, but every schema statement increments
+`schema_version`. This module computes the fewest statements that explain the visible differences. If enough statements
+remain unexplained to hide a drop and a recreate, no table counts as unchanged.
 """
 
 from __future__ import annotations
@@ -18,16 +17,16 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
 Objects: TypeAlias = dict[str, tuple[int, bytes]]
-"""By type and name: the row in `sqlite_master`, and a digest of what it says there."""
+"""Maps an object's type and name to its rowid in `sqlite_master` and a digest of its definition."""
 
 _SEEN: Final = "catalog"
 _TABLE: Final = "table "
-_UNDONE_AND_DONE: Final = 2  # statements at least: DROP and CREATE, or two ALTER
+_UNDONE_AND_DONE: Final = 2  # the fewest statements that can hide a change: DROP and CREATE, or two ALTERs
 _DIGEST_BYTES: Final = 8
 
 
 class Catalog(NamedTuple):
-    """What the schema looks like, without what SQLite makes by itself."""
+    """A snapshot of the schema, excluding SQLite's internal objects."""
 
     version: int
     objects: Objects
@@ -38,7 +37,7 @@ _decode = msgspec.msgpack.Decoder(Catalog).decode
 
 
 def read_now(tx: Tx) -> Catalog:
-    """The schema as it is."""
+    """Return the current catalog."""
     found = tx.execute(
         "SELECT rowid, CASE WHEN type = 'table' AND rootpage = 0 THEN 'virtual' ELSE type END, name, tbl_name, sql "
         "FROM main.sqlite_master WHERE name NOT LIKE 'sqlite#_%' ESCAPE '#'"
@@ -48,28 +47,28 @@ def read_now(tx: Tx) -> Catalog:
 
 
 def version_now(tx: Tx) -> int:
-    """SQLite's number of the schema."""
+    """Return SQLite's `schema_version`."""
     return int(tx.execute("PRAGMA main.schema_version").fetchone()[0])
 
 
 def read_seen(tx: Tx) -> Catalog | None:
-    """The schema that every table was last looked at under."""
+    """Return the catalog against which the tables were last checked, or None."""
     stored = meta.read(tx, _SEEN)
     try:
         return None if stored is None else _decode(stored)
     except msgspec.DecodeError as error:
         raise CorruptStateError(
-            f"the schema that was last seen cannot be read from the database: {error}; {REPAIR_ADVICE}"
+            f"the saved schema snapshot cannot be read from the database: {error}; {REPAIR_ADVICE}"
         ) from error
 
 
 def write_seen(tx: Tx, catalog: Catalog) -> None:
-    """Every table was looked at under this schema."""
+    """Record that all tables were checked against this catalog."""
     meta.write(tx, _SEEN, _encode(catalog))
 
 
 def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
-    """The names of the tables that are the same, and have the same columns, as before."""
+    """Return the names of the tables that were certainly neither recreated nor altered."""
     if before is None or now.version < before.version:
         return frozenset()
     if now.version - before.version - _statements(before.objects, now.objects) >= _UNDONE_AND_DONE:
@@ -83,19 +82,19 @@ def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
 
 
 def _statements(before: Objects, now: Objects) -> int:
-    """How many statements it took at least to make one of the other. A renamed object is a new name for an old one."""
+    """Return the fewest statements that could turn `before` into `now`, allowing for renames."""
     new, gone = now.keys() - before.keys(), before.keys() - now.keys()
     created = max(len(new) - len(gone), 0)
     common = before.keys() & now.keys()
     differs = len(new) > created or bool(gone) or any(before[name] != now[name] for name in common)
-    # VACUUM numbers tables anew, in their order and without gaps: one with a higher number was made again, which takes
-    # two, unless the old one is there under a name that counts already.
+    # VACUUM only lowers rowids, so a table with a higher one was recreated. That takes a second statement, unless the
+    # old table still exists under a new name that is already counted.
     again = not new and any(now[name][0] > row for name, (row, _) in _tables(before).items() if name in common)
     return created + differs + again
 
 
 def _is_renumbered(before: Objects, now: Objects) -> bool:
-    """Whether other numbers of tables are those of VACUUM: none is gone, none is higher, all are in the same order."""
+    """Return whether VACUUM explains the tables' rowids: none is missing or higher, and their order is the same."""
     old = _tables(before)
     if not old.keys() <= now.keys() or any(now[name][0] > row for name, (row, _) in old.items()):
         return False

@@ -1,11 +1,11 @@
-"""Names that a person may be about to type, straight from the tables: for the completion of words, and nothing else."""
+"""Query the names of tables, members, conflicts and notices for shell completion."""
 
 from __future__ import annotations
 
 from collections.abc import Iterable
 from typing import Final, Protocol
 
-WORDS: Final = 500  # words of one kind; nobody reads more, and a peer may have made names without end
+WORDS: Final = 500  # candidates per kind; bounded because a peer can create any number of names
 
 QUERIES: Final = {
     "tables": """\
@@ -21,14 +21,14 @@ SELECT lower(substr(hex(id), 1, 8)) FROM meshnode_conflicts WHERE status = 'open
 
 
 class Connection(Protocol):
-    """As much of a DB-API connection as this needs."""
+    """The part of a DB-API connection that this module uses."""
 
     def execute(self, sql: str, values: tuple[int], /) -> Iterable[tuple[object]]:
         """Run one statement."""
 
 
 def list_names(connection: Connection, kind: str) -> list[str]:
-    """Those of one kind that a terminal can show and a command line take as a word; a peer may have chosen them."""
+    """Return the names of one kind. Peers can choose names, so unprintable and option-like ones are dropped."""
     rows = connection.execute(QUERIES[kind], (WORDS,))
     found = (word for (word,) in rows if isinstance(word, str) and word.isprintable() and word.strip())
     return list(dict.fromkeys(word for word in found if not word.startswith("-")))

@@ -1,4 +1,4 @@
-"""Destinations: real SQLite tables that events are written to (profile §5)."""
+"""Describe the SQLite tables to which events are applied (profile §5)."""
 
 from __future__ import annotations
 
@@ -10,21 +10,21 @@ from meshnode.store.tables.affinity import Affinity, key_survives, strict_accept
 
 
 def quote(name: str) -> str:
-    """A name as an SQL identifier, whatever is in it."""
+    """Quote any name as an SQL identifier."""
     return '"' + name.replace('"', '""') + '"'
 
 
 @dataclass(frozen=True, slots=True)
 class Column:
-    """One column of a destination, as SQLite declares it."""
+    """A column of a replicated table, as declared in SQLite."""
 
     name: str
     declared: str
     affinity: Affinity
     strict: str | None  # the STRICT type; None in an ordinary table
     not_null: bool
-    shows_default: bool  # NOT NULL with a default: what an unmaterialized column shows in SQL
-    default: str | None = None  # the expression of its default
+    shows_default: bool  # NOT NULL with a default, which SQL shows while the column is unmaterialized
+    default: str | None = None  # the DEFAULT expression
 
 
 @dataclass(frozen=True, slots=True)
@@ -34,8 +34,8 @@ class ReplicatedTable:
     no: int
     text: str  # the table's name
     quoted: str
-    key: tuple[Column, ...]  # in the order of the primary key
-    columns: dict[str, Column]  # the others, in the order of the table
+    key: tuple[Column, ...]  # in primary key order
+    columns: dict[str, Column]  # non-key columns, in table order
     rowid_key: bool  # the key is an alias of the rowid
     strict: bool
     has_triggers: bool
@@ -43,7 +43,7 @@ class ReplicatedTable:
     shows_defaults: tuple[str, ...] = ()
 
     def resolves(self, key: Mapping[str, KeyValue]) -> bool:
-        """Whether a row key names exactly the key columns and its values survive them (SSP/1 §13.6)."""
+        """Return whether `key` has exactly the key columns, with values that they store unchanged (SSP/1 §13.6)."""
         if key.keys() != self.key_names:
             return False
         for column in self.key:
@@ -55,12 +55,12 @@ class ReplicatedTable:
         return True
 
     def accepts(self, name: str, value: Scalar) -> bool:
-        """Whether there is such a column and it can store the value."""
+        """Return whether the column exists and can store the value."""
         column = self.columns.get(name)
         return column is not None and (column.strict is None or strict_accepts(value, column.strict))
 
     def accepted(self, columns: Mapping[str, Scalar]) -> Mapping[str, Scalar]:
-        """The part of an event's payload that is applied; the rest is ignored and metered (SSP/1 §13.6)."""
+        """Return the payload columns that the table accepts. The caller counts the rest as ignored (SSP/1 §13.6)."""
         if not self.strict and columns.keys() <= self.columns.keys():
             return columns
         return {name: value for name, value in columns.items() if self.accepts(name, value)}

@@ -23,7 +23,7 @@ _HIDDEN_NORMAL: Final = 0
 
 
 def open_replicated_table(tx: Tx, entry: TableEntry) -> ReplicatedTable | str:
-    """The destination behind a registered name, or why there is none now."""
+    """Return a registered table's definition, or the reason why it cannot be used."""
     try:
         return inspect(tx, entry, own_numbers=entry.own_numbers)
     except RegistrationError as error:
@@ -63,7 +63,7 @@ def find_problems(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[str]:
 
 
 def _described(tx: Tx, entry: TableEntry) -> tuple[list[Sequence[Any]], list[Sequence[Any]]]:
-    """Every column, and those of the primary key in its order."""
+    """Return all columns, and the key columns in primary key order."""
     described = tx.execute(
         "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?, 'main')", (entry.text,)
     ).fetchall()
@@ -89,7 +89,7 @@ def _faults(
 
 
 def _is_rowid_key(tx: Tx, entry: TableEntry) -> bool:
-    """Whether the key is an alias of the rowid: then it has no index."""
+    """Return whether the primary key is a rowid alias, which is the case if it has no index."""
     found = tx.execute(
         "SELECT 1 FROM pragma_index_list(?, 'main') WHERE \"unique\" = 1 AND origin = 'pk'", (entry.text,)
     ).fetchone()
@@ -97,7 +97,7 @@ def _is_rowid_key(tx: Tx, entry: TableEntry) -> bool:
 
 
 def table_exists(tx: Tx, name: str) -> bool:
-    """Whether the database has a table or view of this name in any letter case."""
+    """Return whether a schema object has this name, ignoring case."""
     found = tx.execute("SELECT 1 FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (name,)).fetchone()
     return found is not None
 
@@ -110,7 +110,7 @@ def _column(row: Sequence[Any], *, strict: bool) -> Column:
 
 
 def _table_kind(tx: Tx, entry: TableEntry) -> bool:
-    """Whether the table is STRICT; RegistrationError unless it is an ordinary table of exactly this name."""
+    """Return whether the table is STRICT. Raises RegistrationError if it is missing or not an ordinary table."""
     row = tx.execute(
         "SELECT type, strict FROM pragma_table_list WHERE schema = 'main' AND name = ?", (entry.text,)
     ).fetchone()
@@ -130,10 +130,10 @@ def _refuse_missing(tx: Tx, entry: TableEntry) -> NoReturn:
     missing = f"there is no table {entry.text!r} in the database"
     found = tx.execute("SELECT name FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (entry.text,)).fetchone()
     if found:
-        raise RegistrationError(f"{missing}; there is {found[0]!r}, and names match byte for byte")
+        raise RegistrationError(f"{missing}; names are case-sensitive, did you mean {found[0]!r}?")
     shape = None if entry.no is None else shapes.read(tx, entry.no)[0]
     if shape is None:
-        raise RegistrationError(f"{missing}: CREATE it, or name its key and its columns")
+        raise RegistrationError(f"{missing}: create it first, or specify its key and columns")
     key = ", ".join(repr(name) for name, _ in shape.key)
     raise RegistrationError(f"{missing} any more; it syncs again once it exists (its primary key was {key})")
 
@@ -149,7 +149,7 @@ def _name_faults(entry: TableEntry, names: Iterable[str], key_columns: int) -> I
 
 
 def _index_faults(tx: Tx, entry: TableEntry, key_names: Sequence[str]) -> Iterator[str]:
-    """A key's collation, and every other UNIQUE."""
+    """Report non-binary key collations, and UNIQUE constraints other than the primary key."""
     for name, origin in tx.execute(
         "SELECT name, origin FROM pragma_index_list(?, 'main') WHERE \"unique\" = 1", (entry.text,)
     ).fetchall():
@@ -186,7 +186,7 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
 
 
 def _has_triggers(tx: Tx, name: str) -> bool:
-    """Whether it has any of the application's: those that capture its writes refuse nothing."""
+    """Return whether the table has application triggers. Capture triggers never reject a write."""
     found = tx.execute(
         "SELECT name FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", (name,)
     ).fetchall()

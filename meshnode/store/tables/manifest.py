@@ -64,5 +64,5 @@ def read_manifest(tx: Tx) -> Manifest:
 
 
 def _rows(tx: Tx, table: str, names: tuple[str, ...]) -> list[dict[str, Any]]:
-    found = tx.execute(f"SELECT {', '.join(names)} FROM {table}")  # noqa: S608  # our own names
+    found = tx.execute(f"SELECT {', '.join(names)} FROM {table}")  # noqa: S608  # constant SQL
     return [dict(zip(names, row, strict=True)) for row in found]

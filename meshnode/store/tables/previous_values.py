@@ -1,4 +1,4 @@
-"""What a row held before it is written: told with its change, and kept no longer than that (profile §5)."""
+"""Read a row's values before a write, for the change feed, which is the only place that keeps them (profile §5)."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ _AS_THEY_ARE: Final = frozenset({str, int, type(None)})
 
 
 def written_columns(state: RowState, destination: ReplicatedTable) -> Container[str]:
-    """The columns of a row that hold something: a value that was written, or the null of a delete."""
+    """Return the row's columns that were written, or cleared by a delete."""
     if not state.exists:
         return NOTHING
     return destination.columns if state.tombstone is not None else state.columns
 
 
 def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[str, Any]:
-    """Of what SQL shows of a row, the columns that hold something, but for what is too long to be kept twice."""
+    """Return the values of the columns in `held`, omitting those longer than OLD_BYTES."""
     values = {}
     for name, value in shown:
         if name in held and not (isinstance(value, _SIZED) and len(value) > OLD_BYTES):
@@ -33,9 +33,9 @@ def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[s
 
 
 def visible_rows(tx: Tx, destination: ReplicatedTable, keys: Iterable[Sequence[Any]]) -> Iterator[Sequence[Any]]:
-    """Of each row its values in the order of the columns, none where SQL does not have it.
+    """Yield each key's values in column order, or an empty tuple if the row is not in the table.
 
-    Key by key: for a join SQLite reads the whole table each time, if that was small when somebody ran ANALYZE.
+    Keys are looked up one by one. A join would scan the whole table if ANALYZE last ran while it was small.
     """
     names = ", ".join(map(quote, destination.columns)) or "1"
     where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)

@@ -1,7 +1,7 @@
-"""What can be read: rows, digests, changes, notices, tables; over any snapshot, never writing (profile §5).
+"""Read-only queries for rows, digests, changes, notices and tables (profile §5).
 
-A column that no write ever reached is *unmaterialized* and absent here, whatever its SQL cell shows; a cleared one is
-null (SSP/1 §13.6). Rows that do not exist or are withheld are absent.
+A column that was never written is *unmaterialized* and is omitted, whatever its SQL cell holds. A cleared column is
+null (SSP/1 §13.6). Deleted and withheld rows are not live.
 """
 
 from __future__ import annotations
@@ -27,21 +27,21 @@ from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
 
 _PAGE: Final = 1000
-ROWS_COUNTED: Final = 10_000  # of all tables together: what nobody keeps count of is counted up to here
+ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan
 
 
 class Row(NamedTuple):
     """One live row."""
 
     key: dict[str, Any]
-    columns: dict[str, Any]  # those that have a value, and null for the cleared ones
+    columns: dict[str, Any]  # written values, and None for cleared columns
     key_bytes: bytes
     cleared: list[str]  # columns that a delete cleared
-    unmaterialized: list[str]  # columns that no write ever reached
+    unmaterialized: list[str]  # columns that were never written
 
 
 class StoredRow(NamedTuple):
-    """One row that there ever was: its clocks, why it is withheld, and what a reader sees of it."""
+    """A live, deleted or withheld row: its merge state, any reason for withholding it, and its visible values."""
 
     key_bytes: bytes
     state: RowState
@@ -50,7 +50,7 @@ class StoredRow(NamedTuple):
 
 
 class Change(NamedTuple):
-    """One entry of the change sequence."""
+    """An entry of the change feed."""
 
     seq: int
     schema: str
@@ -60,7 +60,7 @@ class Change(NamedTuple):
 
 
 class Table:
-    """One registered table as a reader sees it, for one snapshot."""
+    """A read-only view of a registered table within one snapshot."""
 
     def __init__(self, tx: Tx, schema: str, name: str) -> None:
         entry = TableNumbers().entry(tx, schema, name)
@@ -68,7 +68,7 @@ class Table:
             raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
         destination = open_replicated_table(tx, entry)
         if isinstance(destination, str):
-            raise NotFoundError(f"table {entry.text!r} cannot be used as it stands: {destination}")
+            raise NotFoundError(f"table {entry.text!r} cannot be used: {destination}")
         self._tx = tx
         self.entry = entry
         self.destination: ReplicatedTable = destination
@@ -77,33 +77,33 @@ class Table:
         self._select = f"SELECT {names} FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
     def get(self, key: Mapping[str, KeyValue]) -> Row | None:
-        """One live row; UsageError for what is no key of this table."""
+        """Return the live row with this key, or None. Raises UsageError for an invalid key."""
         found = self.find(key)
         return None if found is None else found.row
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
-        """One row, live or not; UsageError for what is no key of this table."""
+        """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
         if not self.destination.resolves(key):
             named = ", ".join(column.name for column in self.destination.key)
-            raise UsageError(f"a key of table {self.entry.text!r} has exactly the columns {named}")
+            raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
         key_bytes = cbor.encode(dict(key))
         found = row_states.load(self._tx, self.destination.no, [key_bytes]).get(key_bytes)
         return None if found is None else self._stored(key_bytes, *found)
 
     def every(self, after: bytes = b"", at_once: int = _PAGE) -> Iterator[StoredRow]:
-        """Every row that there ever was, in key-bytes order, from beyond the key bytes `after` on."""
+        """Yield all rows, live or not, in encoded key order, starting after `after`."""
         while page := row_states.page(self._tx, self.destination.no, after, at_once):
             for key_bytes, state, reason in page:
                 yield self._stored(key_bytes, state, reason)
             after = page[-1][0]
 
     def recalled(self, state: RowState) -> dict[str, Any]:
-        """What the log says of a row that SQL does not show; a column whose event is not in it any more is absent."""
+        """Read a withheld row's values from the log, omitting those whose event is gone."""
         known = {name: rank for name, rank in state.columns.items() if name in self.destination.columns}
         return {name: presentable(value) for name, value in lookup_values(self._tx, SiteNumbers(), known).items()}
 
     def rows(self, after: bytes = b"") -> Iterator[Row]:
-        """Live rows in key-bytes order, from beyond the key bytes `after` on."""
+        """Yield live rows in encoded key order, starting after `after`."""
         found = self._tx.execute(
             "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key > ? AND reason IS NULL ORDER BY key",
             (self.destination.no, after),
@@ -111,7 +111,7 @@ class Table:
         return self._live(found)
 
     def rows_back(self, before: bytes) -> Iterator[Row]:
-        """Live rows against key-bytes order, from below the key bytes `before` on."""
+        """Yield live rows in reverse encoded key order, starting before `before`."""
         found = self._tx.execute(
             "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key < ? AND reason IS NULL ORDER BY key DESC",
             (self.destination.no, before),
@@ -119,14 +119,14 @@ class Table:
         return self._live(found)
 
     def _live(self, found: Iterable[tuple[bytes, bytes]]) -> Iterator[Row]:
-        """One at a time: a key alone may be a megabyte."""
+        """Yield rows one at a time, since a single key can be a megabyte."""
         for key_bytes, state in found:
             row = self._row(key_bytes, unpack_state(state))
             if row is not None:
                 yield row
 
     def digest(self) -> tuple[bytes, int]:
-        """BLAKE3-256 of the deterministic CBOR array of `[key, columns]` of the live rows, and their number."""
+        """Return the BLAKE3-256 of the live rows, as a CBOR array of `[key, columns]`, and the row count."""
         encoded = [cbor.encode([row.key, row.columns]) for row in self.rows()]
         return blake3_256(_array_head(len(encoded)) + b"".join(encoded)), len(encoded)
 
@@ -138,28 +138,28 @@ class Table:
             return None
         key = key_of(key_bytes)
         if not self.destination.resolves(key):
-            return None  # of an earlier primary key
+            return None  # left over from an earlier primary key
         found = self._tx.execute(self._select, [key[column.name] for column in self.destination.key]).fetchone()
         if found is None:
             return None
         shown = {name: presentable(value) for name, value in zip(self.destination.columns, found, strict=False)}
         cleared, unmaterialized = state.cleared(shown), state.unmaterialized(shown)
         shown.update(dict.fromkeys(cleared))
-        for name in unmaterialized:  # whatever SQL shows: null, or its default
+        for name in unmaterialized:  # SQL shows NULL or the default for these
             del shown[name]
         return Row(key, shown, key_bytes, cleared, unmaterialized)
 
 
 def key_of(key_bytes: bytes) -> dict[str, Any]:
-    """The row key behind its bytes."""
+    """Decode a row key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     return key  # type: ignore[no-any-return]
 
 
 def presentable(value: Any) -> Any:
-    """A value as SQLite holds it; what has no CBOR becomes what has: the infinities text, text that is not UTF-8 bytes.
+    """Make an SQLite value encodable: infinities become text, and invalid UTF-8 becomes bytes.
 
-    An affinity can make infinities of text, and a trigger of the application any text of bytes.
+    Column affinity can turn text into an infinity, and an application's trigger can cast any bytes to text.
     """
     if isinstance(value, UnreadableText):
         return bytes(value)
@@ -169,7 +169,7 @@ def presentable(value: Any) -> Any:
 
 
 def _array_head(length: int) -> bytes:
-    """The head of a CBOR array, so that the items need not be in memory as values."""
+    """Return a CBOR array head, so that items can be encoded one at a time."""
     if length < 24:
         return bytes((0x80 | length,))
     size = 1 if length < 0x100 else 2 if length < 0x1_0000 else 4 if length < 0x1_0000_0000 else 8
@@ -177,12 +177,12 @@ def _array_head(length: int) -> bytes:
 
 
 def registered_tables(tx: Tx) -> list[tuple[TableEntry, ReplicatedTable | str]]:
-    """Every registered table with its destination, or with why there is none."""
+    """Return each registered table with its definition, or the reason why it cannot be used."""
     return [(entry, open_replicated_table(tx, entry)) for entry in TableNumbers().registered(tx)]
 
 
 def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -> tuple[int, int]:
-    """How many rows a table shows, and how many exist beside them and are withheld; none of both beyond `most`."""
+    """Count a table's visible rows and its withheld rows, each up to `most`."""
     # An index may need a collation or a function that only the application has.
     shown = tx.execute(
         f"SELECT count(*) FROM (SELECT 1 FROM {destination.quoted} NOT INDEXED LIMIT ?)",  # noqa: S608
@@ -195,7 +195,7 @@ def row_counts(tx: Tx, destination: ReplicatedTable, most: int = ROWS_COUNTED) -
 
 
 def held_tables(tx: Tx) -> dict[str, int]:
-    """The tables that events wait for, and how many do (SSP/1 §13.6)."""
+    """Return the number of held events by table name (SSP/1 §13.6)."""
     found = tx.execute(
         "SELECT t.schema, t.name, sum(h.events) FROM meshnode_held AS h JOIN meshnode_tables AS t ON t.no = h.table_no"
         " GROUP BY t.no ORDER BY t.schema, t.name"
@@ -204,25 +204,25 @@ def held_tables(tx: Tx) -> dict[str, int]:
 
 
 def event_counts(tx: Tx) -> tuple[int, int]:
-    """How many events the log retains, and how many of them are held."""
+    """Return the number of logged events and how many of them are held."""
     waiting = tx.execute("SELECT coalesce(sum(events), 0) FROM meshnode_held").fetchone()[0]
     return log_event_counts.total(tx), int(waiting)
 
 
 def last_change(tx: Tx) -> int:
-    """The number of the newest change, 0 where there is none."""
+    """Return the number of the newest change, or 0 if there is none."""
     row = tx.execute("SELECT value FROM meshnode_meta WHERE name = 'next_change'").fetchone()
     return int(row[0]) - 1 if row else 0
 
 
 def oldest_change(tx: Tx) -> int:
-    """The number of the oldest change that is kept; a subscriber further behind starts from the rows."""
+    """Return the number of the oldest retained change. A subscriber that is further behind must reread the rows."""
     row = tx.execute("SELECT min(seq) FROM meshnode_changes").fetchone()
     return int(row[0]) if row[0] is not None else last_change(tx) + 1
 
 
 def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[Change]:
-    """The next changes beyond `seq`, in order: no more than fill `size` bytes as they are stored, one at least."""
+    """Return the changes after `seq`, stopping once `limit` changes or `size` stored bytes are reached."""
     found = tx.execute(
         "SELECT c.seq, t.schema, t.name, c.change FROM meshnode_changes AS c "
         "JOIN meshnode_tables AS t ON t.no = c.table_no WHERE c.seq > ? ORDER BY c.seq LIMIT ?",
@@ -239,5 +239,5 @@ def changes_since(tx: Tx, seq: int, limit: int, size: int) -> list[Change]:
 
 
 def notice_count(tx: Tx) -> int:
-    """How many conditions are stored: bounded (profile §12)."""
+    """Count the stored notices, whose number is bounded (profile §12)."""
     return int(tx.execute("SELECT count(*) FROM meshnode_notices").fetchone()[0])

@@ -1,7 +1,6 @@
-"""Rows that are being recomputed, folded as far as the log was read, in a temporary table: bounded in memory, and lost
-with the process, as what it was made from is not.
+"""Buffer partially rebuilt rows in a temporary table, to bound memory use.
 
-It lives on the writing connection, outside the database file.
+The table lives on the write connection, outside the database file. After a restart it is rebuilt from the log.
 """
 
 from __future__ import annotations
@@ -19,36 +18,36 @@ _decode = msgspec.msgpack.Decoder(tuple[bytes, dict[str, Any]]).decode
 
 
 class RebuildBuffer:
-    """One temporary table of rows by key bytes."""
+    """A temporary table of row folds by encoded key."""
 
     def __init__(self, name: str) -> None:
         self._table = f'temp."meshnode_folds_{name}"'
 
     def create(self, tx: Tx) -> None:
-        """Make it, empty."""
+        """Create the table, discarding any previous contents."""
         self.drop(tx)
         tx.execute(f"CREATE TABLE {self._table} (key BLOB PRIMARY KEY, fold BLOB) WITHOUT ROWID")
 
     def drop(self, tx: Tx) -> None:
-        """Take it away."""
+        """Drop the table."""
         tx.execute(f"DROP TABLE IF EXISTS {self._table}")
 
     def expect(self, tx: Tx, keys: Iterable[bytes]) -> None:
-        """These rows are to be recomputed; nothing is folded yet."""
+        """Add empty entries for the rows to rebuild."""
         tx.executemany(f"INSERT OR IGNORE INTO {self._table} (key) VALUES (?)", [(key,) for key in keys])  # noqa: S608
 
     def find(self, tx: Tx, key: bytes) -> RowFold | None:
-        """One row, as far as it is folded; None where it is not here."""
+        """Return a row's fold so far, or None if the row is not in the buffer."""
         found = tx.execute(f"SELECT fold FROM {self._table} WHERE key = ?", (key,)).fetchone()  # noqa: S608
         return None if found is None else _unpacked(found[0])
 
     def save(self, tx: Tx, key: bytes, fold: RowFold) -> None:
-        """Keep what was folded."""
+        """Save a row's fold."""
         stored = _encode((fold.state.pack(), fold.values))
         tx.execute(f"INSERT OR REPLACE INTO {self._table} VALUES (?, ?)", (key, stored))  # noqa: S608
 
     def page(self, tx: Tx, after: bytes, rows: int, size: int) -> list[tuple[bytes, RowFold]]:
-        """The next rows beyond the key bytes `after`, at most `rows`; no more than it takes to fill `size` bytes."""
+        """Return the rows after the key `after`, stopping once `rows` rows or `size` bytes are reached."""
         found = tx.execute(
             f"SELECT key, fold FROM {self._table} WHERE key > ? ORDER BY key LIMIT ?",  # noqa: S608
             (after, rows),

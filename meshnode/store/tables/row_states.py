@@ -1,4 +1,4 @@
-"""Row states by (table, key): the clocks that decide what a row becomes (profile §5)."""
+"""Store each row's merge state by table and key (profile §5)."""
 
 from __future__ import annotations
 
@@ -13,11 +13,11 @@ from meshnode.store.sqlite.database import Tx
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
-_SIZES: Final = (1, 8, 64, 512)  # keys per query: few shapes, so that the prepared statements are reused
+_SIZES: Final = (1, 8, 64, 512)  # keys per query; few sizes, so that prepared statements are reused
 
 
 def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowState, str | None]]:
-    """State and the reason for withholding, for those of `keys` that have a state."""
+    """Return the state and withholding reason of each key that has a state."""
     found: dict[bytes, tuple[RowState, str | None]] = {}
     for chunk in _chunks(keys):
         rows = tx.execute(
@@ -31,7 +31,7 @@ def load(tx: Tx, table_no: int, keys: Sequence[bytes]) -> dict[bytes, tuple[RowS
 
 
 def unpack_state(stored: bytes) -> RowState:
-    """The state behind a stored form; CorruptStateError where it cannot be read."""
+    """Deserialize a row state. Raises CorruptStateError if it is malformed."""
     try:
         return RowState.unpack(stored)
     except msgspec.DecodeError as error:
@@ -46,7 +46,7 @@ def save(tx: Tx, rows: Iterable[StoredRow]) -> None:
 
 
 def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, RowState, str | None]]:
-    """The next rows beyond the key bytes `after`, in their order."""
+    """Return `(key, state, reason)` for the rows after the encoded key `after`, in key order."""
     found = tx.execute(
         "SELECT key, state, reason FROM meshnode_rows WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?",
         (table_no, after, limit),
@@ -55,7 +55,7 @@ def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, R
 
 
 def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
-    """The next keys beyond the key bytes `after`, in their order."""
+    """Return the encoded keys that follow `after`, in order."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?", (table_no, after, limit)
     )
@@ -63,12 +63,12 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
 
 
 def remove(tx: Tx, table_no: int, keys: Iterable[bytes]) -> None:
-    """Forget everything about these rows."""
+    """Delete the state of these rows."""
     tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [(table_no, key) for key in keys])
 
 
 def withheld(tx: Tx, table_no: int) -> list[bytes]:
-    """The keys of the rows that the table does not allow as they stand."""
+    """Return the keys of the table's withheld rows."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL ORDER BY key", (table_no,)
     )
@@ -76,13 +76,13 @@ def withheld(tx: Tx, table_no: int) -> list[bytes]:
 
 
 def any_withheld(tx: Tx, table_no: int) -> bool:
-    """Whether there is a row that the table does not allow as it stands."""
+    """Return whether the table has a withheld row."""
     found = tx.execute("SELECT 1 FROM meshnode_rows WHERE table_no = ? AND reason IS NOT NULL LIMIT 1", (table_no,))
     return found.fetchone() is not None
 
 
 def withheld_because(tx: Tx, table_no: int, reason: str, limit: int) -> list[bytes]:
-    """The first keys of the rows that are withheld for a reason that begins so."""
+    """Return up to `limit` keys of rows whose withholding reason starts with `reason`."""
     found = tx.execute(
         "SELECT key FROM meshnode_rows INDEXED BY meshnode_rows_withheld WHERE table_no = ? AND reason IS NOT NULL"
         " AND substr(reason, 1, ?) = ? LIMIT ?",
@@ -92,7 +92,7 @@ def withheld_because(tx: Tx, table_no: int, reason: str, limit: int) -> list[byt
 
 
 def _chunks(keys: Sequence[bytes]) -> Iterator[Sequence[bytes]]:
-    """Cut `keys` into sizes of the few shapes, the last one filled up with repeats of its last key."""
+    """Split `keys` into chunks of the sizes in _SIZES, padding the last chunk with its last key."""
     start = 0
     while start < len(keys):
         left = len(keys) - start

@@ -1,7 +1,7 @@
-"""What each destination looked like when its rows were last brought up to it, and how far bringing up has come (§13.6).
+"""Store each table's last known shape and the progress of its rebuild after a schema change (SSP/1 §13.6).
 
-Profile §5: a column gained is rebuilt from the log, a dropped one forgets its clocks, a changed primary key is a new
-destination. The shape is kept with the rows, so a change made while the node was down is seen as well.
+An added column is rebuilt from the log, a dropped column loses its clocks, and a changed primary key makes a new table
+(profile §5). Storing the shape also reveals changes made while the node was stopped.
 """
 
 from __future__ import annotations
@@ -17,20 +17,20 @@ from meshnode.store.tables.definition import Column, ReplicatedTable
 
 
 class Shape(NamedTuple):
-    """The key columns, and every other column, with what decides which values they take."""
+    """A table's columns, with the parts of their declarations that decide which values they accept."""
 
-    key: list[tuple[str, str]]  # with all that decides which values it takes
+    key: list[tuple[str, str]]  # name, declaration
     columns: dict[str, tuple[str, str | None]]  # declared type, STRICT type
 
 
 class Progress(NamedTuple):
-    """Bringing one table up: every row in the order of the keys, then the log from its end."""
+    """The progress of a rebuild, which visits the rows in key order and then reads the log backwards."""
 
-    names: list[str] | None  # columns that are rebuilt from the log, None: all, the key is another
+    names: list[str] | None  # columns to rebuild from the log; None: all, because the key changed
     after: bytes | None  # rows are done up to this key; None: all of them
     top: int  # positions of the log above this one are done
-    whole: bool = False  # before all that: the states themselves are recomputed from the log
-    refold: bool = False  # after the rows, every event of the log is folded in again, whatever columns it names
+    whole: bool = False  # first recompute the row states from the log
+    refold: bool = False  # after the rows, fold in every logged event again, whichever columns it sets
 
 
 _encode = msgspec.msgpack.Encoder().encode
@@ -39,7 +39,7 @@ _progress = msgspec.msgpack.Decoder(Progress).decode
 
 
 def shape_of(destination: ReplicatedTable) -> Shape:
-    """The shape of a destination as it stands."""
+    """Return a table's current shape."""
     return Shape(
         [(column.name, _key_declaration(destination, column)) for column in destination.key],
         {column.name: _declaration(column) for column in destination.columns.values()},
@@ -47,60 +47,60 @@ def shape_of(destination: ReplicatedTable) -> Shape:
 
 
 def changed_columns(old: Shape, new: Shape) -> list[str] | None:
-    """The columns that are new or declared otherwise; None where the primary key is another."""
+    """Return the added or redeclared columns, or None if the primary key changed."""
     if old.key != new.key:
         return None
     return [name for name, declaration in new.columns.items() if old.columns.get(name) != declaration]
 
 
 def read(tx: Tx, table_no: int) -> tuple[Shape | None, Progress | None]:
-    """What is stored of one table."""
+    """Return a table's stored shape and rebuild progress."""
     shape, progress = tx.execute("SELECT shape, progress FROM meshnode_tables WHERE no = ?", (table_no,)).fetchone()
     try:
         return (None if shape is None else _shape(shape)), (None if progress is None else _progress(progress))
     except msgspec.DecodeError as error:
         raise CorruptStateError(
-            f"the shape of a table in the database cannot be read: {error}; {REPAIR_ADVICE}"
+            f"the saved column list of a table cannot be read from the database: {error}; {REPAIR_ADVICE}"
         ) from error
 
 
 def write_shape(tx: Tx, table_no: int, shape: Shape) -> None:
-    """Note the shape that the rows are brought up to."""
+    """Save the shape that the rows are being rebuilt for."""
     tx.execute("UPDATE meshnode_tables SET shape = ? WHERE no = ?", (_encode(shape), table_no))
 
 
 def write_progress(tx: Tx, table_no: int, progress: Progress | None) -> None:
-    """Note how far bringing up has come; None: it is done."""
+    """Save the rebuild progress. None marks the rebuild as finished."""
     stored = None if progress is None else _encode(progress)
     tx.execute("UPDATE meshnode_tables SET progress = ? WHERE no = ?", (stored, table_no))
 
 
 def recompute_later(tx: Tx, table_no: int, top: int) -> None:
-    """The log lost events of a table that cannot be used now: recompute its states once it can be (profile §9)."""
+    """Schedule recomputing the row states of a table whose events were purged while it was unusable (profile §9)."""
     progress = read(tx, table_no)[1] or Progress([], b"", top)
     write_progress(tx, table_no, progress._replace(after=b"", top=top, whole=True))
 
 
 def refold_later(tx: Tx, table_no: int, top: int) -> None:
-    """A horizon was dropped: events from below it that are still in the log count again (SSP/1 §13.5)."""
+    """Schedule refolding the log after a horizon is dropped, since older events count again (SSP/1 §13.5)."""
     progress = read(tx, table_no)[1] or Progress([], None, top)
     write_progress(tx, table_no, progress._replace(top=top, refold=True))
 
 
 def compare_later(tx: Tx, table_no: int, top: int) -> None:
-    """The table cannot be used now, so what is done to it is not looked at: compare its rows once it can be."""
+    """Schedule a row comparison for an unusable table, whose changes go unnoticed until it is usable again."""
     stored, progress = read(tx, table_no)
     if stored is not None:
         write_progress(tx, table_no, (progress or Progress([], b"", top))._replace(after=b""))
 
 
 def unfinished(tx: Tx) -> list[int]:
-    """The tables that are being brought up."""
+    """Return the numbers of the tables that are being rebuilt."""
     return [no for (no,) in tx.execute("SELECT no FROM meshnode_tables WHERE progress IS NOT NULL ORDER BY no")]
 
 
 def forget_ignored(tx: Tx, table_no: int, names: Sequence[str] | None) -> None:
-    """Columns that are there now are not ignored any more: their meters go."""
+    """Clear the ignored-column counts for columns that now exist, or for all columns if `names` is None."""
     if names is None:
         tx.execute("DELETE FROM meshnode_ignored WHERE table_no = ?", (table_no,))
         return
@@ -110,7 +110,7 @@ def forget_ignored(tx: Tx, table_no: int, names: Sequence[str] | None) -> None:
 
 
 def _key_declaration(destination: ReplicatedTable, column: Column) -> str:
-    """An alias of the rowid and a STRICT type refuse keys that the same type takes elsewhere."""
+    """Describe a key column, including ROWID and STRICT because they restrict the keys that it accepts."""
     kinds = [*(["ROWID"] if destination.rowid_key else []), *(["STRICT"] if destination.strict else [])]
     return " ".join([column.declared.upper(), *kinds])
 

@@ -1,9 +1,9 @@
-"""Folded rows become rows of the destination's SQL table; what the table refuses costs that row alone (profile §5).
+"""Write merged rows to a replicated table, so that a rejected row does not affect the others (profile §5).
 
-A row that its own table does not allow is withheld: it is taken out of SQL, its state is kept, and it is tried again at
-the next write to it. Every statement says OR ABORT, which overrides the ON CONFLICT clauses of the table and of its
-triggers, so a refused statement undoes itself and nothing else. Only a trigger's RAISE can do otherwise; tables with
-triggers are therefore written one row at a time inside a savepoint.
+A row that the table rejects is withheld: it is removed from the table, keeps its state, and is retried at its next
+write. Statements use OR ABORT to override the ON CONFLICT clauses of the table and its triggers, so a failed statement
+undoes only itself. A trigger's RAISE can break that rule, so tables with triggers are written one row at a time inside
+a savepoint.
 """
 
 from __future__ import annotations
@@ -26,9 +26,9 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 
 Parameters: TypeAlias = tuple[Any, ...]
 Barred: TypeAlias = Mapping[tuple[int, bytes | None], int]
-"""How often writing a row as it stands (None: any row of the table) undid the whole transaction of this job."""
+"""How often each (table, row version) has rolled back this job's transaction. None stands for every row."""
 
-# SQLite result codes that are about one statement and its values; any other is about the database or the disk.
+# SQLite result codes caused by a statement or its values, rather than by the database or the disk.
 _ROW_LEVEL: Final = frozenset({1, 18, 19, 20, 23, 25})  # ERROR, TOOBIG, CONSTRAINT, MISMATCH, AUTH, RANGE
 _ROW_CLASSES: Final = frozenset({"IntegrityError", "DataError"})
 _DATABASE_WORDS: Final = ("locked", "disk", "full", "unable to open", "readonly", "interrupted", "malformed", "memory")
@@ -38,38 +38,38 @@ _ROLLED_BACK: Final = "a trigger rolled back the whole batch"
 
 
 class TransactionLostError(StoreError):
-    """A trigger undid the whole transaction by RAISE(ROLLBACK); it has to be done again without that row."""
+    """A trigger's RAISE(ROLLBACK) ended the transaction, which must be retried without this row."""
 
     def __init__(self, table_no: int, row: bytes, error: Exception) -> None:
-        super().__init__(f"a trigger of the application rolled back the whole batch: {error}")
+        super().__init__(f"an application trigger rolled back the whole batch: {error}")
         self.table_no = table_no
         self.row = row
 
 
 class RowWrite(msgspec.Struct, gc=False):
-    """One row of one batch: what became of it, and whether SQL takes it."""
+    """A merged row in a batch, and the outcome of writing it."""
 
     key_bytes: bytes
-    key: Parameters  # the key's values, in the order of the primary key
+    key: Parameters  # key values, in primary key order
     fold: RowFold
     reason_before: str | None = None  # why it was withheld
     reason: str | None = None  # why it is withheld now
-    recalled: Mapping[str, Scalar] = {}  # values from before this batch that SQL did not hold
-    lost: tuple[str, ...] = ()  # columns that have to be shown and whose winning event is not in the log any more
+    recalled: Mapping[str, Scalar] = {}  # earlier values that had to be read from the log
+    lost: tuple[str, ...] = ()  # columns whose winning event was needed but is no longer in the log
 
     @property
     def row(self) -> bytes:
-        """The row with its clocks: what a trigger refused as it stood may be right after the job's next write to it."""
+        """This version of the row. A trigger that rejected it may accept a later version in the same job."""
         return self.key_bytes + self.fold.state.pack()
 
     @property
     def shown(self) -> bool:
-        """Whether the row was in the SQL table, as its state had it, before this batch."""
+        """Whether the row was visible before this batch."""
         return self.fold.existed and self.reason_before is None
 
 
 class TableWriter:
-    """Writes the rows of one batch to one destination; afterwards each write knows its `reason`."""
+    """Writes a batch of rows to one table, setting `reason` on each row that is withheld."""
 
     def __init__(
         self,
@@ -87,7 +87,7 @@ class TableWriter:
         self._where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
 
     def write(self, writes: Sequence[RowWrite]) -> None:
-        """Delete, update and insert. Raises only for what is wrong with the database itself."""
+        """Apply the deletes, updates and inserts. Raises only if the database fails or the transaction is lost."""
         with suppress_capture(self._tx):
             self._write(writes)
 
@@ -114,9 +114,9 @@ class TableWriter:
         self._insert(inserts)
 
     def _is_barred(self, write: RowWrite) -> bool:
-        """Withhold a row that undid the transaction before; where even taking it out of SQL did, leave it there.
+        """Withhold a row that caused a rollback. If removing it also caused one, leave its old values in place.
 
-        Where too many did, every row of the table is withheld likewise, those that are innocent until they are tried.
+        After too many rollbacks, the table's other rows in the batch are withheld too, until they can be retried.
         """
         row, table = (self._barred.get((self._table.no, which), 0) for which in (write.row, None))
         if not row and not table:
@@ -128,10 +128,10 @@ class TableWriter:
             write.reason += "; its old values stay"
         return True
 
-    # --- what is written
+    # --- building statements
 
     def _assignments(self, fold: RowFold) -> tuple[tuple[str, ...], Parameters]:
-        """The columns to set in a row that is there; a moved tombstone makes null of all that has no rank above it."""
+        """Return the columns and values for an UPDATE. A new tombstone nulls every column not ranked above it."""
         values = fold.values
         if not fold.tombstone_moved:
             return tuple(values), tuple(values.values())
@@ -140,7 +140,7 @@ class TableWriter:
         return names, tuple(values.get(name) for name in names)
 
     def _full_row(self, write: RowWrite) -> tuple[tuple[str, ...], Parameters]:
-        """The columns that show their default, and the values of all others."""
+        """Return the columns to leave at their default in an INSERT, and the values of all others."""
         state, values = write.fold.state, write.fold.values
         if missing := state.columns.keys() - values:  # written before this batch, and not in SQL now
             write.recalled = lookup_values(self._tx, self._sites, {name: state.columns[name] for name in missing})
@@ -162,7 +162,7 @@ class TableWriter:
             f"VALUES ({', '.join('?' * len(names))}) ON CONFLICT ({', '.join(key)}) DO {update}"
         )
 
-    # --- how it is written
+    # --- running statements
 
     def _insert(self, writes: Sequence[RowWrite]) -> None:
         groups: dict[tuple[str, ...], list[tuple[RowWrite, Parameters]]] = {}
@@ -179,7 +179,7 @@ class TableWriter:
                 self._take_out(write)
 
     def _update(self, names: tuple[str, ...], group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
-        """Update rows; returns those that the application had removed from SQL, to be written whole."""
+        """Update rows. Return those that the application had deleted, which must be inserted in full."""
         assignments = ", ".join(f"{quote(name)} = ?" for name in names)
         sql = f"UPDATE OR ABORT {self._table.quoted} SET {assignments} WHERE {self._where}"  # noqa: S608
         gone = []
@@ -204,7 +204,7 @@ class TableWriter:
                     write.reason = "a trigger keeps the deleted row"
 
     def _take_out(self, write: RowWrite) -> None:
-        """A withheld row is not in the SQL table; what stands there is older than its state."""
+        """Remove a withheld row's outdated values from the table."""
         if not self._is_there(write):
             return
         reason, write.reason = write.reason, None
@@ -216,11 +216,11 @@ class TableWriter:
         return found.fetchone() is not None
 
     def _run(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
-        """One statement for every row of the group; returns those that it was not refused for but may have missed."""
+        """Run `sql` for each row. Return the rows that were not rejected but may not have been affected."""
         return self._run_each(sql, group) if self._table.has_triggers else self._run_many(sql, group)
 
     def _run_many(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
-        """The fast way: one call; after a refusal it goes on behind the row that was refused."""
+        """Use `executemany` for speed, resuming after each rejected row."""
         changed = taken = 0
         feed = iter([values for _, values in group])
         while taken < len(group):
@@ -229,7 +229,7 @@ class TableWriter:
                 break
             except self._error as error:
                 before, taken = taken, len(group) - length_hint(feed)
-                # Rows are taken one by one, so the last one taken is the one refused; none taken: the statement is.
+                # The last row consumed is the one that failed. If none was consumed, the statement itself failed.
                 for write, _ in group[taken - 1 : taken] if taken > before else group[before:]:
                     self._refuse(write, error)
                 if taken == before:
@@ -237,7 +237,7 @@ class TableWriter:
         return [] if changed == len(group) else [write for write, _ in group if write.reason is None]
 
     def _run_each(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
-        """The way that undoes whatever a trigger did before the refusal."""
+        """Use one savepoint per row, so that a rejection also undoes the triggers' side effects."""
         idle = []
         for write, values in group:
             try:
@@ -249,7 +249,7 @@ class TableWriter:
         return idle
 
     def _refuse(self, write: RowWrite, error: Exception) -> None:
-        """Withhold the row, unless the error is not about the row at all."""
+        """Withhold the row, or re-raise an error that the row did not cause."""
         if not is_row_level(error):
             raise error
         if not self._tx.active:
@@ -258,10 +258,10 @@ class TableWriter:
 
 
 def is_row_level(error: Exception) -> bool:
-    """Whether SQLite refused this statement with these values, rather than to work at all."""
+    """Return whether the error was caused by the statement or its values, rather than by the database."""
     code = getattr(error, "sqlite_errorcode", None)
     if code is not None:
         return code & 0xFF in _ROW_LEVEL
-    # A DB-API module without codes: what is left is the class, and SQLite's own words for trouble with the database.
+    # The DB-API module has no result codes, so fall back on the exception class and SQLite's message.
     kind, words = type(error).__name__, str(error).lower()
     return kind in _ROW_CLASSES or (kind == "OperationalError" and not any(word in words for word in _DATABASE_WORDS))
