@@ -72,7 +72,7 @@ def test_what_was_changed_does_not_open(change: str) -> None:
 
 @pytest.mark.parametrize("data", [b"", b"test", b"test 2\n" + bytes(100)])
 def test_something_else_is_known_at_once(data: bytes) -> None:
-    with pytest.raises(CodecError, match="mark"):
+    with pytest.raises(CodecError, match="header"):
         StreamDecryptor(MARK, io.BytesIO(data).read)
 
 

@@ -53,7 +53,7 @@ def test_a_key_of_another_cost_is_not_taken() -> None:
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"open")
     )
     assert is_sealed(theirs)
-    with pytest.raises(CodecError, match="in the form"):
+    with pytest.raises(CodecError, match="format"):
         open_seed(theirs, b"open")
 
 

@@ -82,8 +82,8 @@ def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> N
     for attempt, says in (
         (lambda tx: issue_role(context, tx, FIRST.site, "reader", signer=SECOND), "senior to 'second'"),
         (lambda tx: issue_retirement(context, tx, FIRST.site, signer=SECOND), "recovery key"),
-        (lambda tx: issue_vouch(context, tx, FOURTH.public_key, "x", signer=THIRD), "'third'.* is no authority"),
-        (lambda tx: issue_role(context, tx, FOURTH.site, "reader"), "is no member"),
+        (lambda tx: issue_vouch(context, tx, FOURTH.public_key, "x", signer=THIRD), "'third'.*not an authority"),
+        (lambda tx: issue_role(context, tx, FOURTH.site, "reader"), "not a member"),
         (lambda tx: issue_retirement(context, tx, FOUNDER.site), "recovery key"),
     ):
         with pytest.raises(MembershipError, match=says) as refused:
@@ -91,7 +91,7 @@ def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> N
         assert str(refused.value).startswith("nothing was signed")
     device.run(lambda tx: issue_retirement(context, tx, THIRD.site))
     for signer in (None, FOUNDER):
-        with pytest.raises(MembershipError, match="joins as a new one"):
+        with pytest.raises(MembershipError, match=r"retired.*new device"):
             device.run(lambda tx, signer=signer: issue_vouch(context, tx, THIRD.public_key, "x", signer=signer))  # type: ignore[misc]
         with pytest.raises(MembershipError, match="already"):
             device.run(lambda tx, signer=signer: issue_retirement(context, tx, THIRD.site, signer=signer))  # type: ignore[misc]

@@ -188,7 +188,7 @@ def test_the_order_of_the_first_checks() -> None:
     good = with_fields()
     with pytest.raises(MalformedError):  # before the unknown signer
         event.open_event_untrusted(good + b"\x00", mesh_id=MESH, key_of=lambda site: None)
-    with pytest.raises(MalformedError, match="larger"):
+    with pytest.raises(MalformedError, match="exceeds the limit"):
         event.open_event_untrusted(b"\x84" * (EVENT_BYTES + 1), mesh_id=MESH, key_of=lambda site: None)
     bad_shape = sealed(b"\xff")
     with pytest.raises(UnknownSignerError):  # before the signature and the shape

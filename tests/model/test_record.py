@@ -101,7 +101,7 @@ def test_the_size_is_inclusive() -> None:
     room = RECORD_BYTES - (len(retirement(1000)) - 1000)
     assert len(retirement(room)) == RECORD_BYTES
     opened(retirement(room))
-    with pytest.raises(MalformedError, match="larger"):
+    with pytest.raises(MalformedError, match="exceeds the limit"):
         opened(retirement(room + 1))
 
 

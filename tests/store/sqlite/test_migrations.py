@@ -37,7 +37,7 @@ def read(path: Path) -> None:
 def test_an_older_format_is_migrated_and_not_misread_before(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     of_format(path, 1)
-    with pytest.raises(StoreError, match="brings it up to date"):
+    with pytest.raises(StoreError, match=r"older.*meshnode up"):
         read(path)
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:

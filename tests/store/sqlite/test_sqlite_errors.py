@@ -118,9 +118,9 @@ def _coded(text: str, code: int) -> Exception:
 
 IO_ERROR = 10 | 19 << 8  # SQLITE_IOERR_SHMSIZE
 TROUBLES: dict[str, tuple[Exception, int, type[StoreError], str]] = {  # the error, free bytes, its kind, what to do
-    "full": (_raised(_full), 0, NoRoomError, "make room"),
-    "full by its text": (_ByText("database or disk is full"), 2**40, NoRoomError, "make room"),
-    "full beside the file": (_coded("disk I/O error", IO_ERROR), FULL_BYTES - 1, NoRoomError, "make room"),
+    "full": (_raised(_full), 0, NoRoomError, "free some space"),
+    "full by its text": (_ByText("database or disk is full"), 2**40, NoRoomError, "free some space"),
+    "full beside the file": (_coded("disk I/O error", IO_ERROR), FULL_BYTES - 1, NoRoomError, "free some space"),
     "a disk that fails": (_coded("disk I/O error", IO_ERROR), FULL_BYTES, StoreError, "disk I/O error"),
     "not to be written": (_raised(_read_only), 0, NotAllowedError, "doctor home disk"),
     "not to be made": (_ByText("unable to open database file"), FULL_BYTES, NotAllowedError, "doctor home disk"),

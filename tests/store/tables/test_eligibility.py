@@ -109,7 +109,7 @@ REFUSALS = {
     ),
     "virtual": Refusal(["DROP TABLE t", "CREATE VIRTUAL TABLE t USING fts5 (mail)"], "'t'", "is a virtual table"),
     "another letter case": Refusal(
-        ["ALTER TABLE t RENAME TO tt", "ALTER TABLE tt RENAME TO T"], "'T'", "byte for byte"
+        ["ALTER TABLE t RENAME TO tt", "ALTER TABLE tt RENAME TO T"], "'T'", "case-sensitive"
     ),
     "too many key columns": Refusal(
         instead(
@@ -222,7 +222,7 @@ def test_registration_names_table_column_and_reason(kind: str, tmp_path: Path) -
 
 
 def test_a_table_that_never_was_is_asked_for(tmp_path: Path) -> None:
-    with pytest.raises(RegistrationError, match="there is no table 't' in the database: CREATE it, or name its key"):
+    with pytest.raises(RegistrationError, match=r"no table 't'.*create it.*key"):
         Bench(tmp_path).engine.register_table(T)
 
 
