@@ -171,7 +171,7 @@ async def test_another_key_opens_nothing_and_says_so(tmp_path: Path) -> None:
     os.replace(tmp_path / "a" / "site.key", tmp_path / "b" / "site.key")
     for verb in (["status"], ["invite"], ["up"]):
         refused = await meshnode(*verb, home=tmp_path / "b")
-        assert (refused.code, "another key" in refused.err) == (1, True), refused
+        assert (refused.code, "site key" in refused.err) == (1, True), refused
         assert refused.err.count("\n") == 1, refused  # nothing of the library's own
     (tmp_path / "b" / "meshnode.db").write_bytes(bytes(range(256)) * 16)
     damaged = await meshnode("status", home=tmp_path / "b")

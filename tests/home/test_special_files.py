@@ -30,7 +30,7 @@ def test_a_pipe_is_no_file(pipe: Path) -> None:
         load_config(pipe)
     with pytest.raises(IdentityError, match="no file"):
         read_private(pipe, 9)
-    with pytest.raises(StoreError, match="no file"):
+    with pytest.raises(StoreError, match="not a regular file"):
         is_encrypted(pipe)
     assert "no file" in str(stamp_of(pipe))
 

@@ -162,7 +162,7 @@ async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_mad
     for each in (text, noise):
         await refused(StoreError, "is no SQLite database, or an encrypted one, .*: name another", home, database=each)
     await refused(StoreError, "no folder .*absent.*: make it first", home, database=tmp_path / "absent" / "app.db")
-    await refused(StoreError, "it is no file", home, database=tmp_path)
+    await refused(StoreError, "not a regular file", home, database=tmp_path)
     assert not (home / "config.toml").exists()
     async with Node.open(home, database=tmp_path / "app.db", **alone()):
         await refused(StoreError, "belongs to a node: open the home of", tmp_path / "m", database=tmp_path / "app.db")

@@ -190,7 +190,7 @@ async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None
     for verb in (["put", "notes", "id=n2"], ["get", "notes", "id=n1"], ["rm", "notes", "id=n1"], ["rows", "notes"]):
         result = await meshnode(*verb, home=home)
         assert result.code != 0
-        assert "'notes' cannot be used as it stands" in result.err
+        assert "'notes' cannot be used" in result.err
         assert "index 'one_title'" in result.err
     status = await meshnode("status", "--output", "json", home=home)
     assert "UNIQUE" in status.json["unusable"]["notes"]

@@ -130,7 +130,7 @@ def test_a_failing_transaction_takes_its_memory_with_it(tmp_path: Path) -> None:
             raise sqlite3.OperationalError("disk I/O error")
 
     bench.fault = fail_at
-    with pytest.raises(StoreError, match="nothing of this batch was kept"):
+    with pytest.raises(StoreError, match="rolled back"):
         bench.engine.write([_put({"id": 2}, {"a": 1})])
     with pytest.raises(StoreError):
         bench.deliver([bench.event(2, 5, {"id": 3}, {"a": 1}, table="new"), bench.event(2, 6, {"id": 3}, {"a": 1})])

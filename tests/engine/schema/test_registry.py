@@ -22,7 +22,7 @@ REFUSED = [
     ("CREATE TABLE t (id INTEGER PRIMARY KEY AUTOINCREMENT, a)", "'id'.*AUTOINCREMENT"),
     ("CREATE VIEW t AS SELECT 1 AS id", "view"),
     ("CREATE VIRTUAL TABLE t USING fts5 (a)", "virtual"),
-    ("CREATE TABLE T (id TEXT PRIMARY KEY)", "'T'.*byte for byte"),
+    ("CREATE TABLE T (id TEXT PRIMARY KEY)", "case-sensitive.*'T'"),
     ("CREATE TABLE u (id TEXT PRIMARY KEY)", "there is no table 't'"),
 ]
 ACCEPTED = [

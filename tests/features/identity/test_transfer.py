@@ -168,7 +168,7 @@ async def test_a_file_that_is_none_or_damaged_leaves_no_node(tmp_path: Path) -> 
     cases = {
         "wrong passphrase": (data, "wrong", "another passphrase"),
         "no device": (b"PK" + data, WORD, "no device"),
-        "cut short": (data[: len(data) // 2], WORD, "cut short"),
+        "cut short": (data[: len(data) // 2], WORD, "truncated"),
         "damaged": (data[:-1] + bytes([data[-1] ^ 1]), WORD, "damaged"),
         "empty": (b"", WORD, "no device"),
     }

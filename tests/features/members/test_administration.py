@@ -81,7 +81,7 @@ async def test_members_say_who_role_by_whom_and_since_when(tmp_path: Path) -> No
         assert (await of(a, "d")).by == "b"
         with pytest.raises(MembershipError, match=r"senior to 'b'.*recovery key"):
             await b.retire("a")
-        with pytest.raises(MembershipError, match=r"no authority but a member; it can be done by 'a' .*, 'b' "):
+        with pytest.raises(MembershipError, match=r"a member, not an authority; it can be done by 'a' .*, 'b' "):
             await c.retire(invited.short)
         with pytest.raises(UsageError, match="no role"):
             await a.set_role("b", "owner")
@@ -158,7 +158,7 @@ async def test_one_that_let_others_in_once_cannot_end_itself_any_more(tmp_path: 
         await a.set_role("b", "authority")
         await a.set_role("b", "member")
         await agree(a, b)
-        with pytest.raises(MembershipError, match="retired by a senior one; it can be done by 'a'"):
+        with pytest.raises(MembershipError, match="senior authority can retire it; it can be done by 'a'"):
             await b.leave()
         assert (await b.status()).retired is False
         await a.leave(timeout_s=PATIENCE_S)  # an authority may
@@ -233,12 +233,12 @@ async def test_a_device_that_nobody_lets_in_any_more_is_told_so(tmp_path: Path) 
     async with mesh(tmp_path, "a", "b") as (_, b):
         recovery = str(tmp_path / "recovery")
         await b.retire("a", at_ms=1, alone=False, recovery=recovery)
-        assert "no member of the mesh any more" in (await b.status()).warnings[0]
-        with pytest.raises(MembershipError, match="no member of the mesh any more"):
+        assert "no longer a member" in (await b.status()).warnings[0]
+        with pytest.raises(MembershipError, match="no longer a member"):
             await b.put(TABLE, {"id": "b"}, {"title": "by b"})
         await b.vouch("b", recovery=recovery)
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
-        assert "no member" not in "".join((await b.status()).warnings)
+        assert "no longer a member" not in "".join((await b.status()).warnings)
         await b.set_role("b", "reader", recovery=recovery)
         with pytest.raises(MembershipError, match="is a reader"):
             await b.put(TABLE, {"id": "b"}, {"title": "by b"})
@@ -278,7 +278,7 @@ async def test_who_was_let_in_after_the_theft_is_out_until_somebody_else_vouches
         assert (by_key.by, by_key.site, by_key.name) == ("the recovery key", stranger.site.hex(), "pi")
         with pytest.raises(NotFoundError, match="no device is called"):
             await a.vouch("nobody")
-        with pytest.raises(MembershipError, match="joins as a new one"):
+        with pytest.raises(MembershipError, match="join as a new device"):
             await a.vouch("b", recovery=recovery)
 
 
