@@ -10,6 +10,9 @@ from meshnode.limits import BATCH_BYTES, BATCH_EVENTS
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.wire.frames import Answered, Batch, Live, Offer, Records, WatermarkEntry
 
+BUNDLE_PATH: Final = "bundle"
+"""The transport path of bundles, whose cursors are separate from those of connections (SSP/1 §14.1)."""
+
 PATH: Final = "quic"
 """The transport path of every link so far; cursors are kept per (peer, path) (SSP/1 §14.1)."""
 

@@ -17,7 +17,6 @@ from meshnode.engine.delivery.peer_cache import PeerCache
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.staging import FrameStager
 from meshnode.errors import CorruptStateError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.features.conflicts.ack_tracking import record_acks
 from meshnode.features.conflicts.confirmation import confirm_possible
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
@@ -29,7 +28,14 @@ from meshnode.store.log import history_requests
 from meshnode.store.log.watermarks import Watermark, all_watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
-from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
+from meshnode.wire.stream_state import (
+    BUNDLE_PATH,
+    AdvanceResult,
+    OutboundStream,
+    ReplacedEpoch,
+    Settlement,
+    StagedFrame,
+)
 
 REPLACED_KEPT: Final = 64  # frames of earlier epochs that a peer may stand at
 GENESIS: Final = "genesis"

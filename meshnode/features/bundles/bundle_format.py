@@ -39,9 +39,6 @@ from meshnode.codec.framing import frame
 from meshnode.model.site import SiteKey
 from meshnode.wire.frames import Frame, Inbound, encode_frame
 
-BUNDLE_PATH: Final = "bundle"
-"""The transport path of bundles: their cursors are apart from those of links (SSP/1 §14.1)."""
-
 MAGIC: Final = b"meshnode bundle\n"
 BUNDLE_VERSION: Final = 1
 SEAL_TYPE: Final = "sovm/ssp-bundle-v1"

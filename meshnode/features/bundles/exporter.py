@@ -17,7 +17,7 @@ from meshnode.engine.delivery.outbox import claimable, stream_of
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import MembershipError, StoreError, UsageError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Bundle, BundleRequests, encode_bundle_frame, seal
+from meshnode.features.bundles.bundle_format import Bundle, BundleRequests, encode_bundle_frame, seal
 from meshnode.features.bundles.decoder import FEATURES
 from meshnode.features.bundles.peer_cursors import Start, received_positions, start_for, start_for_all
 from meshnode.limits import BATCH_EVENTS, BUNDLE_WATERMARKS, FRONTIER_SITES, INTRODUCE_BYTES, LABEL_BYTES
@@ -42,6 +42,7 @@ from meshnode.wire.frames import (
     digest,
     encode_frame,
 )
+from meshnode.wire.stream_state import BUNDLE_PATH
 
 _ITEM_HEAD = 3  # bytes of CBOR before one record
 _NOBODY = -1

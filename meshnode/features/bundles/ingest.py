@@ -22,7 +22,7 @@ from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_unt
 from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
 from meshnode.engine.members.membership import accept_introduction_untrusted, add_records
 from meshnode.errors import BundleError, BusyError, MembershipError, ProtocolError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH, Bundle, BundleRequests
+from meshnode.features.bundles.bundle_format import Bundle, BundleRequests
 from meshnode.features.bundles.peer_cursors import apply_report, holds_any, record_requests
 from meshnode.limits import FRONTIER_SITES
 from meshnode.model.authorization import RETIRED_HERE
@@ -38,7 +38,7 @@ from meshnode.store.log import relay_positions
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import FEATURE_COVERING, Answered, Batch, Open, Records, Request, WatermarkEntry
-from meshnode.wire.stream_state import AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
+from meshnode.wire.stream_state import BUNDLE_PATH, AdoptEpoch, PeerWatermark, ReceivedFrame, StoredAck
 
 _COVERING = frozenset({FEATURE_COVERING})
 

@@ -12,13 +12,12 @@ from meshnode.engine.core.backfill_requests import request_site
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.errors import CorruptStateError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.limits import BUNDLE_CURSORS, REQUESTS_PER_PEER
 from meshnode.store.delivery import backfills, bundles, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import EVENTS_RESENT, RECORDS_RESENT, Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Inbound, Request
-from meshnode.wire.stream_state import PATH
+from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
 Stand = tuple[bytes, int]
 """An epoch, and the frame of it up to which, or beyond, a peer has to be."""

@@ -9,7 +9,6 @@ from meshnode.api.views.common import table_text
 from meshnode.api.views.replication import AskedView, FrontierView, RequestView, StagedView, SyncStateView
 from meshnode.engine.delivery.stream_status import SyncState, sync_state
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.features.replication.peer_status import PeerState, offered_to
 from meshnode.model.member import Member
 from meshnode.model.membership import Membership
@@ -21,7 +20,7 @@ from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.log import history_requests, notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import WHAT_SITE, Request, encode_frame
-from meshnode.wire.stream_state import PATH
+from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
 if TYPE_CHECKING:  # of no use to who only reads
     from meshnode.engine.core.context import Context

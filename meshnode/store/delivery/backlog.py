@@ -9,7 +9,6 @@ from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, replace
 from typing import Final
 
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
 from meshnode.store.delivery import policies
@@ -26,7 +25,7 @@ from meshnode.store.delivery.outbound_stream import (
 from meshnode.store.delivery.resend_queue import EVENT, RECORD
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite.u64 import from_sql, to_sql
-from meshnode.wire.stream_state import GroupName
+from meshnode.wire.stream_state import BUNDLE_PATH, GroupName
 
 Allows = Callable[[str, str], bool]
 """Returns whether the peer's scope and this node's policy allow sending a (schema, table)."""

@@ -7,13 +7,13 @@ from typing import Any, Final
 
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.limits import BUNDLES_KEPT
 from meshnode.store.delivery import outbound_stream, resend_queue
 from meshnode.store.delivery.outbound_stream import Outbound, Stream
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
+from meshnode.wire.stream_state import BUNDLE_PATH
 
 ANY: Final = 0  # the site number of a bundle for any member
 _COLUMNS: Final = "site_no, epoch, last_no, digest, start, cursor, record_cursor, answers"
