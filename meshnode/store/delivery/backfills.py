@@ -8,8 +8,8 @@ from __future__ import annotations
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.store.delivery.outbound_stream import Queryable, Stream
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite.database import Queryable, Tx
 
 START: Final = b""
 _COLUMNS: Final = "no, schema, name, author, covering, own, passed, passed_others, last, place"

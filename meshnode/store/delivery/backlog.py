@@ -17,13 +17,13 @@ from meshnode.store.delivery.outbound_stream import (
     EVENTS_RESENT,
     RECORDS_RESENT,
     Outbound,
-    Queryable,
     Stream,
     read_outbound,
     read_staged,
 )
 from meshnode.store.delivery.resend_queue import EVENT, RECORD
 from meshnode.store.log import event_counts
+from meshnode.store.sqlite.database import Queryable
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 from meshnode.wire.stream_state import BUNDLE_PATH, GroupName
 

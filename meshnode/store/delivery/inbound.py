@@ -5,8 +5,8 @@ from __future__ import annotations
 from meshnode.codec.digest import DIGEST_BYTES
 from meshnode.errors import ProtocolError
 from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
-from meshnode.store.delivery.outbound_stream import Queryable, Stream
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.wire.frame_decoder import decode_control_untrusted
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_COVERING, FEATURE_OFFER, Ack, Request
 from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck

@@ -7,15 +7,14 @@ never silently reset.
 from __future__ import annotations
 
 import struct
-from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import Any, Final, NoReturn, Protocol
+from typing import Any, Final, NoReturn
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import DIGEST_BYTES, blake3_256
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.model.site import short_text
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx
 from meshnode.wire.frames import EPOCH_BYTES, REQUEST_ID_BYTES
 from meshnode.wire.stream_state import OutboundStream, ReplacedEpoch, Staged, StagedFrame
 
@@ -30,13 +29,6 @@ RECORDS_RESENT: Final = 3  # records from the resend queue
 ANSWERED: Final = 4  # the id of a request of the peer
 LIVE: Final = 5  # this node's events, sent ahead of the cursor (feature `live`)
 OFFERED: Final = 6  # offers of the events that follow the offer cursor (feature `offer`)
-
-
-class Queryable(Protocol):
-    """A transaction or connection that can run read queries."""
-
-    def execute(self, sql: str, parameters: Sequence[Any] = ..., /) -> Any:
-        """Run one statement and return its cursor."""
 
 
 @dataclass(frozen=True, slots=True)

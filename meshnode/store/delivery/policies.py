@@ -11,12 +11,10 @@ from meshnode.codec import cbor
 from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError, ProtocolError
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import Scope
-from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx
 
 _POLICY: Final = "policy"
-_GENERATION: Final = "policy_generation"
 
 
 def read(tx: Queryable) -> Policy:
@@ -36,7 +34,7 @@ def read(tx: Queryable) -> Policy:
 
 def generation(tx: Tx) -> int:
     """Return the generation, which increases whenever the policy or a table's class changes."""
-    return meta.read_counter(tx, _GENERATION)
+    return meta.read_counter(tx, meta.POLICY_GENERATION)
 
 
 def write(tx: Tx, policy: Policy) -> None:
@@ -48,7 +46,7 @@ def write(tx: Tx, policy: Policy) -> None:
 def bump_generation(tx: Tx) -> int:
     """Increment the generation and return it."""
     number = generation(tx) + 1
-    meta.write(tx, _GENERATION, number)
+    meta.write(tx, meta.POLICY_GENERATION, number)
     return number
 
 

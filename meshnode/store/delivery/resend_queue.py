@@ -14,10 +14,9 @@ from meshnode.store.delivery.outbound_stream import (
     RECORDS,
     RECORDS_RESENT,
     Items,
-    Queryable,
     Stream,
 )
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx
 
 EVENT: Final = 0
 RECORD: Final = 1

@@ -10,10 +10,9 @@ from collections import Counter
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
-from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx
 
 CHUNK_BITS: Final = 13  # 8,192 positions per chunk
 

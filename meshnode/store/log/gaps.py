@@ -6,7 +6,6 @@ from typing import Final
 
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
-from meshnode.store.delivery import policies
 from meshnode.store.log import removed_ranges
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -29,7 +28,7 @@ def cause(tx: Tx, membership: Membership, own: bytes, since_ms: int) -> str:
     for why, text in _REMOVALS:
         if removed_ranges.any_of(tx, (why,)):
             return text
-    if policies.generation(tx) > 1:
+    if meta.read_counter(tx, meta.POLICY_GENERATION) > 1:
         return "tables that it opted into came without their history"
     member = membership.by_site.get(own)
     if member is not None and member.vouched_at.physical > since_ms:

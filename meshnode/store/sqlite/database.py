@@ -8,7 +8,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import dataclass
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import Any, Protocol
 
 from meshnode.errors import BusyError, StoreError
 from meshnode.store.sqlite.connection import connect, copy_pages, rekey, unreadable_error
@@ -53,6 +53,13 @@ def read_text(data: bytes) -> str | UnreadableText:
         return data.decode()
     except UnicodeDecodeError:
         return UnreadableText(data)
+
+
+class Queryable(Protocol):
+    """A transaction or connection that can run read queries."""
+
+    def execute(self, sql: str, parameters: Sequence[Any] = ..., /) -> Any:
+        """Run one statement and return its cursor."""
 
 
 class Tx:

@@ -19,6 +19,7 @@ STRIDE: Final = "clock_stride"
 NEXT_POSITION: Final = "next_position"
 NEXT_CHANGE: Final = "next_change"
 NEXT_CONFLICT_CHANGE: Final = "next_conflict_change"
+POLICY_GENERATION: Final = "policy_generation"
 BUNDLED_TO: Final = "bundled_to"
 PROJECTION: Final = "projection"  # in an attached app's database: identifies the source of the copy
 

@@ -12,13 +12,13 @@ from typing import Final
 from meshnode.errors import StoreError
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.formats import MIGRATIONS
-from meshnode.store.tables.capture_triggers import is_trigger
 
 FORMAT: Final = len(MIGRATIONS)
 OWN: Final = frozenset(re.findall(r"CREATE TABLE (\w+)", "".join(MIGRATIONS)))
 """The names of the node's tables."""
 
 _GATED_FORMAT: Final = 5
+_GATED_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")  # as named in format 5
 _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
 
 
@@ -39,7 +39,7 @@ def migrate(tx: Tx) -> None:
 def _ungate(tx: Tx) -> None:
     """Remove `meshnode_gate` from the capture triggers before it is dropped, or application writes would fail."""
     for name, sql in tx.execute("SELECT name, sql FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
-        if is_trigger(name):
+        if isinstance(name, str) and _GATED_TRIGGER.fullmatch(name):
             tx.execute(f"DROP TRIGGER main.{name}")
             tx.execute(sql.replace(f"{_GATE}AND ", "WHEN ").replace(_GATE, ""))
 
