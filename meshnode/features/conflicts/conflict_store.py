@@ -15,9 +15,8 @@ from meshnode.errors import REPAIR_ADVICE, CodecError, CorruptStateError
 from meshnode.limits import CONFLICT_VALUE_BYTES, CONFLICTS, CONFLICTS_PER_SITE
 from meshnode.model.conflict import Side, Status
 from meshnode.model.hlc import RANK_BYTES, Rank
-from meshnode.store.delivery.outbound_stream import Queryable
 from meshnode.store.sqlite import meta
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Queryable, Tx
 
 _COLUMNS: Final = (
     "id, table_no, key, column_name, ours, our_value, position, theirs, their_value, their_no, certain, status, reason,"
