@@ -14,71 +14,71 @@ CREATE TABLE meshnode_meta (          -- one value per name: mesh, founder, site
     value
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_sites (         -- every site that any row below names, by a small number
+CREATE TABLE meshnode_sites (         -- a small number for each site, used by the other tables
     no INTEGER PRIMARY KEY,
     site BLOB NOT NULL UNIQUE
 );
 
-CREATE TABLE meshnode_tables (        -- every (schema, table) that an event named; a destination once registered
+CREATE TABLE meshnode_tables (        -- every known (schema, table); replicated once registered
     no INTEGER PRIMARY KEY,
     schema TEXT NOT NULL,
     name TEXT NOT NULL,
     registered INTEGER NOT NULL DEFAULT 0,
     own_numbers INTEGER NOT NULL DEFAULT 0, -- the application chooses INTEGER PRIMARY KEY values itself (profile §5)
-    shape BLOB,                       -- columns and key that its rows were last brought up to (SSP/1 §13.6)
-    progress BLOB,                    -- how far bringing them up has come, null where it is done
+    shape BLOB,                       -- the columns and key that the rows were last rebuilt for (SSP/1 §13.6)
+    progress BLOB,                    -- rebuild progress; null when finished
     horizon_physical NOT NULL DEFAULT 0,
     horizon_logical NOT NULL DEFAULT 0,
     UNIQUE (schema, name)
 );
 
-CREATE TABLE meshnode_log (           -- exact event bytes (SSP/1 §2); a position is never used again
+CREATE TABLE meshnode_log (           -- exact event bytes (SSP/1 §2); positions are never reused
     position INTEGER PRIMARY KEY,
     site_no INTEGER NOT NULL,
     physical NOT NULL,
     logical NOT NULL,
-    id_prefix INTEGER NOT NULL,       -- first 8 bytes of the event id, signed: tells equal clocks apart
+    id_prefix INTEGER NOT NULL,       -- first 8 bytes of the event id, signed; distinguishes equal clocks
     table_no INTEGER NOT NULL,
     state INTEGER NOT NULL,           -- 0 applied, 1 held, 2 unresolved
     event BLOB NOT NULL
 );
--- Ordered by clock, so appends stay local; the prefix keeps a look-up cheap where a site reuses one clock without end.
+-- Ordered by clock to keep appends local. The prefix keeps lookups fast if a site reuses one clock many times.
 CREATE INDEX meshnode_log_clock ON meshnode_log (site_no, physical, logical, id_prefix);
 CREATE INDEX meshnode_log_held ON meshnode_log (table_no, position) WHERE state = 1;
 
-CREATE TABLE meshnode_removed (       -- ranges of log positions that were taken out on purpose (profile §8)
+CREATE TABLE meshnode_removed (       -- ranges of log positions that were removed deliberately (profile §8)
     first INTEGER PRIMARY KEY,
     last INTEGER NOT NULL,
     why TEXT NOT NULL
 );
 
-CREATE TABLE meshnode_reclaims (      -- tables whose evicted events are still being taken out of the log
+CREATE TABLE meshnode_reclaims (      -- tables with an eviction in progress
     table_no INTEGER PRIMARY KEY,
-    everything INTEGER NOT NULL       -- 1: the winners of the rows too
+    everything INTEGER NOT NULL       -- 1: also evict the events that hold current values
 );
 
-CREATE TABLE meshnode_rows (          -- clocks of one row (profile §5)
+CREATE TABLE meshnode_rows (          -- the merge state of each row (profile §5)
     table_no INTEGER NOT NULL,
     key BLOB NOT NULL,                -- deterministic CBOR of the row_key map
     state BLOB NOT NULL,
-    reason TEXT,                      -- why the row is withheld; its values are in the log, by the ranks of the state
+    reason TEXT,                      -- why the row is withheld; its values are then only in the log
     PRIMARY KEY (table_no, key)
 ) WITHOUT ROWID;
 
 CREATE INDEX meshnode_rows_withheld ON meshnode_rows (table_no) WHERE reason IS NOT NULL;
 
-CREATE TABLE meshnode_watermarks (    -- per group: applied up to here; what was rejected keeps it below (profile §6)
+CREATE TABLE meshnode_watermarks (    -- the applied watermark of each group; rejections stall it (profile §6)
     site_no INTEGER NOT NULL,
-    table_no INTEGER NOT NULL,        -- 0: what was rejected of all groups of the site that have no row
+    table_no INTEGER NOT NULL,        -- 0: rejections in all of the site's groups that have no row
     physical NOT NULL DEFAULT 0,
     logical NOT NULL DEFAULT 0,
-    reached BLOB NOT NULL,            -- 16 bytes, physical and logical big-endian: what it becomes once nothing is open
-    rejected_low BLOB,                -- likewise; null once that event settled
+    reached BLOB NOT NULL,            -- the watermark once nothing stalls it; physical and logical, 16 bytes big-endian
+    rejected_low BLOB,                -- lowest rejected clock, same encoding; null once that event has settled
     rejected_high BLOB,
     PRIMARY KEY (site_no, table_no)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_held (          -- what each site holds of our disk for tables that do not exist
+CREATE TABLE meshnode_held (          -- space used by each site's events for missing tables
     site_no INTEGER NOT NULL,
     table_no INTEGER NOT NULL,
     events INTEGER NOT NULL,
@@ -88,7 +88,7 @@ CREATE TABLE meshnode_held (          -- what each site holds of our disk for ta
 
 CREATE TABLE meshnode_forgotten (     -- rows that were forgotten here (NEOTH content and privacy)
     table_no INTEGER NOT NULL,
-    key BLOB NOT NULL,                -- BLAKE3-256 of the key bytes: not even the key is left in the file
+    key BLOB NOT NULL,                -- BLAKE3-256 of the encoded key, so that the key itself is not stored
     PRIMARY KEY (table_no, key)
 ) WITHOUT ROWID;
 
@@ -96,7 +96,7 @@ CREATE TABLE meshnode_receipts (      -- events of forgotten rows: only their id
     event_id BLOB NOT NULL PRIMARY KEY
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_ignored (       -- payload columns that no local column took, metered (SSP/1 §13.6)
+CREATE TABLE meshnode_ignored (       -- counts of payload columns that the table did not accept (SSP/1 §13.6)
     table_no INTEGER NOT NULL,
     column_name TEXT NOT NULL,
     count INTEGER NOT NULL,
@@ -105,17 +105,17 @@ CREATE TABLE meshnode_ignored (       -- payload columns that no local column to
     PRIMARY KEY (table_no, column_name)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_changes (       -- the durable change sequence, written in the apply transaction
+CREATE TABLE meshnode_changes (       -- the change feed, written in the apply transaction
     seq INTEGER PRIMARY KEY,
     table_no INTEGER NOT NULL,
     change BLOB NOT NULL
 );
 
-CREATE TABLE meshnode_notices (       -- surfaced conditions, aggregated and bounded (profile §6)
+CREATE TABLE meshnode_notices (       -- notices, aggregated and bounded (profile §6)
     no INTEGER PRIMARY KEY,
     kind TEXT NOT NULL,
-    site BLOB NOT NULL,               -- empty where no site is meant
-    table_name TEXT NOT NULL,         -- empty where no table is meant
+    site BLOB NOT NULL,               -- empty if not about a site
+    table_name TEXT NOT NULL,         -- empty if not about a table
     count INTEGER NOT NULL,
     first_ms INTEGER NOT NULL,
     last_ms INTEGER NOT NULL,
@@ -124,7 +124,7 @@ CREATE TABLE meshnode_notices (       -- surfaced conditions, aggregated and bou
 );
 CREATE INDEX meshnode_notices_site ON meshnode_notices (site, table_name);
 
-CREATE TABLE meshnode_records (       -- vouches, roles and retirements, counting or not (profile §9)
+CREATE TABLE meshnode_records (       -- membership records, effective or not (profile §9)
     position INTEGER PRIMARY KEY,
     record_id BLOB NOT NULL UNIQUE,
     signer BLOB NOT NULL,
@@ -134,7 +134,7 @@ CREATE TABLE meshnode_records (       -- vouches, roles and retirements, countin
 );
 CREATE INDEX meshnode_records_signer ON meshnode_records (signer);
 
-CREATE TABLE meshnode_keyring (       -- what the record walk admits: derived, rewritten when the records change
+CREATE TABLE meshnode_keyring (       -- admitted sites; derived from the records whenever they change
     site BLOB NOT NULL PRIMARY KEY,
     cose_key BLOB NOT NULL,
     name TEXT NOT NULL
@@ -145,10 +145,10 @@ CREATE TABLE meshnode_invites (
     secret BLOB NOT NULL,
     expires_ms INTEGER NOT NULL,
     tries INTEGER NOT NULL DEFAULT 0,
-    consumed_by BLOB                  -- public key of the joiner that it was used by
+    consumed_by BLOB                  -- public key of the device that used the invite
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_peers (         -- what each peer last said of itself
+CREATE TABLE meshnode_peers (         -- details from each peer's latest hello
     site BLOB NOT NULL PRIMARY KEY,
     name TEXT NOT NULL,
     software TEXT NOT NULL,
@@ -156,26 +156,26 @@ CREATE TABLE meshnode_peers (         -- what each peer last said of itself
     clock_offset_ms INTEGER NOT NULL
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_addresses (     -- addresses that worked (profile §11)
+CREATE TABLE meshnode_addresses (     -- addresses at which a site was reached (profile §11)
     site BLOB NOT NULL,
     address TEXT NOT NULL,
     last_ok_ms INTEGER NOT NULL,
     PRIMARY KEY (site, address)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_outbound (      -- one delivery stream to a peer: the durable cursor (SSP/1 §14.1)
+CREATE TABLE meshnode_outbound (      -- the durable cursor of each outbound stream (SSP/1 §14.1)
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     epoch BLOB NOT NULL,
-    cursor INTEGER NOT NULL,          -- log position up to which all is settled
-    record_cursor INTEGER NOT NULL,   -- record position up to which all is settled
-    settled_no INTEGER NOT NULL,      -- last settled frame number of this epoch, 0 none
+    cursor INTEGER NOT NULL,          -- events are settled up to this log position
+    record_cursor INTEGER NOT NULL,   -- records are settled up to this position
+    settled_no INTEGER NOT NULL,      -- last settled frame number of this epoch; 0 if none
     settled_digest BLOB NOT NULL,
-    rewound_ms INTEGER NOT NULL DEFAULT 0, -- when the stream last started again from genesis
+    rewound_ms INTEGER NOT NULL DEFAULT 0, -- when the stream last restarted from genesis
     PRIMARY KEY (site_no, path)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_staged (        -- exact frames in flight and what follows each (NEOTH commit contract)
+CREATE TABLE meshnode_staged (        -- frames in flight and the cursors after each (NEOTH commit contract)
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     no INTEGER NOT NULL,
@@ -183,13 +183,13 @@ CREATE TABLE meshnode_staged (        -- exact frames in flight and what follows
     digest BLOB NOT NULL,
     cursor_after INTEGER NOT NULL,
     record_cursor_after INTEGER NOT NULL,
-    items BLOB NOT NULL,              -- what it carries: a kind byte, then 8 bytes per position (store/delivery.py)
+    items BLOB NOT NULL,              -- a kind byte, then 8 bytes per position (outbound_stream.py)
     filter TEXT NOT NULL,             -- the scope it was staged under
     attempts INTEGER NOT NULL DEFAULT 0,
     PRIMARY KEY (site_no, path, no)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_epochs (        -- earlier epochs of ours: a late ack of one is no error (profile §8)
+CREATE TABLE meshnode_epochs (        -- past outbound epochs, so that their late acks are not errors (profile §8)
     no INTEGER PRIMARY KEY,
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
@@ -197,7 +197,7 @@ CREATE TABLE meshnode_epochs (        -- earlier epochs of ours: a late ack of o
 );
 CREATE INDEX meshnode_epochs_stream ON meshnode_epochs (site_no, path);
 
-CREATE TABLE meshnode_reoffers (      -- positions to offer again first: rejected, or asked for (profile §8)
+CREATE TABLE meshnode_reoffers (      -- the resend queue: rejected or requested positions (profile §8)
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     kind INTEGER NOT NULL,            -- 0 event, 1 record
@@ -207,17 +207,17 @@ CREATE TABLE meshnode_reoffers (      -- positions to offer again first: rejecte
 ) WITHOUT ROWID;
 CREATE INDEX meshnode_reoffers_due ON meshnode_reoffers (site_no, path, kind, position) WHERE waiting = 0;
 
-CREATE TABLE meshnode_inbound (       -- what this node holds of a peer's stream
+CREATE TABLE meshnode_inbound (       -- the state of each inbound stream
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     epoch BLOB NOT NULL,
     next INTEGER NOT NULL,
-    first INTEGER NOT NULL DEFAULT 1, -- where the epoch was opened; above 1 there are frames of which nothing is known
-    link INTEGER NOT NULL DEFAULT 0,  -- number of the link that adopted the epoch: late work of an older one is refused
+    first INTEGER NOT NULL DEFAULT 1, -- the frame number at which the epoch was opened; earlier frames are unknown
+    link INTEGER NOT NULL DEFAULT 0,  -- the connection that adopted the epoch; late work from older ones is refused
     PRIMARY KEY (site_no, path)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_acks (          -- stored acks, answered byte for byte to a repeat (profile §8)
+CREATE TABLE meshnode_acks (          -- recent acks, replayed exactly for duplicate frames (profile §8)
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     no INTEGER NOT NULL,
@@ -226,58 +226,58 @@ CREATE TABLE meshnode_acks (          -- stored acks, answered byte for byte to 
     PRIMARY KEY (site_no, path, no)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_requests (      -- what this node asks of one peer until it is answered
+CREATE TABLE meshnode_requests (      -- this node's unanswered requests, per peer
     request_id BLOB NOT NULL,
     site_no INTEGER NOT NULL,
     body BLOB NOT NULL,               -- CBOR of the request frame
     PRIMARY KEY (request_id, site_no)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_answers (       -- requests of a peer whose re-offers are queued and not yet marked answered
+CREATE TABLE meshnode_answers (       -- peer requests that are queued but not yet marked answered
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     request_id BLOB NOT NULL,
     PRIMARY KEY (site_no, path, request_id)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_frontier (      -- the causal frontier: evidence only (NEOTH)
+CREATE TABLE meshnode_frontier (      -- the causal frontier; diagnostic only (NEOTH)
     site BLOB NOT NULL PRIMARY KEY,
     counter INTEGER NOT NULL
 ) WITHOUT ROWID;
 """
 
 _FORMAT_2 = """
--- What the table is to the mesh, as this node says (NEOTH, content and privacy).
+-- The table's replication class on this node (NEOTH, content and privacy).
 ALTER TABLE meshnode_tables
     ADD COLUMN class TEXT NOT NULL DEFAULT 'shared' CHECK (class IN ('shared', 'raw', 'private'));
--- Of the frame (store/delivery.py).
+-- The frame's format version (outbound_stream.py).
 ALTER TABLE meshnode_staged ADD COLUMN format INTEGER NOT NULL DEFAULT 1;
--- When an event in the frame becomes older than the replay budget, 0 never.
+-- When an event in the frame exceeds the replay budget; 0: never.
 ALTER TABLE meshnode_staged ADD COLUMN expires_ms INTEGER NOT NULL DEFAULT 0;
--- What a peer may hold of the epochs before, for this one to go on from there (store/delivery.py).
+-- The positions in earlier epochs from which a peer can continue with this one (outbound_stream.py).
 ALTER TABLE meshnode_outbound ADD COLUMN replaces BLOB NOT NULL DEFAULT x'80';
--- What the peer wants, as its last hello said it.
+-- The scope from the peer's latest hello.
 ALTER TABLE meshnode_peers ADD COLUMN scope BLOB NOT NULL DEFAULT x'80';
 
-CREATE TABLE meshnode_backfills (     -- what still goes into a peer's re-offer set, one bounded step after the other
+CREATE TABLE meshnode_backfills (     -- pending backfills, which feed the resend queue in bounded steps
     no INTEGER PRIMARY KEY,
     site_no INTEGER NOT NULL,
     path TEXT NOT NULL,
-    schema TEXT NOT NULL,             -- '*' is every one
-    name TEXT NOT NULL,               -- likewise
-    author BLOB NOT NULL,             -- the site whose events, empty everybody's
-    covering INTEGER NOT NULL,        -- 1: what the rows' states need of them (merge/needed.py), not their history
-    own INTEGER NOT NULL,             -- 1: the peer asked, so events of its own too
-    passed INTEGER NOT NULL,          -- log position that the stream had passed: what follows comes by itself
-    last INTEGER NOT NULL,            -- log position up to which this looks
-    place BLOB NOT NULL,              -- how far it has come, empty at the beginning
+    schema TEXT NOT NULL,             -- '*' matches any schema
+    name TEXT NOT NULL,               -- '*' matches any table
+    author BLOB NOT NULL,             -- site id; empty matches any site
+    covering INTEGER NOT NULL,        -- 1: only each row's covering set, not its history (covering_set.py)
+    own INTEGER NOT NULL,             -- 1: requested by the peer, so its own events are included
+    passed INTEGER NOT NULL,          -- the stream's log position at the start; later events are sent anyway
+    last INTEGER NOT NULL,            -- last log position to scan
+    place BLOB NOT NULL,              -- progress cursor; empty at the start
     UNIQUE (site_no, path, schema, name, author, covering, own)
 );
 
-CREATE TABLE meshnode_told (          -- watermarks that each peer told on the last link on which it told any
+CREATE TABLE meshnode_told (          -- the watermarks that each peer last reported
     peer_no INTEGER NOT NULL,
     site_no INTEGER NOT NULL,
-    schema TEXT NOT NULL,             -- by name: a peer's word opens no table here
+    schema TEXT NOT NULL,             -- by name, so that a peer's report cannot add rows to meshnode_tables
     name TEXT NOT NULL,
     physical NOT NULL,
     logical NOT NULL,
@@ -285,50 +285,50 @@ CREATE TABLE meshnode_told (          -- watermarks that each peer told on the l
     PRIMARY KEY (peer_no, site_no, schema, name)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_takebacks (     -- sites whose events are being taken back, and how many are out of the log
+CREATE TABLE meshnode_takebacks (     -- purges in progress, and the number of events removed so far
     site BLOB NOT NULL PRIMARY KEY,
     events INTEGER NOT NULL
 ) WITHOUT ROWID;
 """
 
 _FORMAT_3 = """
--- Where events of others are offered first, they have a cursor of their own; null where one cursor counts for all.
+-- A separate cursor for other sites' events, on streams that offer them first; otherwise null.
 ALTER TABLE meshnode_outbound ADD COLUMN offer_cursor INTEGER;
 ALTER TABLE meshnode_staged ADD COLUMN offer_cursor_after INTEGER;
--- Log position that the stream had passed of what others wrote; `passed` is of what this node wrote.
+-- Like `passed`, but for other sites' events. `passed` then covers only this node's.
 ALTER TABLE meshnode_backfills ADD COLUMN passed_others INTEGER NOT NULL DEFAULT 0;
 UPDATE meshnode_backfills SET passed_others = passed;
--- 1: asked since this copy may have lost what others wrote; of what the peer itself wrote nothing was dropped here.
+-- 1: requested after a restore. Third-party events may be lost, but none of the peer's own were dropped.
 ALTER TABLE meshnode_requests ADD COLUMN restored INTEGER NOT NULL DEFAULT 0;
--- Number of the last frame staged in it; of epochs that were over before this was kept, no peer holds more.
+-- The epoch's last staged frame number. Older rows get the maximum, so that no peer appears to be ahead.
 ALTER TABLE meshnode_epochs ADD COLUMN last_no INTEGER NOT NULL DEFAULT 9223372036854775807;
--- 1: whoever proves to hold the invite waits until a person has said yes.
+-- 1: a device that presents the invite must wait for the user's approval.
 ALTER TABLE meshnode_invites ADD COLUMN confirm INTEGER NOT NULL DEFAULT 0;
--- Public key of the joiner that proved it first, null while nobody has.
+-- Public key of the first device that presented the invite, or null.
 ALTER TABLE meshnode_invites ADD COLUMN candidate BLOB;
 ALTER TABLE meshnode_invites ADD COLUMN candidate_name TEXT NOT NULL DEFAULT '';
 ALTER TABLE meshnode_invites ADD COLUMN candidate_ms INTEGER NOT NULL DEFAULT 0;
 """
 
 _FORMAT_4 = """
-CREATE TABLE meshnode_conflicts (     -- concurrent writes of one cell, one of them by this node (the conflict ledger)
+CREATE TABLE meshnode_conflicts (     -- the conflict ledger: concurrent writes to a cell, one of them by this node
     no INTEGER PRIMARY KEY,
-    id BLOB NOT NULL UNIQUE,          -- of the pair of events: the same at both authors
+    id BLOB NOT NULL UNIQUE,          -- derived from the two events, so both authors get the same id
     table_no INTEGER NOT NULL,
     key BLOB NOT NULL,                -- deterministic CBOR of the row_key map
-    column_name TEXT,                 -- null: whether the row exists
+    column_name TEXT,                 -- null: a write/delete conflict on the whole row
     ours BLOB NOT NULL,               -- rank of the event by this node
-    our_value BLOB,                   -- CBOR; null where it is too large to be kept twice: it is in the log
-    position INTEGER NOT NULL,        -- of our event in the log
-    theirs BLOB NOT NULL,             -- likewise, by the other site
+    our_value BLOB,                   -- CBOR; null if too large to duplicate, and then read from the log
+    position INTEGER NOT NULL,        -- log position of this node's event
+    theirs BLOB NOT NULL,             -- rank of the event by the other site
     their_value BLOB,
     their_no INTEGER NOT NULL,        -- the other site
-    certain INTEGER NOT NULL,         -- 0: no ack tells whether the other author had seen ours
+    certain INTEGER NOT NULL,         -- 0: no ack shows whether the other author had seen our event
     status TEXT NOT NULL,
-    reason TEXT NOT NULL DEFAULT '',  -- why it is not open any more
-    watched INTEGER NOT NULL,         -- 1: a later event of the cell may still go on from it
+    reason TEXT NOT NULL DEFAULT '',  -- why the conflict was closed
+    watched INTEGER NOT NULL,         -- 1: a later write to the cell may still continue this conflict
     recorded_ms INTEGER NOT NULL,
-    change INTEGER NOT NULL           -- grows with every change of any row: what a subscriber goes on from
+    change INTEGER NOT NULL           -- sequence number of the last update, from which subscribers resume
 );
 CREATE INDEX meshnode_conflicts_row ON meshnode_conflicts (table_no, key) WHERE watched = 1;
 CREATE INDEX meshnode_conflicts_site ON meshnode_conflicts (their_no, status, no);
@@ -336,53 +336,53 @@ CREATE INDEX meshnode_conflicts_possible ON meshnode_conflicts (their_no, positi
 CREATE INDEX meshnode_conflicts_open ON meshnode_conflicts (no, certain) WHERE status = 'open';
 CREATE INDEX meshnode_conflicts_change ON meshnode_conflicts (change);
 
-CREATE TABLE meshnode_taken (         -- by which time of its clock a peer had which of our events (model/taken.py)
+CREATE TABLE meshnode_taken (         -- when, by its own clock, each peer received our events (ack_ranges.py)
     peer_no INTEGER NOT NULL,
     path TEXT NOT NULL,
     first INTEGER NOT NULL,
     last INTEGER NOT NULL,
     kind INTEGER NOT NULL,
-    physical,                         -- null where the peer did not say
+    physical,                         -- null if unknown
     logical,
     PRIMARY KEY (peer_no, path, first, last, kind)
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_repeats (       -- events of a site up to this clock may have been seen here before they come
+CREATE TABLE meshnode_repeats (       -- a site's events up to this clock may have been seen before (replay_bounds.py)
     site_no INTEGER PRIMARY KEY,
     physical NOT NULL,
     logical NOT NULL
 );
 
--- Grows with every surfacing, so that a reader finds what is new; 1: its owner has seen it, until it arises again.
+-- Each occurrence gets a higher `seq`, so that readers can find new ones, and resets `acknowledged`.
 ALTER TABLE meshnode_notices ADD COLUMN seq INTEGER NOT NULL DEFAULT 0;
 ALTER TABLE meshnode_notices ADD COLUMN acknowledged INTEGER NOT NULL DEFAULT 0;
 UPDATE meshnode_notices SET seq = no;
 INSERT INTO meshnode_meta (name, value) SELECT 'next_notice', coalesce(max(no), 0) + 1 FROM meshnode_notices;
 CREATE INDEX meshnode_notices_seq ON meshnode_notices (seq);
 
-CREATE TABLE meshnode_bundles (       -- bundles that this node wrote: a peer that says it holds one stands there
+CREATE TABLE meshnode_bundles (       -- exported bundles; a peer that confirms one advances to its cursors
     no INTEGER PRIMARY KEY,
-    site_no INTEGER NOT NULL,         -- for whom; 0: for any member
+    site_no INTEGER NOT NULL,         -- the recipient; 0: any member
     epoch BLOB NOT NULL,
-    last_no INTEGER NOT NULL,         -- its last frame, and the digest of that
+    last_no INTEGER NOT NULL,         -- number of the last frame, which `digest` also refers to
     digest BLOB NOT NULL,
-    start INTEGER NOT NULL,           -- log position from which on it carries everything
-    cursor INTEGER NOT NULL,          -- and up to which
+    start INTEGER NOT NULL,           -- the bundle is complete from this log position ...
+    cursor INTEGER NOT NULL,          -- ... up to this one
     record_cursor INTEGER NOT NULL,
     answers BLOB NOT NULL             -- ids of the requests that it answers
 );
 
-CREATE TABLE meshnode_log_counts (    -- how many events the log retains, so that nobody has to count a long one
-    chunk INTEGER NOT NULL,           -- position >> 13: 8,192 positions (store/logcounts.py)
+CREATE TABLE meshnode_log_counts (    -- event counts, so that counting never scans the whole log
+    chunk INTEGER NOT NULL,           -- position >> 13: 8,192 positions (event_counts.py)
     site_no INTEGER NOT NULL,
     table_no INTEGER NOT NULL,
     events INTEGER NOT NULL,
-    unresolved INTEGER NOT NULL,      -- of them, those that are offered to nobody
+    unresolved INTEGER NOT NULL,      -- how many of them are unresolved, and therefore never sent
     PRIMARY KEY (chunk, site_no, table_no)
 ) WITHOUT ROWID;
 INSERT INTO meshnode_log_counts
     SELECT position >> 13, site_no, table_no, count(*), sum(state = 2) FROM meshnode_log GROUP BY 1, 2, 3;
--- Triggers, so that whatever puts events in or takes them out is counted.
+-- Triggers keep the counts correct whichever code changes the log.
 CREATE TRIGGER meshnode_log_added AFTER INSERT ON meshnode_log BEGIN
     INSERT INTO meshnode_log_counts VALUES (new.position >> 13, new.site_no, new.table_no, 1, new.state = 2)
     ON CONFLICT DO UPDATE SET events = events + 1, unresolved = unresolved + excluded.unresolved; END;
@@ -395,23 +395,23 @@ CREATE TRIGGER meshnode_log_settled AFTER UPDATE OF state ON meshnode_log BEGIN
 """
 
 _FORMAT_5 = """
-CREATE TABLE meshnode_adopted (       -- tables whose writes by plain SQL become events (store/capture.py)
+CREATE TABLE meshnode_adopted (       -- tables whose plain SQL writes become events (capture_triggers.py)
     table_no INTEGER PRIMARY KEY,
-    looked BLOB                       -- up to which key its rows were compared with their clocks; null: all of them
+    looked BLOB                       -- rows are compared with their merge state up to this key; null when finished
 );
 
-CREATE TABLE meshnode_captured (      -- rows that somebody wrote by plain SQL, in order, until that is signed
+CREATE TABLE meshnode_captured (      -- plain SQL writes that are not signed yet, in order
     seq INTEGER PRIMARY KEY,
     table_no INTEGER NOT NULL,
-    gone INTEGER NOT NULL,            -- 1: the key names no row any more, 0: read what the row says now
-    k0                                -- values of the key; k1 and so on are added for tables that have more
+    gone INTEGER NOT NULL,            -- 1: no row has this key any more; 0: read the row's current values
+    k0                                -- first key column; k1 and so on are added for longer keys
 );
 
-CREATE TABLE meshnode_gate (          -- has a row in no committed state: only inside a transaction of the node's own
+CREATE TABLE meshnode_gate (          -- has a row only during the node's own transactions, never after a commit
     closed INTEGER PRIMARY KEY
 );
 
--- Any program's SQLite reads every trigger of the file when it opens it: none says what one of 2013 does not know.
+-- Every program that opens the file parses all its triggers, so they use only syntax that SQLite had in 2013.
 DROP TRIGGER meshnode_log_added;
 CREATE TRIGGER meshnode_log_added AFTER INSERT ON meshnode_log BEGIN
     INSERT OR IGNORE INTO meshnode_log_counts VALUES (new.position >> 13, new.site_no, new.table_no, 0, 0); UPDATE
@@ -421,18 +421,18 @@ CREATE TRIGGER meshnode_log_added AFTER INSERT ON meshnode_log BEGIN
 
 _FORMAT_6 = """
 DROP TABLE meshnode_gate;
--- It cost as much as the event itself: what is appended is counted once a batch (store/log.py).
+-- This trigger cost as much as the insert itself. Appends are counted once per batch instead (event_log.py).
 DROP TRIGGER IF EXISTS meshnode_log_added;
 """
 
 _FORMAT_7 = """
-CREATE TABLE meshnode_clock_bounds (  -- when HLC readings were really taken (store/clock_bounds.py)
+CREATE TABLE meshnode_clock_bounds (  -- when HLC readings were really taken (clock_bounds.py)
     above BLOB NOT NULL PRIMARY KEY,  -- readings above this one ...
     bound BLOB NOT NULL,              -- ... were taken no earlier than this
     from_wall INTEGER NOT NULL        -- 1: the bound is the wall clock at that moment
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_reports (       -- the latest signed progress report of each member (store/reports.py)
+CREATE TABLE meshnode_reports (       -- the latest signed progress report of each member (report_store.py)
     site BLOB NOT NULL PRIMARY KEY,
     via BLOB,
     received_ms INTEGER NOT NULL,
@@ -441,7 +441,7 @@ CREATE TABLE meshnode_reports (       -- the latest signed progress report of ea
     report BLOB NOT NULL
 ) WITHOUT ROWID;
 
-CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time (store/logsums.py)
+CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time (log_checksums.py)
     chunk INTEGER NOT NULL,
     chunk_events INTEGER NOT NULL,    -- events in the whole chunk when it was summed
     site_no INTEGER NOT NULL,
