@@ -16,7 +16,7 @@ Scalar: TypeAlias = "bool | int | float | str | bytes | None"
 Value: TypeAlias = "bool | int | float | str | bytes | list[Any] | dict[Any, Any] | None"
 
 _UNSIGNED_END: Final = 2**64
-_QUOTED: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length
+_MAX_ERROR_CHARACTERS: Final = 120  # cbor2's error messages may quote a key of any size, so they are cut to this length
 _ATOMS: Final = frozenset({str, bytes, bool, type(None)})
 
 
@@ -99,7 +99,7 @@ def dump(value: Value, *, floats: bool) -> bytes:
     try:
         return cbor2.dumps(value, canonical=floats)
     except (cbor2.CBOREncodeError, ValueError) as error:  # a lone surrogate in text is a ValueError
-        raise CodecError(f"cannot encode the value: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"cannot encode the value: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
 
 
 def dump_flat(keys: Iterable[bytes], values: Collection[Scalar]) -> bytes:
@@ -109,7 +109,7 @@ def dump_flat(keys: Iterable[bytes], values: Collection[Scalar]) -> bytes:
         for key, value in zip(keys, values):  # noqa: B905  # strict=True costs as much as encoding a column
             pieces += key, cbor2.dumps(value, canonical=True)
     except (cbor2.CBOREncodeError, ValueError) as error:
-        raise CodecError(f"cannot encode the value: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"cannot encode the value: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
     return b"".join(pieces)
 
 
@@ -141,7 +141,7 @@ def load_untrusted(data: bytes) -> Any:
             allow_duplicate_keys=False,
         )
     except (cbor2.CBORDecodeError, ValueError, TypeError, OverflowError, RecursionError) as error:
-        raise CodecError(f"invalid or unsupported CBOR: {str(error)[:_QUOTED]}") from None
+        raise CodecError(f"invalid or unsupported CBOR: {str(error)[:_MAX_ERROR_CHARACTERS]}") from None
 
 
 def check_items_untrusted(data: bytes, most: int) -> None:

@@ -31,8 +31,8 @@ class AckRange(NamedTuple):
 
 def acked_by(ranges: Sequence[AckRange], position: int) -> Hlc | None:
     """Return the earliest peer HLC by which the event at `position` is known to have arrived, or None."""
-    told = [each.hlc for each in ranges if each.hlc is not None and each.first <= position <= each.last]
-    return min(told, default=None)
+    clocks = [each.hlc for each in ranges if each.hlc is not None and each.first <= position <= each.last]
+    return min(clocks, default=None)
 
 
 def first_acked(ranges: Sequence[AckRange], position: int) -> Hlc | None:
@@ -58,18 +58,18 @@ def prune_ranges(ranges: Sequence[AckRange], limit: int) -> list[AckRange]:
     if len(ranges) <= limit:
         return list(ranges)
     sent = [each for each in ranges if each.kind == SENT]
-    tiles = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
-    beside = sorted(each for each in ranges if each.kind in (LIVE, RESENT))
+    ordered = sorted(each for each in ranges if each.kind in (ORDERED, MERGED))
+    out_of_order = sorted(each for each in ranges if each.kind in (LIVE, RESENT))
     kept = max(limit // 4, 1)
-    if gone := beside[:-kept]:
-        beside = [AckRange(gone[0].first, max(each.last for each in gone), None, LIVE), *beside[-kept:]]
-    old, new = tiles[:-kept], tiles[-kept:]
+    if pruned := out_of_order[:-kept]:
+        out_of_order = [AckRange(pruned[0].first, max(each.last for each in pruned), None, LIVE), *out_of_order[-kept:]]
+    old, new = ordered[:-kept], ordered[-kept:]
     merged: list[AckRange] = []
-    for tile in old:
+    for current in old:
         before = merged[-1] if merged else None
-        if before is not None and (before.hlc is None) is (tile.hlc is None):
-            hlc = None if before.hlc is None or tile.hlc is None else max(before.hlc, tile.hlc)
-            merged[-1] = AckRange(before.first, tile.last, hlc, MERGED)
+        if before is not None and (before.hlc is None) is (current.hlc is None):
+            hlc = None if before.hlc is None or current.hlc is None else max(before.hlc, current.hlc)
+            merged[-1] = AckRange(before.first, current.last, hlc, MERGED)
         else:
-            merged.append(tile)
-    return [*sent, *merged[-(limit // 4) :], *new, *beside]
+            merged.append(current)
+    return [*sent, *merged[-(limit // 4) :], *new, *out_of_order]

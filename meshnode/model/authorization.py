@@ -33,7 +33,7 @@ def cannot_issue_reason(membership: Membership, signer: bytes, body: RecordBody)
     subject = membership.by_site.get(body.site)
     if subject is None and not isinstance(body, Vouch):
         return f"{short_text(body.site)} is not a member"
-    return _of_signer(membership, signer, body) or _of_subject(membership, signer, subject, body)
+    return _signer_problem(membership, signer, body) or _subject_problem(membership, signer, subject, body)
 
 
 def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:
@@ -43,12 +43,12 @@ def eligible_signers(membership: Membership, body: RecordBody) -> list[Member]:
 
 def authorities(membership: Membership) -> list[Member]:
     """Return the devices that can currently admit others, most senior first."""
-    standing = [
+    active = [
         each
         for each in membership.by_site.values()
         if each.path is not None and each.cutoff is None and each.role == AUTHORITY
     ]
-    return sorted(standing, key=lambda each: (each.path, each.site))
+    return sorted(active, key=lambda each: (each.path, each.site))
 
 
 def site_label(membership: Membership, site: bytes) -> str:
@@ -59,7 +59,7 @@ def site_label(membership: Membership, site: bytes) -> str:
     return short_text(site) if member is None else f"{member.name!r} ({short_text(site)})"
 
 
-def _of_signer(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
+def _signer_problem(membership: Membership, signer: bytes, body: RecordBody) -> str | None:
     if signer == membership.founder:
         return None
     member = membership.by_site.get(signer)
@@ -77,18 +77,18 @@ def _of_signer(membership: Membership, signer: bytes, body: RecordBody) -> str |
     return f"{site_label(membership, signer)} is a {role}, not an authority"
 
 
-def _of_subject(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
+def _subject_problem(membership: Membership, signer: bytes, subject: Member | None, body: RecordBody) -> str | None:
     if subject is None:
         return None
-    who = site_label(membership, subject.site)
+    label = site_label(membership, subject.site)
     if isinstance(body, Retirement):
         if subject.cutoff is not None and body.cutoff >= subject.cutoff:
-            return f"{who} is already retired"
+            return f"{label} is already retired"
     elif subject.cutoff is not None:
-        return f"{who} was retired permanently; it must join as a new device"
+        return f"{label} was retired permanently; it must join as a new device"
     if isinstance(body, Vouch) or signer in (subject.site, membership.founder) or subject.path is None:
         return None
     path = membership.by_site[signer].path
     if path is not None and (path, signer) < (subject.path, subject.site):
         return None
-    return f"{who} is senior to {site_label(membership, signer)}, which therefore cannot retire it or change its role"
+    return f"{label} is senior to {site_label(membership, signer)}, which therefore cannot retire it or change its role"

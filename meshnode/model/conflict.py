@@ -19,7 +19,7 @@ ID_BYTES: Final = 16
 SITE_OF_RANK: Final = slice(16, 32)
 EVENT_ID_OF_RANK: Final = slice(32, 64)
 
-_COMPARED_AS_THEY_ARE: Final = (type(None), bool, int, str, bytes)
+_DIRECTLY_COMPARABLE: Final = (type(None), bool, int, str, bytes)
 
 WrittenValue: TypeAlias = "Scalar | dict[str, Scalar]"
 """A cell's value. In a write/delete conflict, the written columns, or None for the delete."""
@@ -77,4 +77,4 @@ def same_value(one: Any, other: Any) -> bool:
     """Compare values by their encoding, so `true`, 1 and 1.0 all differ, as do 0.0 and -0.0 (profile §2)."""
     if type(one) is not type(other):
         return False
-    return bool(one == other) if type(one) in _COMPARED_AS_THEY_ARE else cbor.encode(one) == cbor.encode(other)
+    return bool(one == other) if type(one) in _DIRECTLY_COMPARABLE else cbor.encode(one) == cbor.encode(other)

@@ -38,7 +38,7 @@ _ROW_KEY: Final = cbor.encode(_FIELDS[1])
 _NULL: Final = cbor.encode(None)
 _PLAIN: Final = frozenset({str, type(None), bool, bytes})
 _TEXT: Final = frozenset({str})
-_LAYOUTS_KEPT: Final = 128  # at most 100 KiB each, so a peer that invents names cannot exhaust memory
+_LAYOUT_CACHE_SIZE: Final = 128  # at most 100 KiB each, so a peer that invents names cannot exhaust memory
 _INT_MIN: Final = -(2**63)
 _INT_MAX: Final = 2**63 - 1
 _RESERVED_STARTS: Final = (b"sqlite_", b"meshnode_")
@@ -129,17 +129,17 @@ def open_events_untrusted(
             cose.check_envelope(envelope, external_aad=mesh_id, key_of=key_of)
             signed.append(envelope)
         except EnvelopeError as error:
-            signed.append(_bare(error))
+            signed.append(_without_traceback(error))
     opened: list[Event | EnvelopeError] = []
     for data, each in zip(events, signed, strict=True):
         try:
             opened.append(parse_event_untrusted(each, data) if isinstance(each, cose.Envelope) else each)
         except EnvelopeError as error:
-            opened.append(_bare(error))
+            opened.append(_without_traceback(error))
     return opened
 
 
-def _bare(error: EnvelopeError) -> EnvelopeError:
+def _without_traceback(error: EnvelopeError) -> EnvelopeError:
     """Strip the traceback, whose frames would keep the decoded event in memory."""
     error.__context__ = None
     return error.with_traceback(None)
@@ -191,17 +191,17 @@ def _encode(schema: Any, table: Any, key_bytes: bytes, columns: Any, physical: A
     return b"".join((_OPENING, _encode_columns(columns), _ROW_KEY, key_bytes, rest))
 
 
-@lru_cache(maxsize=_LAYOUTS_KEPT)
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
 def _around_logical(schema: str, table: str, operation: str) -> tuple[bytes, bytes]:
     """Return the bytes between the row key and the logical clock, and between the logical and physical clocks."""
     _check_name(schema, "table_schema")
     _check_name(table, "table_name")
     before = ("operation", operation, "table_name", table, "hlc_logical")
-    behind = ("table_schema", schema, "hlc_physical_ms")
-    return b"".join(map(cbor.encode, before)), b"".join(map(cbor.encode, behind))
+    after = ("table_schema", schema, "hlc_physical_ms")
+    return b"".join(map(cbor.encode, before)), b"".join(map(cbor.encode, after))
 
 
-@lru_cache(maxsize=_LAYOUTS_KEPT)
+@lru_cache(maxsize=_LAYOUT_CACHE_SIZE)
 def _layout(*names: Any) -> _Layout:
     """Validate, sort and encode column names. Cached, because events repeat the same few columns."""
     for name in names:

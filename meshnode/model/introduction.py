@@ -15,25 +15,25 @@ def introduction(membership: Membership, records: Mapping[bytes, Record], site: 
 
     `records` holds the effective records by id. The result is empty if `site` is not a member.
     """
-    return list(_way_to(membership, records, [site], signing=False).values())
+    return list(_record_chains(membership, records, [site], signing=False).values())
 
 
 def retirement_proof(membership: Membership, records: Mapping[bytes, Record], site: bytes) -> list[Record]:
     """Return the effective retirements of `site`, with the records that it needs to verify their signers."""
-    ends = [
+    retirements = [
         each
         for each in records.values()
         if isinstance(each.body, Retirement) and each.body.site == site and each.record_id in membership.counted
     ]
-    signers = [each.signer for each in ends if each.signer != site]
-    return [*_way_to(membership, records, signers, signing=True).values(), *ends]
+    signers = [each.signer for each in retirements if each.signer != site]
+    return [*_record_chains(membership, records, signers, signing=True).values(), *retirements]
 
 
-def _way_to(
+def _record_chains(
     membership: Membership, records: Mapping[bytes, Record], sites: Iterable[bytes], *, signing: bool
 ) -> dict[bytes, Record]:
     """Collect the record chains from the founder to `sites`. `signing` includes the sites' own promotions."""
-    shown: dict[bytes, Record] = {}
+    chain: dict[bytes, Record] = {}
     waiting, seen = list(sites), {membership.founder}  # the founder needs no introduction
     first = set() if signing else set(waiting)
     while waiting:
@@ -44,9 +44,9 @@ def _way_to(
         promotions = [each for each, role in zip(member.role_ids, member.roles, strict=True) if role == AUTHORITY]
         for record_id in (member.admitted, *(() if member.site in first else promotions)):
             record = records[record_id]
-            shown[record_id] = record
+            chain[record_id] = record
             waiting.append(record.signer)
-    return shown
+    return chain
 
 
 def evaluate_records_untrusted(records: Iterable[bytes], *, mesh_id: bytes, founder_key: bytes) -> Membership:
@@ -59,7 +59,7 @@ def evaluate_records_untrusted(records: Iterable[bytes], *, mesh_id: bytes, foun
         if not ready:
             return membership
         waiting = [each for each in waiting if membership.key_of(each[1].signer) is None]
-        verified += [record for envelope, record in ready if _holds(envelope, mesh_id, membership)]
+        verified += [record for envelope, record in ready if _has_valid_signature(envelope, mesh_id, membership)]
 
 
 def _read_untrusted(data: bytes) -> tuple[Envelope, Record] | None:
@@ -70,7 +70,7 @@ def _read_untrusted(data: bytes) -> tuple[Envelope, Record] | None:
         return None
 
 
-def _holds(envelope: Envelope, mesh_id: bytes, membership: Membership) -> bool:
+def _has_valid_signature(envelope: Envelope, mesh_id: bytes, membership: Membership) -> bool:
     public_key = membership.key_of(envelope.kid)
     if public_key is None:
         return False

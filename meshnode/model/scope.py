@@ -10,7 +10,7 @@ from meshnode.errors import ProtocolError
 from meshnode.limits import NAME_BYTES
 
 WILDCARD: Final = "*"
-GAINS_LOOKED_AT: Final = 4096  # limit on the (schema, table) pairs checked when comparing two scopes
+_MAX_COMPARED_PAIRS: Final = 4096  # limit on the (schema, table) pairs checked when comparing two scopes
 _EVERYTHING: Final = ("*.*",)
 
 
@@ -44,9 +44,9 @@ class Scope:
 
     def contains(self, schema: str, table: str) -> bool:
         """Return whether the table is in scope. Names are compared byte for byte."""
-        for rule_schema, rule_table, lets_in in self._rules:
+        for rule_schema, rule_table, includes in self._rules:
             if rule_schema in (WILDCARD, schema) and rule_table in (WILDCARD, table):
-                return lets_in
+                return includes
         return False
 
     def text(self) -> str:
@@ -67,7 +67,7 @@ def added_patterns(before: Scope, after: Scope) -> list[tuple[str, str]]:
     if before.patterns == after.patterns:
         return []
     schemas, tables = (one | other for one, other in zip(before.names(), after.names(), strict=True))
-    if len(schemas) * len(tables) > GAINS_LOOKED_AT:
+    if len(schemas) * len(tables) > _MAX_COMPARED_PAIRS:
         return [(WILDCARD, WILDCARD)]
     pairs = [(schema, table) for schema in sorted(schemas) for table in sorted(tables)]
     found = [pair for pair in pairs if after.contains(*pair) and not before.contains(*pair)]

@@ -12,13 +12,13 @@ from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
-_LOOKED_AT_EVERY: Final = 16  # frames between checks of a stream's range count
+_PRUNE_INTERVAL: Final = 16  # frames between checks of a stream's range count
 
 
 def of_peer(tx: Tx, peer_no: int) -> list[AckRange]:
     """Return the peer's ranges across all transport paths."""
     rows = tx.execute("SELECT first, last, physical, logical, kind FROM meshnode_taken WHERE peer_no = ?", (peer_no,))
-    return [_taken(*row) for row in rows]
+    return [_range_from_row(*row) for row in rows]
 
 
 def bounds_of(tx: Tx, stream: Stream) -> tuple[int, int] | None:
@@ -32,7 +32,7 @@ def add(tx: Tx, stream: Stream, ranges: Iterable[AckRange], frames: tuple[int, i
     """Store the ranges from the acks of `frames` (first and last number). A duplicate keeps the earlier ack."""
     tx.executemany("INSERT OR IGNORE INTO meshnode_taken VALUES (?, ?, ?, ?, ?, ?, ?)", _rows(stream, ranges))
     first, last = frames
-    if (first - 1) // _LOOKED_AT_EVERY != last // _LOOKED_AT_EVERY:
+    if (first - 1) // _PRUNE_INTERVAL != last // _PRUNE_INTERVAL:
         _prune(tx, stream)
 
 
@@ -55,7 +55,7 @@ def _prune(tx: Tx, stream: Stream) -> None:
 
 def _of_stream(tx: Tx, stream: Stream) -> list[AckRange]:
     sql = "SELECT first, last, physical, logical, kind FROM meshnode_taken WHERE peer_no = ? AND path = ?"
-    return [_taken(*row) for row in tx.execute(sql, stream.key)]
+    return [_range_from_row(*row) for row in tx.execute(sql, stream.key)]
 
 
 def _replace(tx: Tx, stream: Stream, ranges: Iterable[AckRange]) -> None:
@@ -70,6 +70,8 @@ def _rows(stream: Stream, ranges: Iterable[AckRange]) -> list[tuple[object, ...]
     ]
 
 
-def _taken(first: int, last: int, physical: int | bytes | None, logical: int | bytes | None, kind: int) -> AckRange:
+def _range_from_row(
+    first: int, last: int, physical: int | bytes | None, logical: int | bytes | None, kind: int
+) -> AckRange:
     hlc = None if physical is None or logical is None else Hlc(from_sql(physical), from_sql(logical))
     return AckRange(first, last, hlc, kind)

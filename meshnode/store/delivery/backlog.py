@@ -30,8 +30,8 @@ from meshnode.wire.stream_state import BUNDLE_PATH, GroupName
 Allows = Callable[[str, str], bool]
 """Returns whether the peer's scope and this node's policy allow sending a (schema, table)."""
 
-REACHED_LOOKED_AT = 8_192  # events scanned for one at or above a peer's watermark; normally the first matches
-OLDEST_LOOKED_AT = 8_192  # log rows scanned for the oldest unacknowledged event
+_REACHED_SCAN_ROWS = 8_192  # events scanned for one at or above a peer's watermark; normally the first matches
+_OLDEST_SCAN_ROWS = 8_192  # log rows scanned for the oldest unacknowledged event
 
 
 @dataclass(frozen=True, slots=True)
@@ -79,21 +79,23 @@ def backlog(
     outbound = read_outbound(reads, stream)
     staged = read_staged(reads, stream, outbound) if outbound else []
     inbound = read_inbound(reads, stream)
-    again = {kind: sum(len(each.items.positions) for each in staged if each.items.kind == kind) for kind in _AGAIN}
+    resent = {
+        kind: sum(len(each.items.positions) for each in staged if each.items.kind == kind) for kind in _RESENT_KINDS
+    }
     at = _acknowledged(reads, stream, outbound or Outbound(b""))
     behind, waiting = events_open(reads, stream, at, allows, now_ms, linked)
-    events_again, records_again = (_count(reads, stream, "meshnode_reoffers", "kind = ?", kind) for kind in _KINDS)
+    queued_events, queued_records = (_count(reads, stream, "meshnode_reoffers", "kind = ?", kind) for kind in _KINDS)
     return Backlog(
         epoch=outbound.epoch if outbound else None,
         cursor=outbound.cursor if outbound else 0,
         offer_cursor=outbound.offer_cursor if outbound else None,
         settled_no=outbound.settled_no if outbound else 0,
-        events_behind=behind + events_again + again[EVENTS_RESENT],
+        events_behind=behind + queued_events + resent[EVENTS_RESENT],
         waiting=waiting,
-        records_behind=records_after(reads, at.record_cursor) + records_again + again[RECORDS_RESENT],
+        records_behind=records_after(reads, at.record_cursor) + queued_records + resent[RECORDS_RESENT],
         staged=len(staged),
         attempts=staged[0].attempts if staged else 0,
-        reoffers=events_again + records_again,
+        reoffers=queued_events + queued_records,
         unanswered=_count(reads, stream, "meshnode_answers", "?", 1),
         backfills=_count(reads, stream, "meshnode_backfills", "?", 1),
         requests=int(
@@ -129,8 +131,8 @@ def sites_ahead(reads: Queryable, newest: Mapping[bytes, Hlc]) -> list[bytes]:
 
 
 _KINDS = (EVENT, RECORD)
-_AGAIN = (EVENTS_RESENT, RECORDS_RESENT)
-_NOBODY: Final = -1  # matches no site number
+_RESENT_KINDS = (EVENTS_RESENT, RECORDS_RESENT)
+_NO_SITE: Final = -1  # matches no site number
 
 
 def _acknowledged(reads: Queryable, stream: Stream, at: Outbound) -> Outbound:
@@ -151,7 +153,7 @@ def events_open(
 ) -> tuple[int, int]:
     """Count the events due to the peer, and the events of other sites whose offer is deferred."""
     policy = policies.read(reads)
-    own_no, others_from = own_number(reads) or _NOBODY, _others_from(at)
+    own_no, others_from = own_number(reads) or _NO_SITE, _others_from(at)
     oldest_raw = policy.oldest_ms(TableClass.RAW, now_ms) if policy.replicate_raw_ingress else 0
     behind = waiting = 0
     for after, of_own in ((at.cursor, True), (others_from, False)):
@@ -201,7 +203,7 @@ def oldest_after(
     rows = reads.execute(
         "SELECT table_no, physical, site_no = ? OR state = 2 OR position <= CASE WHEN site_no = ? THEN ? ELSE ? END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
-        (stream.no, own_no, at.cursor, others_from, min(at.cursor, others_from), OLDEST_LOOKED_AT),
+        (stream.no, own_no, at.cursor, others_from, min(at.cursor, others_from), _OLDEST_SCAN_ROWS),
     )
     return next((from_sql(row[1]) for row in rows if not row[2] and allowed(row[0], row[1])), None)
 
@@ -251,7 +253,7 @@ def _reached(reads: Queryable, site: bytes, schema: str, table: str, hlc: Hlc) -
     logged = reads.execute(
         "SELECT 1 FROM (SELECT table_no FROM meshnode_log WHERE site_no = ? AND (physical, logical) >= (?, ?)"
         " ORDER BY physical, logical LIMIT ?) WHERE table_no = ? LIMIT 1",
-        (site_no, *clock, REACHED_LOOKED_AT, table_no),
+        (site_no, *clock, _REACHED_SCAN_ROWS, table_no),
     ).fetchone()
     return logged is not None
 

@@ -13,7 +13,7 @@ from meshnode.wire.stream_state import AdoptEpoch, InboundStream, StoredAck
 
 ACKS_KEPT = STORED_ACK_WINDOWS * WINDOW_FRAMES
 # Features that stored requests and acks may use. A session strips from a request those that it did not negotiate.
-_STORED = frozenset({FEATURE_COVERING, FEATURE_OFFER})
+_STORED_FEATURES = frozenset({FEATURE_COVERING, FEATURE_OFFER})
 
 
 def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
@@ -41,15 +41,15 @@ def read_inbound(tx: Queryable, stream: Stream) -> InboundStream | None:
 
 def read_checked(tx: Tx, stream: Stream) -> InboundStream | None:
     """Read the stream as `read_inbound` does, and check that each stored ack matches its frame."""
-    held = read_inbound(tx, stream)
-    for stored in held.acks if held else ():
+    state = read_inbound(tx, stream)
+    for stored in state.acks if state else ():
         try:
-            ack = decode_control_untrusted(stored.cbor, _STORED)
+            ack = decode_control_untrusted(stored.cbor, _STORED_FEATURES)
         except (ProtocolError, TypeError):
             stream.unreadable(f"the stored ack {stored.no}")
         if not isinstance(ack, Ack) or (ack.no, ack.digest) != (stored.no, stored.digest):
             stream.unreadable(f"the stored ack {stored.no}")
-    return held
+    return state
 
 
 def adopt_epoch(tx: Tx, stream: Stream, opened: AdoptEpoch) -> None:
@@ -108,7 +108,7 @@ def incomplete_requests(tx: Tx, stream: Stream) -> list[tuple[Request | None, bo
 def read_request(body: object) -> Request | None:
     """Decode a stored request, or return None if it is unreadable."""
     try:
-        request = decode_control_untrusted(body, _STORED) if type(body) is bytes else None
+        request = decode_control_untrusted(body, _STORED_FEATURES) if type(body) is bytes else None
     except ProtocolError:
         return None
     return request if isinstance(request, Request) else None

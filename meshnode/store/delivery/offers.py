@@ -65,31 +65,31 @@ def events_after(
     CorruptStateError if a position is missing and was not recorded as removed.
     """
     offer = Offer.after(position, most)
-    passed = "site_no = ?" if author_no is None else "site_no <> ?"
+    skipped = "site_no = ?" if author_no is None else "site_no <> ?"
     rows = tx.execute(
         "SELECT position, table_no, physical, id_prefix,"  # noqa: S608  # constant SQL
-        f" CASE WHEN {passed} OR state = 2 THEN NULL ELSE event END"
+        f" CASE WHEN {skipped} OR state = 2 THEN NULL ELSE event END"
         " FROM meshnode_log WHERE position > ? ORDER BY position LIMIT ?",
         (peer_no if author_no is None else author_no, position, SCAN_ROWS),
     )
-    scanned = passed_bytes = 0
-    upcoming = position + 1
+    scanned = skipped_bytes = 0
+    expected = position + 1
     for row_position, table_no, physical, prefix, event in rows:
-        if row_position != upcoming:
-            skip_removed(tx, upcoming, row_position - 1)
-        upcoming = row_position + 1
+        if row_position != expected:
+            skip_removed(tx, expected, row_position - 1)
+        expected = row_position + 1
         if event is not None:
             if not allowed(table_no, physical):
-                passed_bytes += len(event) if type(event) is bytes else 0
+                skipped_bytes += len(event) if type(event) is bytes else 0
             elif not offer.add(row_position, event_log.checked_bytes(row_position, event, prefix)):
                 return offer
         offer.scanned_to = row_position
         scanned += 1
-        if passed_bytes > SCAN_BYTES:
+        if skipped_bytes > SCAN_BYTES:
             return offer
     offer.exhausted = scanned < SCAN_ROWS
     if offer.exhausted:
-        skip_removed(tx, upcoming, last)
+        skip_removed(tx, expected, last)
     return offer
 
 
@@ -134,7 +134,7 @@ def authors_after(tx: Tx, position: int, but: tuple[int, int], allowed: Allowed)
         yield row_position, site_no if site_no is not None and allowed(table_no, physical) else None
 
 
-class Passable(NamedTuple):
+class SkippableRun(NamedTuple):
     """A run of log rows with nothing to offer: its length, its last position, and whether it has no gaps."""
 
     rows: int
@@ -142,7 +142,7 @@ class Passable(NamedTuple):
     whole: bool
 
 
-def none_after(tx: Tx, position: int, but: tuple[int, int]) -> Passable | None:
+def none_after(tx: Tx, position: int, but: tuple[int, int]) -> SkippableRun | None:
     """Summarize the rows that `authors_after` would scan, or return None if any might need to be offered."""
     rows, last, others = tx.execute(
         "SELECT count(*), max(position), total(site_no NOT IN (?, ?) AND state <> 2) FROM"
@@ -151,7 +151,7 @@ def none_after(tx: Tx, position: int, but: tuple[int, int]) -> Passable | None:
     ).fetchone()
     if others:
         return None
-    return Passable(rows, last, last - position == rows) if rows else Passable(0, position, True)
+    return SkippableRun(rows, last, last - position == rows) if rows else SkippableRun(0, position, True)
 
 
 def events_at(tx: Tx, positions: Iterable[int], allowed: Allowed, most: int = BATCH_EVENTS) -> tuple[Offer, list[int]]:

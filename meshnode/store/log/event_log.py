@@ -18,7 +18,7 @@ APPLIED: Final = 0
 HELD: Final = 1
 UNRESOLVED: Final = 2
 RECOVERY_HINT: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
-NEWEST_LOOKED_AT: Final = 256  # events scanned by `newest_outside`
+_NEWEST_SCAN_ROWS: Final = 256  # events scanned by `newest_outside`
 
 # Skips rows with damaged clocks, so that damage stops only the operations that need that row.
 _CLOCKS: Final = (
@@ -129,7 +129,7 @@ def newest(tx: Tx, site_no: int) -> Hlc | None:
 
 def newest_outside(tx: Tx, site_no: int, tables: Collection[int | None]) -> Hlc | None:
     """Return the site's highest clock outside `tables`. This is a hint: only its latest events are scanned."""
-    found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT ?", (site_no, NEWEST_LOOKED_AT))
+    found = tx.execute(f"{_CLOCKS} ORDER BY physical DESC, logical DESC LIMIT ?", (site_no, _NEWEST_SCAN_ROWS))
     clocks = (Hlc(from_sql(row[0]), from_sql(row[1])) for row in found if row[2] not in tables)
     return next(clocks, None)
 

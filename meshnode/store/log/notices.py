@@ -27,7 +27,7 @@ sample = excluded.sample, seq = excluded.seq,
 acknowledged = CASE WHEN kind = ? AND excluded.last_ms - last_ms < ? THEN acknowledged ELSE 0 END
 """
 # Future-dated events are resent every cycle until their time comes. These repeats must not undo an acknowledgement.
-_LASTING: Final = SKEW
+_REPEATING_KIND: Final = SKEW
 LASTS_MS: Final = 10 * 60_000  # after a pause this long, a repeat counts as a new occurrence
 
 
@@ -67,18 +67,18 @@ class NoticeBuffer:
             return []
         total = int(tx.execute("SELECT count(*) FROM meshnode_notices").fetchone()[0])
         seq = meta.read_counter(tx, _NEXT_SEQ)
-        surfaced = []
+        recorded = []
         for (kind, site, table), (count, sample) in self._pending.items():
             room = SAMPLE_CHARACTERS if site else OWN_SAMPLE_CHARACTERS
-            site, table, is_new = _place(tx, kind, site, table, total)
+            site, table, is_new = _aggregation_key(tx, kind, site, table, total)
             total += is_new
             sample = sample.encode("utf-8", "replace").decode()[:room]
-            tx.execute(_UPSERT, (kind, site, table, count, now_ms, now_ms, sample, seq, _LASTING, LASTS_MS))
-            surfaced.append(Notice(kind, site, table, count, now_ms, now_ms, sample))
+            tx.execute(_UPSERT, (kind, site, table, count, now_ms, now_ms, sample, seq, _REPEATING_KIND, LASTS_MS))
+            recorded.append(Notice(kind, site, table, count, now_ms, now_ms, sample))
             seq += 1
         meta.write(tx, _NEXT_SEQ, seq)
         self._pending.clear()
-        return surfaced
+        return recorded
 
 
 def is_active(tx: Tx, kind: str, site: bytes = b"") -> bool:
@@ -132,7 +132,7 @@ def latest_of(tx: Tx, site: bytes, kinds: Sequence[str]) -> str:
     return str(row[0]) if row else ""
 
 
-def _place(tx: Tx, kind: str, site: bytes, table: str, total: int) -> tuple[bytes, str, bool]:
+def _aggregation_key(tx: Tx, kind: str, site: bytes, table: str, total: int) -> tuple[bytes, str, bool]:
     """Return the site and table to aggregate under, and whether that row is new. Past the limits, rows are shared."""
     if _exists(tx, kind, site, table):
         return site, table, False

@@ -15,7 +15,7 @@ from meshnode.store.sqlite.database import Tx
 _ROW_BYTES = 16  # hash length; collisions are harmless because callers also compare keys
 
 
-_TURNED = bytes(255 - each for each in range(256))  # translation table that inverts every bit
+_INVERT = bytes(255 - each for each in range(256))  # translation table that inverts every bit
 
 
 class RowIndexEntry(NamedTuple):
@@ -49,7 +49,7 @@ class RowIndex:
         tx.executemany(
             f"INSERT OR IGNORE INTO {self._table} VALUES (?, ?, ?)",  # noqa: S608  # internal table name
             [
-                (_row_of(table_no, event.key_bytes), event.rank.translate(_TURNED), position)
+                (_row_of(table_no, event.key_bytes), event.rank.translate(_INVERT), position)
                 for position, table_no, event in events
             ],
         )

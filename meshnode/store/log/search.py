@@ -44,22 +44,22 @@ class Found(NamedTuple):
 
 def entries_after(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """Return the matches after `position`, stopping at `limit` entries or `size` bytes of events."""
-    return _looked_through(_rows(tx, position), position, wanted, limit, size)
+    return _scan(_rows(tx, position), position, wanted, limit, size)
 
 
 def entries_before(tx: Tx, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     """Search like `entries_after`, but backwards from `position`."""
-    return _looked_through(_rows_back(tx, position), position, wanted, limit, size)
+    return _scan(_rows_back(tx, position), position, wanted, limit, size)
 
 
-def _looked_through(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
+def _scan(rows: Any, position: int, wanted: LogFilter, limit: int, size: int) -> Found:
     found: list[Entry] = []
     seen = 0
     for row in rows:
         seen += 1
         entry = Entry(row[0], row[1], Hlc(from_sql(row[2]), from_sql(row[3])), row[4], row[5], row[6])
         position = entry.position
-        if _is_wanted(entry, wanted):
+        if _matches(entry, wanted):
             found.append(entry)
             size -= entry.size
             if len(found) >= limit or size <= 0:
@@ -83,7 +83,7 @@ def _rows_back(tx: Tx, position: int) -> Any:
     )
 
 
-def _is_wanted(entry: Entry, wanted: LogFilter) -> bool:
+def _matches(entry: Entry, wanted: LogFilter) -> bool:
     return (
         wanted.table_no in (None, entry.table_no)
         and wanted.site_no in (None, entry.site_no)

@@ -141,8 +141,8 @@ def is_stalled(tx: Tx, group: Group) -> bool:
     """
     if held.has_held(tx, group.site_no, group.table_no):
         return True
-    unkept = load(tx, group.site_no, UNTRACKED) if group.applied == ZERO else None
-    return unkept is not None and unkept.is_open
+    untracked = load(tx, group.site_no, UNTRACKED) if group.applied == ZERO else None
+    return untracked is not None and untracked.is_open
 
 
 def unknown_groups(tx: Tx, site_no: int) -> int:

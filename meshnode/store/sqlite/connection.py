@@ -60,36 +60,36 @@ def connect(sqlite: ModuleType, target: str, key: bytes | None, **options: Any) 
     """
     if key is None:
         return sqlite.connect(target, **options)
-    connection = sqlite.connect(target, factory=_noted(sqlite), **options)
+    connection = sqlite.connect(target, factory=_tracked_connection_class(sqlite), **options)
     try:
         connection.execute("PRAGMA cipher_log_level = NONE")  # SQLCipher logs to stderr by default
         connection.execute(f"PRAGMA key = {_literal(key)}")
         connection.execute("PRAGMA temp_store = MEMORY")
         connection.execute("PRAGMA recursive_triggers = OFF")  # match sqlite3's default
         connection.execute("SELECT count(*) FROM sqlite_master").fetchone()  # the first read checks the key
-        connection.note()
+        connection.register()
     except BaseException:
         connection.close()
         raise
     return connection
 
 
-class _Noted:
+class _Tracked:
     """A connection mixin that keeps its file registered in `_encrypted_here` while it is open."""
 
-    gone: weakref.finalize[Any, Any]
+    unregister: weakref.finalize[Any, Any]
 
-    def note(self) -> None:
+    def register(self) -> None:
         """Register the connection's file."""
         inode = _inode(Path(self.execute("PRAGMA database_list").fetchone()[2]))  # type: ignore[attr-defined]
         _encrypted_here[inode] += 1
-        self.gone = weakref.finalize(self, _forget_encrypted, inode)
+        self.unregister = weakref.finalize(self, _forget_encrypted, inode)
 
     def close(self) -> None:
         """Close the connection and unregister its file."""
         super().close()  # type: ignore[misc]
-        if hasattr(self, "gone"):
-            self.gone()
+        if hasattr(self, "unregister"):
+            self.unregister()
 
 
 def _forget_encrypted(inode: _Inode) -> None:
@@ -104,8 +104,8 @@ def _inode(path: Path) -> _Inode:
 
 
 @lru_cache(maxsize=4)
-def _noted(sqlite: ModuleType) -> type[Any]:
-    return type("Connection", (_Noted, sqlite.Connection), {})
+def _tracked_connection_class(sqlite: ModuleType) -> type[Any]:
+    return type("Connection", (_Tracked, sqlite.Connection), {})
 
 
 def rekey(connection: Any, key: bytes) -> None:

@@ -24,7 +24,7 @@ _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the inst
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
 CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would trigger a checkpoint and a second fsync
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
-WAY_S = 0.025  # longest pause between transactions when an application shares the database
+MAX_PAUSE_S = 0.025  # longest pause between transactions when an application shares the database
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
 
@@ -162,7 +162,7 @@ class Database:
         """
         tx = Tx(self._connection, self._fault)
         if self.shared:
-            self._give_way()
+            self._yield_to_application()
         try:
             self._begin(tx)
             begun = self._timing.now()
@@ -175,7 +175,7 @@ class Database:
             self._held_s = self._ended - begun
             self._timing.committed(done - begun, self._ended - done)
         except BaseException as error:
-            _let_go(error)
+            _release_cursors(error)
             if self._connection.in_transaction:
                 self._connection.execute("ROLLBACK")
             if isinstance(error, self.sqlite.Error):
@@ -217,17 +217,17 @@ class Database:
         try:
             yield Tx(self._connection, no_fault)
         except BaseException as error:
-            _let_go(error)
+            _release_cursors(error)
             raise
         finally:
             self._connection.rollback()
 
-    def _give_way(self) -> None:
-        """Pause for as long as the last transaction ran, up to WAY_S.
+    def _yield_to_application(self) -> None:
+        """Pause for as long as the last transaction ran, up to MAX_PAUSE_S.
 
         A waiting application only polls for the lock, so back-to-back transactions would starve it.
         """
-        wait = min(self._held_s, WAY_S) - (self._timing.now() - self._ended)
+        wait = min(self._held_s, MAX_PAUSE_S) - (self._timing.now() - self._ended)
         if wait > 0:
             self._timing.sleep(wait)
 
@@ -327,7 +327,7 @@ class Database:
         self._guard.close()
 
 
-def _let_go(error: BaseException) -> None:
+def _release_cursors(error: BaseException) -> None:
     """Clear the locals in an error's traceback, so that keeping the error does not keep cursors open.
 
     An open cursor pins its snapshot, which would block this connection as soon as another program writes.

@@ -46,9 +46,9 @@ def map_sqlite_error(path: Path, what: str, error: Exception) -> StoreError:
     code = extended & 0xFF
     if any(code == each or (not code and words in text) for each, words in _PERHAPS_FULL) and _is_full(path):
         code = _FULL
-    for kind, todo, codes, words in _KINDS:
+    for kind, advice, codes, words in _KINDS:
         if code in codes or (not code and any(word in text for word in words)):
-            return kind(f"{what}: {text}; {todo}")
+            return kind(f"{what}: {text}; {advice}")
     return StoreError(f"{what}: {text}")
 
 

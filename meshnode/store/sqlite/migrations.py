@@ -25,7 +25,7 @@ _GATE: Final = "WHEN NOT EXISTS (SELECT 1 FROM meshnode_gate) "
 def migrate(tx: Tx) -> None:
     """Migrate the tables to `FORMAT`. Raises StoreError if the database is newer than this program."""
     found = format_of(tx)
-    _refuse_newer(found)
+    _check_not_newer(found)
     if found == _GATED_FORMAT:
         _ungate(tx)
     for script in MIGRATIONS[found:]:
@@ -47,7 +47,7 @@ def _ungate(tx: Tx) -> None:
 def check_readable(tx: Tx) -> None:
     """Raise StoreError unless the database has the current format. Read-only access cannot migrate it."""
     found = format_of(tx)
-    _refuse_newer(found)
+    _check_not_newer(found)
     if found < FORMAT:
         raise StoreError(
             f"the database was written by an older meshnode (format {found}, this program reads {FORMAT}): run "
@@ -60,7 +60,7 @@ def is_older(tx: Tx) -> bool:
     return 0 < format_of(tx) < FORMAT
 
 
-def _refuse_newer(found: int) -> None:
+def _check_not_newer(found: int) -> None:
     if found > FORMAT:
         raise StoreError(
             f"the database was written by a newer meshnode (format {found}, this program supports {FORMAT}): "

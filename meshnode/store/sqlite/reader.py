@@ -18,7 +18,7 @@ STATEMENT_CACHE = 64
 _OK, _DENY = 0, 1
 _READ = 20
 _READING = frozenset({_READ, 21, 31, 33})  # READ, SELECT, FUNCTION, RECURSIVE
-_LOOK_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
+_PROGRESS_STEPS = 20_000  # SQLite VM steps between deadline checks: a few milliseconds
 
 
 class Reader:
@@ -73,7 +73,7 @@ class Reader:
         Raises StoreError if another program holds the lock.
         """
         found: list[str] = []
-        self._connection.set_progress_handler(lambda: int(late()), _LOOK_STEPS)
+        self._connection.set_progress_handler(lambda: int(late()), _PROGRESS_STEPS)
         try:
             for (line,) in self._connection.execute(f"PRAGMA quick_check({int(most)})"):
                 found.append(str(line))
@@ -82,9 +82,9 @@ class Reader:
                 return found, False
             if "locked" in str(error):
                 raise StoreError(f"the database {self._path} is locked by another program: {error}") from error
-            met = map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
-            if isinstance(met, NoRoomError | NotAllowedError):
-                raise met from error
+            mapped = map_sqlite_error(self._path, f"the database {self._path} cannot be read", error)
+            if isinstance(mapped, NoRoomError | NotAllowedError):
+                raise mapped from error
             found.append(str(error))  # some damage aborts the check instead of being reported as a row
         finally:
             self._connection.set_progress_handler(None, 0)

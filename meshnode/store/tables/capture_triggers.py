@@ -51,11 +51,11 @@ def triggers(destination: ReplicatedTable) -> dict[str, str]:
     """Return a table's trigger SQL by name. It mentions only key columns, so other columns can change freely."""
     moved = " OR ".join(_differs(column) for column in destination.key)
     parts = {
-        "insert": ("INSERT", "", _note(destination, "NEW", gone=False)),
-        "update": ("UPDATE", "", _note(destination, "NEW", gone=False)),
+        "insert": ("INSERT", "", _capture_sql(destination, "NEW", gone=False)),
+        "update": ("UPDATE", "", _capture_sql(destination, "NEW", gone=False)),
         # An UPDATE can also change a rowid alias through any of the rowid's names.
-        "move": (_moves(destination), f"WHEN ({moved}) ", _note(destination, "OLD", gone=True)),
-        "delete": ("DELETE", "", _note(destination, "OLD", gone=True)),
+        "move": (_moves(destination), f"WHEN ({moved}) ", _capture_sql(destination, "OLD", gone=True)),
+        "delete": ("DELETE", "", _capture_sql(destination, "OLD", gone=True)),
     }
     return {
         f"{PREFIX}{destination.no}_{name}": (
@@ -66,7 +66,7 @@ def triggers(destination: ReplicatedTable) -> dict[str, str]:
     }
 
 
-def _note(destination: ReplicatedTable, row: str, *, gone: bool) -> str:
+def _capture_sql(destination: ReplicatedTable, row: str, *, gone: bool) -> str:
     places = ", ".join(f"k{at}" for at in range(len(destination.key)))
     values = ", ".join(f"{row}.{quote(column.name)}" for column in destination.key)
     return f"INSERT INTO meshnode_captured (table_no, gone, {places}) VALUES ({destination.no}, {int(gone)}, {values})"  # noqa: S608
@@ -213,11 +213,11 @@ def any_pending(tx: Tx) -> bool:
 
 def is_unsigned(tx: Tx, table_no: int) -> bool:
     """Return whether the table may have changes that are not yet events."""
-    looking = tx.execute("SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked IS NOT NULL", (table_no,))
-    if looking.fetchone() is not None:
+    scanning = tx.execute("SELECT 1 FROM meshnode_adopted WHERE table_no = ? AND looked IS NOT NULL", (table_no,))
+    if scanning.fetchone() is not None:
         return True
-    noted = tx.execute("SELECT 1 FROM meshnode_captured WHERE table_no = ? LIMIT 1", (table_no,))
-    return noted.fetchone() is not None
+    captured = tx.execute("SELECT 1 FROM meshnode_captured WHERE table_no = ? LIMIT 1", (table_no,))
+    return captured.fetchone() is not None
 
 
 def count_pending(tx: Tx, most: int) -> int:

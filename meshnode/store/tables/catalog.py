@@ -21,7 +21,7 @@ Objects: TypeAlias = dict[str, tuple[int, bytes]]
 
 _SEEN: Final = "catalog"
 _TABLE: Final = "table "
-_UNDONE_AND_DONE: Final = 2  # the fewest statements that can hide a change: DROP and CREATE, or two ALTERs
+_MIN_HIDDEN_STATEMENTS: Final = 2  # the fewest statements that can hide a change: DROP and CREATE, or two ALTERs
 _DIGEST_BYTES: Final = 8
 
 
@@ -71,7 +71,7 @@ def same_tables(before: Catalog | None, now: Catalog) -> frozenset[str]:
     """Return the names of the tables that were certainly neither recreated nor altered."""
     if before is None or now.version < before.version:
         return frozenset()
-    if now.version - before.version - _statements(before.objects, now.objects) >= _UNDONE_AND_DONE:
+    if now.version - before.version - _statements(before.objects, now.objects) >= _MIN_HIDDEN_STATEMENTS:
         return frozenset()
     vacuumed = _is_renumbered(before.objects, now.objects)
     return frozenset(
@@ -89,8 +89,8 @@ def _statements(before: Objects, now: Objects) -> int:
     differs = len(new) > created or bool(gone) or any(before[name] != now[name] for name in common)
     # VACUUM only lowers rowids, so a table with a higher one was recreated. That takes a second statement, unless the
     # old table still exists under a new name that is already counted.
-    again = not new and any(now[name][0] > row for name, (row, _) in _tables(before).items() if name in common)
-    return created + differs + again
+    recreated = not new and any(now[name][0] > row for name, (row, _) in _tables(before).items() if name in common)
+    return created + differs + recreated
 
 
 def _is_renumbered(before: Objects, now: Objects) -> bool:

@@ -115,7 +115,7 @@ def _table_kind(tx: Tx, entry: TableEntry) -> bool:
         "SELECT type, strict FROM pragma_table_list WHERE schema = 'main' AND name = ?", (entry.text,)
     ).fetchone()
     if row is None:
-        _refuse_missing(tx, entry)
+        _raise_missing(tx, entry)
     kind, refused = row[0], "only ordinary tables can be synced"
     if kind == "view":
         raise RegistrationError(f"{entry.text!r} is a view; {refused}")
@@ -126,7 +126,7 @@ def _table_kind(tx: Tx, entry: TableEntry) -> bool:
     return bool(row[1])
 
 
-def _refuse_missing(tx: Tx, entry: TableEntry) -> NoReturn:
+def _raise_missing(tx: Tx, entry: TableEntry) -> NoReturn:
     missing = f"there is no table {entry.text!r} in the database"
     found = tx.execute("SELECT name FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (entry.text,)).fetchone()
     if found:

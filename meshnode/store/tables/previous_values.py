@@ -13,7 +13,7 @@ from meshnode.store.tables.queries import presentable
 
 NOTHING: Final[frozenset[str]] = frozenset()
 _SIZED: Final = (str, bytes)
-_AS_THEY_ARE: Final = frozenset({str, int, type(None)})
+_PLAIN_TYPES: Final = frozenset({str, int, type(None)})
 
 
 def written_columns(state: RowState, destination: ReplicatedTable) -> Container[str]:
@@ -28,7 +28,7 @@ def old_values(shown: Iterable[tuple[str, Any]], held: Container[str]) -> dict[s
     values = {}
     for name, value in shown:
         if name in held and not (isinstance(value, _SIZED) and len(value) > OLD_BYTES):
-            values[name] = value if type(value) in _AS_THEY_ARE else presentable(value)
+            values[name] = value if type(value) in _PLAIN_TYPES else presentable(value)
     return values
 
 

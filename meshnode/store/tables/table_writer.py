@@ -123,8 +123,8 @@ class TableWriter:
             return False
         write.reason = _ROLLED_BACK if row else UNTRIED
         if row < 2 and table < 2:
-            self._take_out(write)
-        elif self._is_there(write):
+            self._remove_withheld(write)
+        elif self._row_exists(write):
             write.reason += "; its old values stay"
         return True
 
@@ -170,13 +170,13 @@ class TableWriter:
             left_out, values = self._full_row(write)
             groups.setdefault(left_out, []).append((write, values))
         for left_out, group in groups.items():
-            idle = self._run(self._insert_sql(left_out), group)
-            for write in idle if self._table.has_triggers else ():
-                if self._table.columns or not self._is_there(write):
+            unaffected = self._run(self._insert_sql(left_out), group)
+            for write in unaffected if self._table.has_triggers else ():
+                if self._table.columns or not self._row_exists(write):
                     write.reason = "a trigger ignored the row"
         for write in writes:
             if write.reason is not None and (write.reason_before is not None or write.fold.existed):
-                self._take_out(write)
+                self._remove_withheld(write)
 
     def _update(self, names: tuple[str, ...], group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
         """Update rows. Return those that the application had deleted, which must be inserted in full."""
@@ -184,13 +184,13 @@ class TableWriter:
         sql = f"UPDATE OR ABORT {self._table.quoted} SET {assignments} WHERE {self._where}"  # noqa: S608
         gone = []
         for write in self._run(sql, group):
-            if not self._is_there(write):
+            if not self._row_exists(write):
                 gone.append(write)
             elif self._table.has_triggers:
                 write.reason = "a trigger ignored the write"
         for write, _ in group:
             if write.reason is not None:
-                self._take_out(write)
+                self._remove_withheld(write)
         return gone
 
     def _delete(self, writes: Sequence[RowWrite]) -> None:
@@ -200,18 +200,18 @@ class TableWriter:
         self._run(sql, [(write, write.key) for write in writes])
         if self._table.has_triggers:
             for write in writes:
-                if write.reason is None and self._is_there(write):
+                if write.reason is None and self._row_exists(write):
                     write.reason = "a trigger keeps the deleted row"
 
-    def _take_out(self, write: RowWrite) -> None:
+    def _remove_withheld(self, write: RowWrite) -> None:
         """Remove a withheld row's outdated values from the table."""
-        if not self._is_there(write):
+        if not self._row_exists(write):
             return
         reason, write.reason = write.reason, None
         self._run_each(f"DELETE FROM {self._table.quoted} WHERE {self._where}", [(write, write.key)])  # noqa: S608
         write.reason = reason if write.reason is None else f"{reason}; its old values stay: {write.reason}"
 
-    def _is_there(self, write: RowWrite) -> bool:
+    def _row_exists(self, write: RowWrite) -> bool:
         found = self._tx.execute(f"SELECT 1 FROM {self._table.quoted} WHERE {self._where}", write.key)  # noqa: S608
         return found.fetchone() is not None
 
@@ -231,24 +231,24 @@ class TableWriter:
                 before, taken = taken, len(group) - length_hint(feed)
                 # The last row consumed is the one that failed. If none was consumed, the statement itself failed.
                 for write, _ in group[taken - 1 : taken] if taken > before else group[before:]:
-                    self._refuse(write, error)
+                    self._withhold(write, error)
                 if taken == before:
                     break
         return [] if changed == len(group) else [write for write, _ in group if write.reason is None]
 
     def _run_each(self, sql: str, group: Sequence[tuple[RowWrite, Parameters]]) -> list[RowWrite]:
         """Use one savepoint per row, so that a rejection also undoes the triggers' side effects."""
-        idle = []
+        unaffected = []
         for write, values in group:
             try:
                 with self._tx.savepoint():
                     if self._tx.execute(sql, values).rowcount == 0:
-                        idle.append(write)
+                        unaffected.append(write)
             except self._error as error:
-                self._refuse(write, error)
-        return idle
+                self._withhold(write, error)
+        return unaffected
 
-    def _refuse(self, write: RowWrite, error: Exception) -> None:
+    def _withhold(self, write: RowWrite, error: Exception) -> None:
         """Withhold the row, or re-raise an error that the row did not cause."""
         if not is_row_level(error):
             raise error
