@@ -1,4 +1,4 @@
-"""Laws of the strict decoder: exactly the deterministic bytes, one error, and little cost whatever a peer declares."""
+"""The strict decoder accepts only deterministic CBOR, raises only CodecError, and has bounded cost."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_round_trip(value: Any) -> None:
 
 @law
 @given(cbor_values)
-def test_bytes_are_those_of_an_independent_canonical_encoder(value: Any) -> None:
+def test_encoding_matches_an_independent_canonical_encoder(value: Any) -> None:
     assert cbor.encode(value) == cbor2.dumps(value, canonical=True)
 
 
@@ -35,7 +35,7 @@ def test_bytes_are_those_of_an_independent_canonical_encoder(value: Any) -> None
 @given(st.binary(max_size=60))
 @example(bytes.fromhex("a1f97e0001"))
 @example(bytes.fromhex("a201f5f501"))
-def test_any_bytes_decode_exactly_or_raise_the_one_error(data: bytes) -> None:
+def test_arbitrary_bytes_round_trip_or_raise_codec_error(data: bytes) -> None:
     try:
         value = cbor.decode_untrusted(data)
     except CodecError:
@@ -45,7 +45,7 @@ def test_any_bytes_decode_exactly_or_raise_the_one_error(data: bytes) -> None:
 
 @law
 @given(cbor_values, st.data())
-def test_one_changed_byte_is_another_value_or_an_error(value: Any, data: st.DataObject) -> None:
+def test_changing_a_byte_changes_the_value_or_raises(value: Any, data: st.DataObject) -> None:
     encoded = bytearray(cbor.encode(value))
     at = data.draw(st.integers(0, len(encoded) - 1))
     encoded[at] ^= data.draw(st.integers(1, 255))
@@ -83,7 +83,7 @@ def test_shared_references_cannot_multiply() -> None:
 @pytest.mark.parametrize(
     "length", ["a7fffffff", "affffffff", "b0000000100000000", "b7fffffffffffffff", "bffffffffffffffff"]
 )
-def test_a_declared_length_reserves_nothing(major: str, length: str) -> None:
+def test_a_declared_length_allocates_no_memory(major: str, length: str) -> None:
     data = bytes.fromhex(major + length) + b"\x00" * 64
     tracemalloc.start()
     try:
@@ -95,7 +95,7 @@ def test_a_declared_length_reserves_nothing(major: str, length: str) -> None:
 
 
 @pytest.mark.parametrize("bits", [0x7FF8000000000001, 0xFFF8000000000000, 0x7FF0000000000001, 0x7FF0000000000000])
-def test_no_payload_of_nan_and_no_infinity(bits: int) -> None:
+def test_every_nan_and_infinity_is_rejected(bits: int) -> None:
     for data in (b"\xfb" + struct.pack(">Q", bits), b"\x81\xfb" + struct.pack(">Q", bits)):
         with pytest.raises(CodecError):
             cbor.decode_untrusted(data)
@@ -130,7 +130,7 @@ def test_values_outside_the_model_have_no_encoding(value: Any) -> None:
         cbor.encode(value)
 
 
-def test_depth_is_inclusive_and_a_cycle_ends() -> None:
+def test_depth_limit_is_inclusive_and_cycles_are_rejected() -> None:
     value: Any = 1
     for _ in range(8):
         value = [value]
@@ -143,7 +143,7 @@ def test_depth_is_inclusive_and_a_cycle_ends() -> None:
         cbor.encode(cycle)
 
 
-def test_encoding_sorts_and_leaves_its_argument_alone() -> None:
+def test_encoding_sorts_keys_without_mutating_its_argument() -> None:
     value = {"bb": [{"z": 1, "a": 2}], "c": 0}
     assert cbor.encode(value) == cbor2.dumps(value, canonical=True)
     assert list(value) == ["bb", "c"]

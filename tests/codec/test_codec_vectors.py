@@ -1,4 +1,4 @@
-"""The vectors of bytes, identity, clocks, signatures, records and frames, and the events' envelope and shape."""
+"""Conformance vectors for CBOR, identity, clocks, signatures, records, frames and events."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ EVENT_FRAMES = {"open", "batch", "records", "answered"}
 OPENING_VERDICTS = {"dropped:malformed", "dropped:unknown-signer", "dropped:bad-signature"}
 
 
-def test_the_copy_is_the_shared_set() -> None:
+def test_vectors_match_the_reference_set() -> None:
     shared = Path(__file__).parents[3] / "shared" / "vectors"
     for theirs in sorted(shared.glob("*")):
         assert (vectors.DIRECTORY / theirs.name).read_bytes() == theirs.read_bytes(), theirs.name
@@ -54,7 +54,7 @@ def test_cbor_rejects(case: dict[str, Any]) -> None:
 
 
 @pytest.mark.parametrize("case", CBOR["unencodable"], ids=lambda case: case["why"])
-def test_cbor_has_no_form_for(case: dict[str, Any]) -> None:
+def test_cbor_rejects_unencodable_values(case: dict[str, Any]) -> None:
     with pytest.raises(CodecError):
         cbor.encode(vectors.value_of(case["value"]))
 
@@ -70,7 +70,7 @@ def test_identity() -> None:
 
 
 @pytest.mark.parametrize("case", HLC["cases"], ids=lambda case: f"{case['op']}-{case['last']}-{case['now']}")
-def test_hlc_moves(case: dict[str, Any]) -> None:
+def test_hlc_advances(case: dict[str, Any]) -> None:
     last = Hlc(*case["last"])
 
     def move() -> Hlc:

@@ -1,4 +1,4 @@
-"""pycose as an independent judge: it verifies what we seal, and we open what it seals (untagged, in order)."""
+"""Interoperability with pycose: each implementation verifies the other's messages."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def judged(data: bytes, public_key: bytes, mesh_id: bytes) -> Any:
 
 @law
 @given(site_keys, mesh_ids, names, row_keys, st.none() | columns, hlcs)
-def test_it_verifies_our_events(
+def test_pycose_verifies_our_events(
     key: SiteKey, mesh_id: bytes, table: str, row_key: dict[str, Any], values: dict[str, Any] | None, hlc: Hlc
 ) -> None:
     made = event.author_event(key, mesh_id, schema="main", table=table, row_key=row_key, columns=values, hlc=hlc)
@@ -49,7 +49,7 @@ def test_it_verifies_our_events(
 
 @law
 @given(site_keys, mesh_ids, st.sampled_from(CONTENT_TYPES), st.binary(max_size=300))
-def test_we_open_what_it_seals(key: SiteKey, mesh_id: bytes, content_type: str, payload: bytes) -> None:
+def test_we_verify_messages_signed_by_pycose(key: SiteKey, mesh_id: bytes, content_type: str, payload: bytes) -> None:
     message = Sign1Message(
         phdr={Algorithm: EdDSA, ContentType: content_type, KID: key.site}, payload=payload, external_aad=mesh_id
     )
@@ -88,6 +88,6 @@ def test_cose_keys(seed: bytes) -> None:
 
 @law
 @given(st.binary(max_size=80))
-def test_any_bytes_are_a_key_or_the_one_error(data: bytes) -> None:
+def test_arbitrary_bytes_yield_a_key_or_codec_error(data: bytes) -> None:
     with pytest.raises(CodecError):
         cose_key.public_from_cose(data)

@@ -1,4 +1,4 @@
-"""A sealed stream gives back its bytes, and nothing at all where it was changed, cut, or put together anew."""
+"""An encrypted stream round-trips, and fails to decrypt if it was modified, truncated or reordered."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def opened(data: bytes, passphrase: bytes = b"open") -> bytes | None:
 
 
 @pytest.mark.parametrize("length", [0, 1, CHUNK_BYTES - 1, CHUNK_BYTES, CHUNK_BYTES + 1, 3 * CHUNK_BYTES, 200_001])
-def test_what_goes_in_comes_out(length: int) -> None:
+def test_round_trip(length: int) -> None:
     data = bytes(at % 251 for at in range(length))
     stream = sealed_bytes(data)
     assert opened(stream) == data
@@ -65,17 +65,17 @@ CHANGES = {
 
 
 @pytest.mark.parametrize("change", CHANGES)
-def test_what_was_changed_does_not_open(change: str) -> None:
+def test_a_modified_stream_fails_to_decrypt(change: str) -> None:
     with pytest.raises(CodecError, match="damaged"):
         opened(CHANGES[change](sealed_bytes(b"x" * (3 * CHUNK_BYTES + 5))))
 
 
 @pytest.mark.parametrize("data", [b"", b"test", b"test 2\n" + bytes(100)])
-def test_something_else_is_known_at_once(data: bytes) -> None:
+def test_a_wrong_header_is_rejected_immediately(data: bytes) -> None:
     with pytest.raises(CodecError, match="header"):
         StreamDecryptor(MARK, io.BytesIO(data).read)
 
 
-def test_a_head_alone_opens_to_nothing() -> None:
+def test_a_header_without_chunks_fails_to_decrypt() -> None:
     assert opened(MARK + SALT) is None
     assert opened(MARK + b"short") is None

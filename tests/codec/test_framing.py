@@ -1,4 +1,4 @@
-"""Length-prefixed frames: any cut of the stream gives the same frames, and memory follows what was received."""
+"""Length-prefixed frames do not depend on how the stream is split, and only received bytes use memory."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from meshnode.limits import FRAME_BYTES
 
 @law
 @given(st.lists(st.binary(max_size=50), max_size=6), st.lists(st.integers(1, 9), min_size=1))
-def test_any_cut_gives_the_same_frames(bodies: list[bytes], cuts: list[int]) -> None:
+def test_any_split_yields_the_same_frames(bodies: list[bytes], cuts: list[int]) -> None:
     stream = b"".join(map(frame, bodies))
     reader, got, at, turn = FrameReader(), [], 0, 0
     while at < len(stream):
@@ -25,7 +25,7 @@ def test_any_cut_gives_the_same_frames(bodies: list[bytes], cuts: list[int]) -> 
     assert reader.pending_bytes == 0
 
 
-def test_the_limit_is_inclusive_and_seen_in_the_prefix() -> None:
+def test_the_limit_is_inclusive_and_checked_on_the_prefix() -> None:
     reader = FrameReader()
     body = b"x" * FRAME_BYTES
     assert reader.feed(frame(body)) == [body]
@@ -36,13 +36,13 @@ def test_the_limit_is_inclusive_and_seen_in_the_prefix() -> None:
         frame(body + b"x")
 
 
-def test_a_declared_length_reserves_nothing() -> None:
+def test_a_declared_length_allocates_no_memory() -> None:
     reader = FrameReader()
     assert reader.feed(FRAME_BYTES.to_bytes(4, "big") + b"x" * 10) == []
     assert reader.pending_bytes == 14
 
 
-def test_the_limit_can_be_moved_between_frames() -> None:
+def test_the_limit_can_change_between_frames() -> None:
     reader = FrameReader(10)
     assert reader.feed(frame(b"x" * 10)) == [b"x" * 10]
     reader.set_limit(20)
@@ -52,5 +52,5 @@ def test_the_limit_can_be_moved_between_frames() -> None:
         reader.feed(frame(b"x" * 6))
 
 
-def test_an_empty_frame_is_a_frame() -> None:
+def test_an_empty_frame_is_returned() -> None:
     assert FrameReader().feed(b"\x00" * 8) == [b"", b""]

@@ -1,4 +1,4 @@
-"""What compaction leaves out never decides anything: the proof of `merge/covering_set.py`, tried on random rows."""
+"""Check the proof in `merge/covering_set.py` on random rows: omitted events never affect the state."""
 
 from __future__ import annotations
 
@@ -53,7 +53,7 @@ def folded(events: Mapping[int, dict[str, Any] | None], types: Mapping[str, str]
 
 @settings(max_examples=1000, deadline=None)
 @given(events=ROWS, further=ROWS, types=TYPES, horizon=st.integers(0, 40))
-def test_no_future_of_a_row_depends_on_what_is_left_out(
+def test_omitted_events_never_affect_later_state(
     events: dict[int, Any], further: dict[int, Any], types: dict[str, str], horizon: int
 ) -> None:
     kept = needed(events)
@@ -63,7 +63,7 @@ def test_no_future_of_a_row_depends_on_what_is_left_out(
 
 @settings(max_examples=300, deadline=None)
 @given(events=ROWS, further=ROWS, types=TYPES)
-def test_compacting_again_after_more_came_changes_nothing_either(
+def test_repeated_compaction_preserves_state(
     events: dict[int, Any], further: dict[int, Any], types: dict[str, str]
 ) -> None:
     later = {number: columns for number, columns in further.items() if number not in events}
@@ -71,10 +71,10 @@ def test_compacting_again_after_more_came_changes_nothing_either(
     assert needed(needed(events)) == needed(events)
 
 
-def test_one_writer_of_whole_rows_leaves_one_event() -> None:
+def test_full_row_writes_by_one_site_compact_to_one_event() -> None:
     events = {number: {"a": number, "b": number} for number in range(1, 30)}
     assert list(needed(events)) == [29]
 
 
-def test_a_delete_leaves_itself_and_what_is_above_it() -> None:
+def test_only_a_delete_and_later_events_are_kept() -> None:
     assert list(needed({1: {"a": 1}, 2: None, 3: {"b": 1}, 4: None, 5: {}, 6: {"a": 2}, 7: {}})) == [7, 6, 4]

@@ -1,4 +1,4 @@
-"""The fold of one row against the plain model of profile §5, in any order and any batches: many cases, no database."""
+"""Compare the row fold with the reference model of profile §5, in any order and batching, without a database."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def rank(fact: Fact) -> bytes:
 
 @cases(7000)
 @given(numbers(min_size=4, max_size=20))
-def test_a_row_is_what_the_model_says(drawn: list[int]) -> None:
+def test_fold_matches_the_reference_model(drawn: list[int]) -> None:
     """After every batch, and the whole of it once more from any place on."""
     size, again, turn = 1 + drawn[0] % 6, drawn[1] % 12, drawn[2]
     history = [pick(FACTS, number, turn) for number in drawn[3:]]

@@ -1,4 +1,4 @@
-"""profile §5: every scenario of the shared vectors, in every order or many, one by one and in batches, with repeats."""
+"""Run the merge vectors in many orders, singly and in batches, with duplicates (profile §5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""SSP/1 §13.5: a row's state is a function of the set of its events, against the plainest reading of profile §5."""
+"""A row's state depends only on the set of its events (SSP/1 §13.5, profile §5)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def _expected(events: Events) -> tuple[bool, dict[str, Any], bool]:
 
 @settings(deadline=None)
 @given(histories, st.data())
-def test_any_order_any_batches_any_repeats(events: Events, data: st.DataObject) -> None:
+def test_order_batching_and_duplicates_do_not_affect_state(events: Events, data: st.DataObject) -> None:
     order = data.draw(st.permutations([*events, *data.draw(st.lists(st.sampled_from(events or [None]), max_size=4))]))
     delivered = [event for event in order if event is not None]
     cuts = sorted(data.draw(st.lists(st.integers(0, len(delivered)), max_size=4)))
@@ -68,7 +68,7 @@ def test_any_order_any_batches_any_repeats(events: Events, data: st.DataObject) 
 
 @settings(deadline=None)
 @given(histories, ranks, st.dictionaries(st.sampled_from(COLUMNS), st.integers()))
-def test_a_resurrection_is_told_once(events: Events, rank: bytes, columns: dict[str, Any]) -> None:
+def test_a_resurrection_is_reported_once(events: Events, rank: bytes, columns: dict[str, Any]) -> None:
     before = fold(None, events).state
     after = fold(RowState.unpack(before.pack()), [(rank, columns)])
     gone = not before.exists and before.tombstone is not None

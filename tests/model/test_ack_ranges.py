@@ -1,4 +1,4 @@
-"""What acks tell of our own events: by when a peer had them, and what stays unknown (`model/ack_ranges.py`)."""
+"""Ack ranges record when a peer received this node's events, and when that is unknown."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def ranges(node: Node, peer: Node) -> list[AckRange]:
         return ack_history.of_peer(tx, node.context.sites.number(tx, peer.site))
 
 
-def test_the_earliest_ack_counts_and_silence_is_no_ack() -> None:
+def test_the_earliest_ack_with_a_clock_is_used() -> None:
     found = [
         AckRange(1, 4, at(10), ORDERED),
         AckRange(5, 8, None, ORDERED),
@@ -50,12 +50,12 @@ def test_the_earliest_ack_counts_and_silence_is_no_ack() -> None:
     assert [was_sent(found, position) for position in (1, 8, 9)] == [True, True, False]
 
 
-def test_what_had_been_sent_before_may_have_come_before() -> None:
+def test_first_delivery_is_unknown_for_previously_sent_events() -> None:
     found = [AckRange(0, 3, None, SENT), AckRange(1, 4, at(10), ORDERED)]
     assert (acked_by(found, 2), first_acked(found, 2), first_acked(found, 4)) == (at(10), None, at(10))
 
 
-def test_what_is_pruned_is_later_or_unknown_and_never_earlier() -> None:
+def test_pruning_never_makes_an_ack_earlier() -> None:
     random = Random(1)
     found = [AckRange(0, 2, None, SENT)]
     for number in range(80):
@@ -71,13 +71,13 @@ def test_what_is_pruned_is_later_or_unknown_and_never_earlier() -> None:
         assert first_acked(kept, position) in (None, first_acked(found, position))
 
 
-def test_a_live_frame_that_was_pruned_still_came_before_the_batch() -> None:
+def test_a_pruned_live_frame_still_precedes_the_batch() -> None:
     kept = prune_ranges([AckRange(position, position, at(position), LIVE) for position in range(10, 50)], 32)
     found = [*kept, AckRange(1, 49, at(99), ORDERED)]
     assert [first_acked(found, position) for position in (9, 10, 49)] == [at(99), None, at(49)]
 
 
-def test_acks_of_a_long_stream_are_kept_within_bounds(tmp_path: Path) -> None:
+def test_ack_ranges_of_a_long_stream_are_bounded(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(40):
         left.write("n1", str(number))
@@ -91,7 +91,7 @@ def test_acks_of_a_long_stream_are_kept_within_bounds(tmp_path: Path) -> None:
     assert clocks == sorted(clocks)  # type: ignore[type-var]
 
 
-def test_a_peer_that_lost_its_database_is_not_taken_to_have_anything(tmp_path: Path) -> None:
+def test_acks_are_discarded_when_a_peer_loses_its_database(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     Wire(left, right).settle()
@@ -110,7 +110,7 @@ def test_a_peer_that_lost_its_database_is_not_taken_to_have_anything(tmp_path: P
     assert first_acked(ranges(left, right), 1) is None
 
 
-def test_a_stream_that_begins_anew_may_have_been_taken_as_far_as_it_was_sent(tmp_path: Path) -> None:
+def test_a_restarted_stream_marks_sent_events_as_possibly_delivered(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     wire = Wire(left, right)
@@ -129,7 +129,7 @@ def test_a_stream_that_begins_anew_may_have_been_taken_as_far_as_it_was_sent(tmp
     assert ranges(left, right) == [AckRange(0, 2, None, SENT)]
 
 
-def test_what_a_peer_asks_for_or_was_not_to_get_it_may_lack(tmp_path: Path) -> None:
+def test_requested_or_filtered_events_do_not_count_as_received(tmp_path: Path) -> None:
     """A frame of other events passed it over, and its ack says nothing of that one."""
     left, right = mesh(tmp_path, 2)
     left.classify(TableClass.PRIVATE)
@@ -153,7 +153,7 @@ def test_what_a_peer_asks_for_or_was_not_to_get_it_may_lack(tmp_path: Path) -> N
     assert first_acked(ranges(left, right), 1) is None
 
 
-def test_events_of_a_frame_of_which_some_were_rejected_are_not_taken_to_be_there(tmp_path: Path) -> None:
+def test_a_partly_rejected_frame_does_not_count_as_received(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.context.clock = at(left.time.now_ms + 400_000)
     left.write("n1", "of a clock that is ahead")

@@ -1,4 +1,4 @@
-"""A record is signed exactly where it has effect, and an error says who could (profile §9)."""
+"""A record is signed only if it would take effect, and the error names who could sign it (profile §9)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def standing(membership: Membership) -> dict[bytes, object]:
 
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(record_sets(), st.sampled_from(SITES), bodies())
-def test_an_objection_is_raised_exactly_where_a_record_is_without_effect(
+def test_a_record_is_refused_exactly_when_it_would_have_no_effect(
     records: list[Record], signer: SiteKey, body: RecordBody
 ) -> None:
     before = evaluate_membership(records, FOUNDER.public_key)
@@ -76,7 +76,7 @@ def test_an_objection_is_raised_exactly_where_a_record_is_without_effect(
         assert by_them.record_id in evaluate_membership([*records, by_them], FOUNDER.public_key).counted
 
 
-def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> None:
+def test_a_refusal_names_the_eligible_signers(device: Device) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2, "second"), role(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2, "third"))
     for attempt, says in (
@@ -97,7 +97,7 @@ def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> N
             device.run(lambda tx, signer=signer: issue_retirement(context, tx, THIRD.site, signer=signer))  # type: ignore[misc]
 
 
-def test_a_retirement_honours_what_came_before_its_cutoff_as_far_as_it_fits(device: Device) -> None:
+def test_a_retirement_honours_earlier_records_up_to_the_size_limit(device: Device) -> None:
     context = device.context
     now = device.time.now_ms
     device.add(vouch(FIRST, SECOND, now - 100), role(FIRST, SECOND, now - 100))
@@ -108,7 +108,7 @@ def test_a_retirement_honours_what_came_before_its_cutoff_as_far_as_it_fits(devi
     assert FOURTH.site not in context.membership.by_site
 
 
-def test_a_flood_by_the_one_that_is_retired_still_fits_a_record(device: Device) -> None:
+def test_a_retirement_fits_even_if_the_site_flooded_records(device: Device) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2), role(FIRST, SECOND, 2))
     first = vouch(SECOND, THIRD, 3)

@@ -1,4 +1,4 @@
-"""Events: every narrowing of profile §4 by one changed field, the author's side of it, and the byte form."""
+"""Event encoding, and each restriction of profile §4 for both the author and the receiver."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ def with_fields(**fields: Any) -> bytes:
 
 @law
 @given(names, names, row_keys, st.none() | column_maps, hlcs)
-def test_authored_events_open_to_the_same_values(
+def test_authored_events_round_trip(
     schema: str, table: str, key: dict[str, Any], columns: dict[str, Any] | None, hlc: Hlc
 ) -> None:
     made = event.author_event(KEY, MESH, schema=schema, table=table, row_key=key, columns=columns, hlc=hlc)
@@ -134,7 +134,7 @@ def test_the_bounds_are_inclusive(fields: dict[str, Any]) -> None:
     ],
     ids=range(12),
 )
-def test_other_bytes_are_malformed(payload: bytes) -> None:
+def test_noncanonical_bytes_are_malformed(payload: bytes) -> None:
     if payload not in (b"", b"\xff", b"\xa0"):
         assert payload != cbor2.dumps(GOOD, canonical=True)
     with pytest.raises(MalformedError):
@@ -171,7 +171,7 @@ def test_a_missing_field_is_malformed(missing: str) -> None:
     ],
     ids=lambda change: repr(change)[:50],
 )
-def test_the_author_is_refused_what_no_one_would_accept(change: dict[str, Any]) -> None:
+def test_authoring_an_invalid_event_is_refused(change: dict[str, Any]) -> None:
     given_values: dict[str, Any] = {
         "schema": "main",
         "table": "notes",
@@ -184,7 +184,7 @@ def test_the_author_is_refused_what_no_one_would_accept(change: dict[str, Any]) 
         event.author_event(KEY, MESH, **{**given_values, **change})
 
 
-def test_the_order_of_the_first_checks() -> None:
+def test_envelope_checks_run_in_order() -> None:
     good = with_fields()
     with pytest.raises(MalformedError):  # before the unknown signer
         event.open_event_untrusted(good + b"\x00", mesh_id=MESH, key_of=lambda site: None)
@@ -199,7 +199,7 @@ def test_the_order_of_the_first_checks() -> None:
 
 @law
 @given(st.data())
-def test_no_changed_byte_survives(data: st.DataObject) -> None:
+def test_any_changed_byte_is_rejected(data: st.DataObject) -> None:
     good = bytearray(with_fields())
     good[data.draw(st.integers(0, len(good) - 1))] ^= data.draw(st.integers(1, 255))
     with pytest.raises(EnvelopeError):
@@ -208,13 +208,13 @@ def test_no_changed_byte_survives(data: st.DataObject) -> None:
 
 @law
 @given(st.binary(max_size=200))
-def test_any_payload_ends_in_an_event_or_malformed(payload: bytes) -> None:
+def test_any_payload_parses_or_raises_malformed_error(payload: bytes) -> None:
     with pytest.raises(MalformedError):
         opened(sealed(payload))
 
 
 @pytest.mark.parametrize("length", [0, 1, 22, 23, 24, 25, 254, 255, 256, 257, 65534, 65535, 65536, 65537])
-def test_the_payloads_length_has_one_head(length: int) -> None:
+def test_the_payload_length_must_be_canonical(length: int) -> None:
     data = sealed(b"p" * length)
     assert cose.split_untrusted(data, event.CONTENT_TYPE).payload == b"p" * length
     assert cbor2.loads(data)[2] == b"p" * length

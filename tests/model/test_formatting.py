@@ -1,4 +1,4 @@
-"""Keys, clocks and counts as people read them."""
+"""Display formats of keys, clocks and counts."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from random import Random
 from meshnode.model.formatting import clock_text, did_you_mean, key_text, pluralize, time_text
 
 
-def test_a_time_is_that_of_the_calendar() -> None:
+def test_time_text_matches_the_calendar() -> None:
     pick = Random(7)
     known = [0, -1, -62_135_596_800_000, 253_402_300_799_999, 951_782_400_000, 1_709_164_799_999]
     for ms in known + [pick.randrange(-62_135_596_800_000, 253_402_300_800_000) for _ in range(2000)]:
@@ -17,7 +17,7 @@ def test_a_time_is_that_of_the_calendar() -> None:
     assert (time_text(2**63), time_text(-(2**60))) == (str(2**63), str(-(2**60)))
 
 
-def test_keys_clocks_and_counts_have_one_form() -> None:
+def test_key_clock_and_count_formats() -> None:
     assert key_text({"id": 'a"b', "n": 5, "b": b"\x0a"}) == 'id="a\\"b", n=5, b=x\'0a\''
     assert (clock_text((5, 0)), clock_text((5, 6))) == ("1970-01-01T00:00:00.005Z", "1970-01-01T00:00:00.005Z/6")
     assert (pluralize(1, "event"), pluralize(1200, "event")) == ("1 event", "1,200 events")

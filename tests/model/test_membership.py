@@ -1,4 +1,4 @@
-"""The record walk: vectors in any order, and the laws that it is built on (profile §9)."""
+"""Membership evaluation: conformance vectors in any order, and its invariants (profile §9)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def test_vector_in_every_order(scenario: dict[str, Any]) -> None:
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), st.randoms(use_true_random=False))
-def test_function_of_the_set(records: list[Record], shuffler: random.Random) -> None:
+def test_membership_depends_only_on_the_set_of_records(records: list[Record], shuffler: random.Random) -> None:
     before = evaluate_membership(records, FOUNDER.public_key)
     again = records + records[:3]
     shuffler.shuffle(again)
@@ -64,7 +64,7 @@ def test_function_of_the_set(records: list[Record], shuffler: random.Random) -> 
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
-def test_what_does_not_count_has_no_effect(records: list[Record]) -> None:
+def test_uncounted_records_have_no_effect(records: list[Record]) -> None:
     before = evaluate_membership(records, FOUNDER.public_key)
     counting = [each for each in records if each.record_id in before.counted]
     assert evaluate_membership(counting, FOUNDER.public_key) == before
@@ -72,7 +72,7 @@ def test_what_does_not_count_has_no_effect(records: list[Record]) -> None:
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
-def test_spans_say_what_judge_says(records: list[Record]) -> None:
+def test_spans_agree_with_judge(records: list[Record]) -> None:
     membership = evaluate_membership(records, FOUNDER.public_key)
     for site, member in membership.by_site.items():
         for physical in range(15):
@@ -85,7 +85,7 @@ def test_spans_say_what_judge_says(records: list[Record]) -> None:
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets(), record_sets())
-def test_gained_acceptance_is_noticed(first: list[Record], second: list[Record]) -> None:
+def test_newly_accepted_spans_are_detected(first: list[Record], second: list[Record]) -> None:
     before = evaluate_membership(first, FOUNDER.public_key)
     after = evaluate_membership(first + second, FOUNDER.public_key)
     for site, member in after.by_site.items():
@@ -99,7 +99,7 @@ def test_gained_acceptance_is_noticed(first: list[Record], second: list[Record])
 
 @settings(max_examples=100, deadline=None, derandomize=True)
 @given(record_sets())
-def test_an_introduction_alone_admits(records: list[Record]) -> None:
+def test_an_introduction_is_enough_to_prove_membership(records: list[Record]) -> None:
     membership = evaluate_membership(records, FOUNDER.public_key)
     by_id = {each.record_id: each for each in records}
     for site in membership.by_site:
@@ -108,7 +108,7 @@ def test_an_introduction_alone_admits(records: list[Record]) -> None:
         assert alone.key_of(site) == membership.key_of(site)
 
 
-def test_a_junior_never_touches_a_senior() -> None:
+def test_a_junior_cannot_affect_a_senior() -> None:
     first, second = SITES[1], SITES[2]
     base = [*founding(first), vouch(first, second, 2), role(first, second, 2)]
     hostile = [
@@ -122,7 +122,7 @@ def test_a_junior_never_touches_a_senior() -> None:
     assert walked(*base, *hostile) == walked(*base)
 
 
-def test_founder_is_no_member_but_may_sign_for_ever() -> None:
+def test_the_founder_is_not_a_member_but_can_always_sign() -> None:
     membership = walked(*founding(SITES[1]))
     assert [member.site for member in membership.members()] == [SITES[1].site]
     assert membership.key_of(FOUNDER.site) == FOUNDER.public_key
@@ -149,7 +149,7 @@ def test_role_and_retirement_bounds() -> None:
     assert membership.latest_about(other.site) == Hlc(9, 0)
 
 
-def test_three_hundred_members_are_walked_quickly() -> None:
+def test_three_hundred_members_are_evaluated_quickly() -> None:
     device = site_key(1)
     records = founding(device)
     for number in range(2, 302):

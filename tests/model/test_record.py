@@ -1,4 +1,4 @@
-"""Records: exact shapes, the size bound, the order of checks, and a binding that certifies itself (profile §7, §9)."""
+"""Record fields, the size limit, the order of checks, and self-certifying bindings (profile §7, §9)."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def test_round_trip_and_every_wrong_field(body: record.Body, content_type: str) 
             opened(sealed(content_type, payload), content_type)
 
 
-def test_only_three_types_travel() -> None:
+def test_only_membership_records_replicate() -> None:
     for body, content_type in zip(BODIES, TYPES, strict=True):
         data = record.seal_record(KEY, MESH, body)
         if content_type in record.TRAVELLING:
@@ -93,7 +93,7 @@ def test_order_of_checks() -> None:
         record.open_record_untrusted(sealed(record.VOUCH, b"\xff"), mesh_id=b"o" * 16, key_of=KEYS.get)
 
 
-def test_the_size_is_inclusive() -> None:
+def test_the_size_limit_is_inclusive() -> None:
     def retirement(name_bytes: int) -> bytes:
         fields = {**fields_of(VOUCH, record.VOUCH), "name": "x" * name_bytes}
         return sealed(record.VOUCH, fields)
@@ -119,14 +119,14 @@ def test_the_size_is_inclusive() -> None:
     ],
     ids=lambda body: repr(body)[:40],
 )
-def test_the_issuer_is_refused_what_no_one_would_accept(body: record.Body) -> None:
+def test_issuing_an_invalid_record_is_refused(body: record.Body) -> None:
     with pytest.raises(UsageError):
         record.seal_record(KEY, MESH, body)
 
 
 @law
 @given(hlcs, st.binary(min_size=32, max_size=32))
-def test_a_vouch_may_name_a_key_that_is_not_the_sites(issued: Hlc, public_key: bytes) -> None:
+def test_a_vouch_with_a_mismatched_key_still_parses(issued: Hlc, public_key: bytes) -> None:
     # Whether the two match decides if it counts, not whether it is a record (profile §9).
     body = record.Vouch(OTHER.site, public_key, "", issued)
     assert opened(record.seal_record(KEY, MESH, body)).body == body
@@ -148,7 +148,7 @@ def test_a_binding_certifies_itself() -> None:
 
 @law
 @given(st.data())
-def test_no_changed_byte_of_a_binding_survives(data: st.DataObject) -> None:
+def test_any_changed_byte_in_a_binding_is_rejected(data: st.DataObject) -> None:
     good = bytearray(record.seal_binding(KEY, MESH, b"s" * 32, 9))
     good[data.draw(st.integers(0, len(good) - 1))] ^= data.draw(st.integers(1, 255))
     with pytest.raises(EnvelopeError):

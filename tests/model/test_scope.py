@@ -1,4 +1,4 @@
-"""Scope patterns (profile §8): exact names or `*`, `!` excludes, the last match decides, nothing matched is out."""
+"""Scope patterns: exact names or `*`, `!` excludes, the last match wins, and no match excludes (profile §8)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def test_contains(patterns: list[str], schema: str, table: str, inside: bool) ->
         *(1, None, b"*.*", ["*.*"]),
     ],
 )
-def test_any_other_form_is_a_protocol_error(pattern: Any) -> None:
+def test_a_malformed_pattern_is_a_protocol_error(pattern: Any) -> None:
     with pytest.raises(ProtocolError):
         parse_scope_untrusted(["*.*", pattern])
 
@@ -71,13 +71,15 @@ def test_the_last_match_decides(patterns: list[str], schema: str, table: str) ->
 
 @law
 @given(st.lists(PATTERNS, max_size=5), st.lists(PATTERNS, max_size=5), st.sampled_from("abcd"), st.sampled_from("abcd"))
-def test_what_a_scope_gains_is_named(before: list[str], after: list[str], schema: str, table: str) -> None:
+def test_added_patterns_cover_newly_included_tables(
+    before: list[str], after: list[str], schema: str, table: str
+) -> None:
     old, new = Scope(tuple(before)), Scope(tuple(after))
     named = any(one in ("*", schema) and other in ("*", table) for one, other in added_patterns(old, new))
     assert named or not (new.contains(schema, table) and not old.contains(schema, table))
 
 
-def test_what_a_scope_gains_is_no_more_than_needed() -> None:
+def test_added_patterns_are_minimal() -> None:
     narrow = Scope(("main.notes",))
     assert added_patterns(narrow, narrow) == added_patterns(Scope(), narrow) == []
     assert added_patterns(narrow, Scope(("main.notes", "main.tasks", "x.y"))) == [("main", "tasks"), ("x", "y")]

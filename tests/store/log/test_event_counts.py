@@ -1,4 +1,4 @@
-"""What is counted of the log is what a count would find, whatever put events in or took them out."""
+"""The maintained event counts match a full count of the log after any change."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def assert_counted(bench: Bench) -> None:
     assert bench.read(event_counts.total) == sum(row[3] for row in recounted)
 
 
-def test_events_that_come_and_go_are_counted(tmp_path: Path) -> None:
+def test_counts_follow_appends_and_removals(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, number, {"id": number % 3}, {"a": number}) for number in range(1, 20)])
@@ -47,7 +47,7 @@ def test_events_that_come_and_go_are_counted(tmp_path: Path) -> None:
     assert bench.sql("SELECT sum(unresolved) FROM meshnode_log_counts") == [(1,)]
 
 
-def test_what_is_undone_is_not_counted(tmp_path: Path) -> None:
+def test_rolled_back_events_are_not_counted(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1})])
@@ -66,9 +66,7 @@ def test_what_is_undone_is_not_counted(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("seed", range(4))
-def test_how_far_behind_a_peer_is_is_what_a_count_of_the_log_says(
-    tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_backlog_matches_a_full_count_of_the_log(tmp_path: Path, seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(event_counts, "CHUNK_BITS", 3)
     rng = random.Random(seed)
     bench = Bench(tmp_path)
@@ -102,7 +100,7 @@ def _open(stream: Stream, at: Outbound) -> Callable[[Tx], tuple[int, int]]:
     return lambda tx: backlog.events_open(tx, stream, at, lambda _schema, table: table != "u", 0)
 
 
-def test_a_database_of_the_format_before_is_counted_once(tmp_path: Path) -> None:
+def test_migration_counts_existing_events_once(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
@@ -122,7 +120,7 @@ def test_a_database_of_the_format_before_is_counted_once(tmp_path: Path) -> None
         assert parts == [event_counts.Part(7, 2, expected)]
 
 
-def test_a_horizon_that_takes_events_out_is_counted(tmp_path: Path) -> None:
+def test_eviction_updates_the_counts(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, number, {"id": 1}, {"a": number}) for number in range(1, 9)])

@@ -1,4 +1,4 @@
-"""What is done for many events at once is what doing it for one after the other gives."""
+"""Batched operations give the same results as processing events one at a time."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ CLOCKS = st.builds(Hlc, st.integers(0, 4), st.integers(0, 3) | st.integers(U64_M
 
 
 @given(CLOCKS, st.lists(CLOCKS, max_size=6), st.integers(0, 5))
-def test_clocks_are_observed_together_as_one_by_one(last: Hlc, remotes: list[Hlc], now_ms: int) -> None:
+def test_observe_all_matches_repeated_observe(last: Hlc, remotes: list[Hlc], now_ms: int) -> None:
     assert observe_all(last, remotes, now_ms) == reduce(lambda clock, each: observe(clock, each, now_ms), remotes, last)
 
 
@@ -34,7 +34,7 @@ def test_every_row_is_inserted_once_and_in_order(count: int) -> None:
         assert connection.execute("SELECT * FROM t ORDER BY rowid").fetchall() == rows
 
 
-def test_each_change_tells_the_old_values_of_its_own_row(tmp_path: Path) -> None:
+def test_each_change_has_the_old_values_of_its_own_row(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     keys = [key for number in range(100) for key in (number, str(number), str(number).encode())]
@@ -60,7 +60,7 @@ def test_a_backlog_below_a_live_event_is_not_looked_up_event_by_event(tmp_path: 
 
 @pytest.mark.parametrize("column", ["physical", "logical"])
 @pytest.mark.parametrize("damage", ["'x'", "{} + 0.5"])
-def test_a_damaged_clock_in_the_log_stops_no_event_beside_it(tmp_path: Path, column: str, damage: str) -> None:
+def test_a_damaged_clock_does_not_block_other_events(tmp_path: Path, column: str, damage: str) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     events = [bench.event(2, at, {"id": at}, {"a": 1}) for at in range(3)]
@@ -71,7 +71,7 @@ def test_a_damaged_clock_in_the_log_stops_no_event_beside_it(tmp_path: Path, col
 
 
 @pytest.mark.parametrize("count", [1, 8, 128])
-def test_statistics_of_a_table_that_was_small_once_make_no_batch_read_all_of_it(tmp_path: Path, count: int) -> None:
+def test_stale_statistics_do_not_cause_full_table_scans(tmp_path: Path, count: int) -> None:
     bench = Bench(tmp_path)
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY, a)")
     bench.engine.register_table(TableSpec("main", "t"))

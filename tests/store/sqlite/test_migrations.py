@@ -1,4 +1,4 @@
-"""A database of an earlier format is brought up to date when it is opened, and one of a later format is refused."""
+"""Older database formats are migrated on open, and newer ones are refused."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ def read(path: Path) -> None:
         migrations.check_readable(tx)
 
 
-def test_an_older_format_is_migrated_and_not_misread_before(tmp_path: Path) -> None:
+def test_an_older_format_is_readable_only_after_migration(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     of_format(path, 1)
     with pytest.raises(StoreError, match=r"older.*meshnode up"):
@@ -48,7 +48,7 @@ def test_an_older_format_is_migrated_and_not_misread_before(tmp_path: Path) -> N
     database.close()
 
 
-def test_a_migration_ends_in_the_same_tables_as_a_new_database(tmp_path: Path) -> None:
+def test_migration_yields_the_same_tables_as_a_new_database(tmp_path: Path) -> None:
     found = []
     for number in range(migrations.FORMAT + 1):
         path = tmp_path / f"{number}.db"
@@ -63,7 +63,7 @@ def test_a_migration_ends_in_the_same_tables_as_a_new_database(tmp_path: Path) -
     assert all(each == found[0] for each in found)
 
 
-def test_a_newer_format_is_refused_with_what_to_do(tmp_path: Path) -> None:
+def test_a_newer_format_is_refused_with_upgrade_advice(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql("UPDATE meshnode_meta SET value = ? WHERE name = 'format'", migrations.FORMAT + 1)
     with pytest.raises(StoreError, match="upgrade meshnode on this device"):

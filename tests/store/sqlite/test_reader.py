@@ -1,4 +1,4 @@
-"""Readers take no lock, never write, see one state at a time, and say what is missing."""
+"""Readers are read-only, see consistent snapshots without blocking the writer, and report what is missing."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def _bench(folder: Path) -> Bench:
     return bench
 
 
-def test_a_snapshot_stands_still_while_the_writer_goes_on(tmp_path: Path) -> None:
+def test_a_snapshot_is_isolated_from_later_writes(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     with closing(Reader(bench.path, sqlite=sqlite3)) as reader:
         with reader.snapshot() as tx:
@@ -35,14 +35,14 @@ def test_a_snapshot_stands_still_while_the_writer_goes_on(tmp_path: Path) -> Non
             assert Table(tx, "main", "t").digest()[1] == 6
 
 
-def test_nothing_can_be_written(tmp_path: Path) -> None:
+def test_a_reader_cannot_write(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     with closing(Reader(bench.path, sqlite=sqlite3)) as reader, pytest.raises(StoreError), reader.snapshot() as tx:
         tx.execute("DELETE FROM t")
     assert len(bench.rows()) == 5
 
 
-def test_what_is_missing_is_named(tmp_path: Path) -> None:
+def test_errors_name_what_is_missing(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     with pytest.raises(NotFoundError, match=r"no database .*nowhere\.db"):
         Reader(tmp_path / "nowhere.db", sqlite=sqlite3)

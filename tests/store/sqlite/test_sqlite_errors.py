@@ -1,4 +1,4 @@
-"""Which SQLite errors cost one row and which stop the batch, whether or not the module tells result codes."""
+"""Classification of SQLite errors as row-level or database-level, with and without result codes."""
 
 from __future__ import annotations
 
@@ -72,20 +72,20 @@ def _without_code(error: sqlite3.Error) -> Exception:
 
 
 @pytest.mark.parametrize("name", ROW)
-def test_costs_one_row(name: str) -> None:
+def test_row_level_errors(name: str) -> None:
     error = _raised(ROW[name])
     assert is_row_level(error)
     assert is_row_level(_without_code(error))
 
 
 @pytest.mark.parametrize("name", DATABASE)
-def test_stops_the_batch(name: str) -> None:
+def test_database_level_errors(name: str) -> None:
     error = _raised(DATABASE[name])
     assert not is_row_level(error)
     assert not is_row_level(_without_code(error))
 
 
-def test_a_batch_that_failed_while_it_was_reading_does_not_lock_the_database_against_itself(tmp_path: Path) -> None:
+def test_a_failed_batch_leaves_no_cursor_that_blocks_writes(tmp_path: Path) -> None:
     database = Database(tmp_path / "node.db", sqlite=sqlite3)
     with database.transaction() as tx:
         tx.execute("CREATE TABLE t (n)")
@@ -131,7 +131,7 @@ TROUBLES: dict[str, tuple[Exception, int, type[StoreError], str]] = {  # the err
 
 
 @pytest.mark.parametrize("case", TROUBLES)
-def test_what_is_wrong_with_a_database_is_told_apart(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_database_errors_map_to_a_type_and_advice(case: str, monkeypatch: pytest.MonkeyPatch) -> None:
     error, free, kind, todo = TROUBLES[case]
     monkeypatch.setattr("shutil.disk_usage", lambda _: SimpleNamespace(free=free))
     met = map_sqlite_error(Path("/n/meshnode.db"), "the database failed", error)

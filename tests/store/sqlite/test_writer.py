@@ -1,4 +1,4 @@
-"""The writer's turns: nobody who fills a queue delays anybody else by more than a couple of jobs (profile §8)."""
+"""Writer fairness: a full lane delays other lanes by only a few jobs (profile §8.11)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_peer_with_a_huge_backlog_delays_another_by_one_job(stepped: Stepped) 
     assert done == ["huge0", "huge1", "small0", "huge2", "small1", "huge3", "small2", "huge4"]
 
 
-def test_a_local_write_comes_before_what_peers_have_waiting(stepped: Stepped) -> None:
+def test_a_local_write_runs_before_queued_peer_jobs(stepped: Stepped) -> None:
     writer, done = Writer(stepped), list[str]()
     for number, peer in enumerate(PEERS):
         queued(writer, done, f"peer{number}-", 1000, peer)
@@ -108,7 +108,7 @@ def test_turns_keep_the_order_of_each_lane_and_bound_every_wait(actions: list[An
     assert len(turns) == 0
 
 
-def test_a_job_gives_its_result_or_its_error_to_whoever_waits() -> None:
+def test_a_future_carries_the_result_or_error_of_its_job() -> None:
     writer = Writer(InlineExecutor())
     assert writer.submit(lambda: 7).result(0) == 7
     with pytest.raises(KeyError):
@@ -125,9 +125,7 @@ def test_a_job_that_was_cancelled_before_its_turn_does_not_run(stepped: Stepped)
 
 
 @pytest.mark.parametrize("lane", [OWN, PEERS[0]])
-def test_what_comes_after_the_shutdown_is_refused_and_leaves_nothing_behind(
-    stepped: Stepped, lane: bytes | None
-) -> None:
+def test_a_job_submitted_after_shutdown_is_refused_and_not_queued(stepped: Stepped, lane: bytes | None) -> None:
     writer, done = Writer(stepped), list[str]()
     queued(writer, done, "before", 2, PEERS[0])
     stepped.closed = True
@@ -137,7 +135,7 @@ def test_what_comes_after_the_shutdown_is_refused_and_leaves_nothing_behind(
     assert done == ["before0", "before1"]
 
 
-def test_a_shutdown_runs_what_waits_in_every_lane() -> None:
+def test_shutdown_drains_every_lane() -> None:
     executor = ThreadPoolExecutor(max_workers=1)
     writer, done, go = Writer(executor), list[str](), threading.Event()
     writer.submit(lambda: go.wait(10))
@@ -148,7 +146,7 @@ def test_a_shutdown_runs_what_waits_in_every_lane() -> None:
     assert sorted(done) == ["own0", "own1", "peer0", "peer1"]
 
 
-def test_own_work_that_finds_nothing_waiting_is_next(stepped: Stepped) -> None:
+def test_a_local_job_runs_next_if_the_queue_was_empty(stepped: Stepped) -> None:
     writer, done = Writer(stepped), list[str]()
     queued(writer, done, "before", 1, OWN)
     stepped.run()
@@ -158,7 +156,7 @@ def test_own_work_that_finds_nothing_waiting_is_next(stepped: Stepped) -> None:
     assert done == ["before0", "write0", "stage0"]
 
 
-def test_jobs_join_in_their_turns_and_overtake_none_that_cannot(stepped: Stepped) -> None:
+def test_group_commit_never_overtakes_an_unjoinable_job(stepped: Stepped) -> None:
     groups: list[list[str]] = []
     writer = Writer(stepped, lambda first, waiting: groups.append([job.work() for job in (first, *waiting)]))
     writer.submit(lambda: "a", OWN, joinable=True)

@@ -1,4 +1,4 @@
-"""store.affinity decides before SQLite does; here SQLite itself is the judge of every decision."""
+"""Check the affinity predictions against SQLite itself."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""A table that is said to be the same is the same, whatever was done to the schema; others are left alone."""
+"""The catalog reports a table as unchanged only if no schema change affected it."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def is_intact(connection: sqlite3.Connection) -> bool:
         return False
 
 
-def test_its_rows_are_those_of_the_same_table() -> None:
+def test_row_changes_leave_a_table_unchanged() -> None:
     with closing(prepared(t_last=False)) as connection:
         assert is_intact(connection)
         assert {"t", "twin", "other"} <= same_tables(catalog_of(connection), catalog_of(connection))
@@ -44,7 +44,7 @@ def test_its_rows_are_those_of_the_same_table() -> None:
 
 @pytest.mark.parametrize("t_last", [False, True])
 @pytest.mark.parametrize("change", UNRELATED)
-def test_what_does_not_touch_it_leaves_it_the_same(change: str, t_last: bool) -> None:
+def test_unrelated_schema_changes_leave_a_table_unchanged(change: str, t_last: bool) -> None:
     with closing(prepared(t_last)) as connection:
         before = catalog_of(connection)
         for statement in UNRELATED[change]:
@@ -54,7 +54,7 @@ def test_what_does_not_touch_it_leaves_it_the_same(change: str, t_last: bool) ->
 
 @pytest.mark.parametrize("t_last", [False, True])
 @pytest.mark.parametrize("change", DISTURBING)
-def test_what_replaces_it_or_a_column_of_it_is_noticed(change: str, t_last: bool) -> None:
+def test_replacing_a_table_or_column_is_detected(change: str, t_last: bool) -> None:
     with closing(prepared(t_last)) as connection:
         before = catalog_of(connection)
         for statement in DISTURBING[change]:
@@ -69,7 +69,7 @@ def test_what_replaces_it_or_a_column_of_it_is_noticed(change: str, t_last: bool
 )
 @example([], ["ALTER TABLE t RENAME TO tmp", T, "DROP TABLE tmp"], True)
 @example(["VACUUM"], ["DROP TABLE t", 'ALTER TABLE twin RENAME TO "t"', "VACUUM", "CREATE TABLE x (y)"], True)
-def test_the_same_is_said_of_no_other_table(first: list[str], then: list[str], t_last: bool) -> None:
+def test_a_changed_table_is_never_reported_as_unchanged(first: list[str], then: list[str], t_last: bool) -> None:
     """From any schema, by any statements: where the row that marks the table is gone, the table is not the same."""
     with closing(prepared(t_last)) as connection:
         for statement in first:
@@ -84,7 +84,7 @@ def test_the_same_is_said_of_no_other_table(first: list[str], then: list[str], t
         assert is_intact(connection) or "t" not in same_tables(before, catalog_of(connection))
 
 
-def test_an_older_or_unknown_schema_says_nothing() -> None:
+def test_an_older_or_unknown_catalog_proves_nothing() -> None:
     with closing(prepared(t_last=False)) as connection:
         now = catalog_of(connection)
         assert same_tables(None, now) == frozenset()

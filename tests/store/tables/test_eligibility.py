@@ -221,7 +221,7 @@ def test_registration_names_table_column_and_reason(kind: str, tmp_path: Path) -
     assert_explains(str(caught.value), refusal)
 
 
-def test_a_table_that_never_was_is_asked_for(tmp_path: Path) -> None:
+def test_registering_a_missing_table_suggests_creating_it(tmp_path: Path) -> None:
     with pytest.raises(RegistrationError, match=r"no table 't'.*create it.*key"):
         Bench(tmp_path).engine.register_table(T)
 
@@ -233,7 +233,7 @@ def test_a_part_of_a_virtual_table_is_refused(tmp_path: Path) -> None:
         bench.engine.register_table(TableSpec("main", "words_content"))
 
 
-def test_a_generated_column_is_no_refusal(tmp_path: Path) -> None:
+def test_a_generated_column_is_allowed(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql(FIT)
     bench.engine.register_table(T)
