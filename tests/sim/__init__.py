@@ -1,5 +1,5 @@
-"""A seeded simulator in virtual time: the production code of `sync`, `engine` and `store` under all that can go wrong.
+"""A deterministic simulator that runs the production `sync`, `engine` and `store` code under faults, in virtual time.
 
-One seed decides everything: what the network does, when processes die, what is written, who lies. `python tests/sim
---seed N` replays it exactly. `world` puts a run together; `workload` and `trouble` act; `checkers` only look.
+One seed determines network behaviour, crashes, writes and hostile actions, so `python tests/sim --seed N` replays a run
+exactly. `world` assembles the run, `workload` and `trouble` act on it, and `checkers` observe it.
 """

@@ -1,4 +1,4 @@
-"""`python tests/sim --seed 17 [--seeds 1000] [--trace]`: replays one seed, or runs many on every core."""
+"""Replay one seed, or run many in parallel: `python tests/sim --seed 17 [--seeds 1000] [--trace]`."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ SHOWN = 5  # failures shown in full
 
 
 def main() -> int:
-    """Exit code 1 where a seed fails."""
+    """Return exit code 1 if any seed fails."""
     parser = argparse.ArgumentParser(prog="python tests/sim", description=__doc__)
     parser.add_argument("--seed", type=int, default=1, help="the first seed")
     parser.add_argument("--seeds", type=int, default=1, help="how many seeds")

@@ -1,4 +1,4 @@
-"""What was written and what each node holds, by the account of the run: what checkers compare nodes with."""
+"""The simulator's own record of what was written and what each node holds, against which checkers compare nodes."""
 
 from __future__ import annotations
 
@@ -19,20 +19,18 @@ if TYPE_CHECKING:
 
 
 def names_a_row(event: Event) -> bool:
-    """Whether an event names a row of a table that every node has in the end: others are held or not, as they came."""
+    """Return whether the event has a valid key in a table that all nodes end up with. Others need not converge."""
     table = SHAPES.get(event.table)
     return table is not None and table.resolves(event.key or {})
 
 
 def name_of(event: Event) -> str:
-    """An event in a message."""
+    """Describe an event for a failure message."""
     return f"the event of {event.site.hex()[:8]} at {tuple(event.hlc)} for {event.table} {event.key}"
 
 
 def needed_of(events: Iterable[Event]) -> set[bytes]:
-    """Those of these events that a row's state can still need, whatever comes (`merge.covering_set`, which proves
-    it).
-    """
+    """Return the events that can still affect a row's state (see `merge.covering_set`)."""
     rows: defaultdict[tuple[str, bytes], list[Event]] = defaultdict(list)
     for event in events:
         rows[(event.table, event.key_bytes)].append(event)
@@ -45,22 +43,22 @@ def needed_of(events: Iterable[Event]) -> set[bytes]:
 
 
 class Held:
-    """The log of one node as it is on its disk."""
+    """A mirror of one node's stored log."""
 
     def __init__(self) -> None:
-        self.events: dict[bytes, int] = {}  # bytes of an event to its position
-        self.positions: dict[int, bytes] = {}  # of this copy of the database, what was removed included
-        self.generation = 0  # of the membership, when it was read
+        self.events: dict[bytes, int] = {}  # event bytes to log position
+        self.positions: dict[int, bytes] = {}  # every position used in this database, including removed events
+        self.generation = 0  # membership generation when the log was read
         self.reused: set[int] = set()
         self.last = 0
 
     def data_at(self, position: int) -> bytes | None:
-        """The event at a position, None where it was removed."""
+        """Return the event at a position, or None if it was removed."""
         data = self.positions.get(position)
         return data if data is not None and data in self.events else None
 
     def put(self, position: int, data: bytes) -> None:
-        """An event is there."""
+        """Record an event, and flag its position if another event had it."""
         self.events[data] = position
         if self.positions.setdefault(position, data) != data:
             self.reused.add(position)
@@ -68,26 +66,26 @@ class Held:
 
 
 class Books:
-    """Kept up to date by `Watch`, before any checker looks."""
+    """The state of the whole run. `Watch` updates it before calling the checkers."""
 
     def __init__(self) -> None:
         self.held: dict[int, Held] = {}
         self.events: dict[bytes, Event] = {}  # every event that was ever on a disk
-        self.authored: dict[bytes, list[Event]] = {}  # by site, what its own node wrote, in this order
-        self.at_risk: set[bytes] = set()  # was on its author's disk when that was lost
-        self.lost: defaultdict[int, set[bytes]] = defaultdict(set)  # was on a disk of this node that was lost
-        # By event of a site that lost a disk: what it had written before, and did not have when it wrote that one.
+        self.authored: dict[bytes, list[Event]] = {}  # each site's own events, in the order written
+        self.at_risk: set[bytes] = set()  # events that were on their author's disk when it was lost
+        self.lost: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, the events on its lost disks
+        # For each event written after a disk loss: the earlier own events that its author lacked at the time.
         self.unseen: dict[bytes, frozenset[bytes]] = {}
-        self.overtaken: set[bytes] = set()  # was still missing at its author when a later one came back there
-        self.thinned: set[str] = set()  # tables of which some node asked for no more than their rows need
-        self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # what a node compacted or took back, on record
-        self.memberships: list[Membership] = []  # every one that some node went by
+        self.overtaken: set[bytes] = set()  # events that their author still lacked when it recovered a later one
+        self.thinned: set[str] = set()  # tables for which some node requested only a covering set
+        self.taken_out: defaultdict[int, set[bytes]] = defaultdict(set)  # by node, events recorded as removed
+        self.memberships: list[Membership] = []  # every membership that any node has used
         self.reissued: set[bytes] = set()  # signed together with a void record (profile §16)
-        self._voids: dict[bytes, object] = {}  # by site, as of the last look at its log
+        self._voids: dict[bytes, object] = {}  # by site, as of the last read of its log
         self.clocks_fallen: defaultdict[int, list[tuple[Event, Event]]] = defaultdict(list)
 
     def update(self, node: Node) -> None:
-        """Take what a node's log grew by; where something may have left it, read it again."""
+        """Read a node's new events, or its whole log if events may have been removed."""
         held, generation = self.held[node.number], node.running.context.generation
         if generation != held.generation or node.sweeps:
             self.reread(node)
@@ -95,7 +93,7 @@ class Books:
             self._take(node, held, node.log_after(held.last))
 
     def reread(self, node: Node) -> None:
-        """Read a whole log again: after a start, and where something may have been removed."""
+        """Read a node's whole log again."""
         held = self.held.setdefault(node.number, Held())
         held.generation = node.running.context.generation
         if node.running.context.membership not in self.memberships:
@@ -106,48 +104,48 @@ class Books:
         self._voids[node.site] = node.running.context.membership.voids
 
     def replaced(self, node: Node) -> None:
-        """The node has another copy of its database: what it wrote since that copy is gone from there."""
+        """Record that a node's database was replaced, so its events may be lost."""
         before = self.held.get(node.number, Held())
         self.lost[node.number] |= before.events.keys()
         self.at_risk.update(data for data in before.events if self.events[data].site == node.site)
         self.held[node.number] = Held()
 
     def may_lack(self, node: Node, event: Event) -> bool:
-        """Whether the node has a reason, by its own scope, tables and membership, not to hold an event."""
+        """Return whether the node's scope, tables or membership excuse it from holding the event."""
         if not node.scope.contains(event.schema, event.table) or (event.table in SHAPES and not names_a_row(event)):
             return True
         return self.may_not_have(node, event)
 
     def may_not_have(self, node: Node, event: Event) -> bool:
-        """Whether the node has to drop an event, by the records that it knows."""
+        """Return whether the node's membership requires it to drop the event."""
         return node.running.context.membership.judge(event.site, event.hlc) is not None
 
     def was_barred(self, event: Event) -> bool:
-        """Whether some node, at some time, knew the author of an event as one who may not write it."""
+        """Return whether any node ever considered the event's author retired or a reader at its HLC."""
         return any(each.judge(event.site, event.hlc) in ("role", "retired-signer") for each in self.memberships)
 
     def superseded(self, node: Node, event: Event) -> bool:
-        """Whether a node holds what makes an event one that its row does not need (feature `covering`)."""
+        """Return whether the node holds events that make this one redundant (feature `covering`)."""
         row = (event.table, event.key_bytes)
         held = (self.events[data] for data in self.held[node.number].events)
         return event.data not in needed_of([event, *(each for each in held if (each.table, each.key_bytes) == row)])
 
     def wrote_blindly(self, event: Event, claimed: Hlc) -> bool:
-        """Whether the author of an event made this claim true without it: it lost its disk, and wrote on.
+        """Return whether a watermark passed the event because its author lost its disk and kept writing.
 
-        A group advances with its author's own stream (profile §6), which shows what the author has. Of two events of
-        its own, one written while it did not have the other, the later lets others claim past the earlier.
+        A group advances with its author's stream (profile §6), which contains only what the author has. If the author
+        wrote one event while lacking another, the later of the two moves watermarks past the earlier.
         """
         below = self.unseen.get(event.data, frozenset())
         return any(
-            event.hlc <= other.hlc <= claimed  # equal where its clock is behind: two events under one (profile §4)
+            event.hlc <= other.hlc <= claimed  # equal if a slow clock made the author reuse an HLC (profile §4)
             and other.table == event.table
             and (other.data in below or event.data in self.unseen.get(other.data, ()))
             for other in self.authored[event.site]
         )
 
     def _note_removed(self, node: Node, held: Held) -> None:
-        """What left a log on record; a copy of the database, put in its place later, may go on without it."""
+        """Remember recorded removals. They also excuse a database that is restored later."""
         gone = [position for position, data in held.positions.items() if data not in held.events]
         if gone:
             ranges = node.query("SELECT first, last FROM meshnode_removed")
@@ -163,7 +161,7 @@ class Books:
             held.put(position, data)
 
     def _came_back(self, held: Held, event: Event) -> None:
-        """The stream of a site that lost a disk has its events in the order in which it got them again."""
+        """Record the lost events that this one overtook: the author streams them in the order of recovery."""
         earlier = (each for each in self.authored[event.site] if each.table == event.table and each.hlc <= event.hlc)
         self.overtaken |= ({each.data for each in earlier} & self.at_risk) - held.events.keys() - {event.data}
 

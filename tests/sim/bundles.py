@@ -1,4 +1,4 @@
-"""Sticks that are carried: a node writes a bundle, and others take it in: later, again, out of order, old ones too."""
+"""Simulate sync by removable media: bundles are imported late, repeatedly and out of order."""
 
 from __future__ import annotations
 
@@ -17,11 +17,11 @@ if TYPE_CHECKING:
     from sim.process import Process
     from sim.world import World
 
-CARRIED: Final = "carry a bundle"  # what the plan calls it
+CARRIED: Final = "carry a bundle"  # its name in the plan
 
 
 class Carrier:
-    """A process as `support.bundles` needs it: jobs of its own follow what a bundle brought."""
+    """Adapts a process for `support.bundles`. The process schedules the follow-up jobs itself."""
 
     def __init__(self, process: Process) -> None:
         self.number, self.site, self.context = process.node.number, process.node.site, process.context
@@ -29,14 +29,14 @@ class Carrier:
         self.wall_ms = process.wall_ms
 
     def grew(self) -> None:
-        """Told once the job is on the disk."""
+        """Do nothing: `Process.took_in` notifies the sessions once the job is durable."""
 
     def ask(self) -> None:
-        """Likewise."""
+        """Do nothing: `Process.took_in` sends the requests."""
 
 
 class Bundles:
-    """Writes them at random moments; none is ever thrown away."""
+    """Exports bundles at random times and keeps all of them for later imports."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -65,7 +65,7 @@ class Bundles:
         process.submit("export", lambda: export(Carrier(process), to, path, batch=batch), written)
 
     def _take_one(self) -> None:
-        """Any of those that were ever written, at any other node: whom it is not for refuses it."""
+        """Import a random bundle on another node, which refuses it if it is not the recipient."""
         path, writer = self._written[-1] if self._chance.hit(0.6) else self._chance.pick(self._written)
         running = [node.process for node in self._world.nodes if node.process is not None and node is not writer]
         if not running:

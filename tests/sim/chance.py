@@ -1,4 +1,4 @@
-"""Randomness from one seed, in named branches: a draw more in one place changes nothing in another."""
+"""Seeded randomness in named branches, so that an extra draw in one branch does not affect the others."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ CONTEXT = "meshnode tests/sim"
 
 
 class Chance:
-    """One branch."""
+    """One branch of random numbers."""
 
     def __init__(self, seed: int, name: str = "") -> None:
         self._name = f"{seed}/{name}"
@@ -24,40 +24,40 @@ class Chance:
         self._random = random.Random(self.bytes_of("random", 16))
 
     def branch(self, name: str) -> Chance:
-        """A branch of this one: the same for the same name, whatever was drawn here."""
+        """Return a sub-branch that depends on its name, not on earlier draws."""
         return Chance(self._seed, f"{self._branch}/{name}")
 
     def bytes_of(self, label: str, length: int) -> bytes:
-        """Bytes that this branch and the label name."""
+        """Derive bytes from the branch name and `label`."""
         return derive_key(CONTEXT, f"{self._name}:{label}".encode(), length)
 
     def hit(self, probability: float) -> bool:
-        """Whether something happens that does so this often."""
+        """Return True with the given probability."""
         return self._random.random() < probability
 
     def between(self, low: int, high: int) -> int:
-        """A number from `low` to `high`, both included."""
+        """Return an integer from `low` to `high`, inclusive."""
         return low + int(self._random.random() * (high - low + 1))
 
     def spread(self, mean: float) -> float:
-        """An exponentially distributed waiting time."""
+        """Return an exponentially distributed delay."""
         return -mean * math.log(1.0 - self._random.random())
 
     def pick(self, choices: Sequence[T]) -> T:
-        """One of these."""
+        """Return one random choice."""
         return choices[self.between(0, len(choices) - 1)]
 
     def some(self, choices: Sequence[T], probability: float) -> list[T]:
-        """Each of these with this probability, in order."""
+        """Keep each choice with the given probability, preserving order."""
         return [each for each in choices if self.hit(probability)]
 
     def shuffled(self, choices: Sequence[T]) -> list[T]:
-        """All of these in any order."""
+        """Return the choices in random order."""
         left, found = list(choices), []
         while left:
             found.append(left.pop(self.between(0, len(left) - 1)))
         return found
 
     def data(self, length: int) -> bytes:
-        """Random bytes."""
+        """Return random bytes."""
         return bytes(self.between(0, 255) for _ in range(length))

@@ -1,4 +1,4 @@
-"""What must hold in every run, whatever goes wrong: one small class each, apart from what the runs do."""
+"""The invariants that must hold in every run, one class each."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ _EVENTS: Final = (outbound_stream.EVENTS, outbound_stream.EVENTS_RESENT, outboun
 
 
 def stream_between(sender: Node, receiver: Host) -> Stream | None:
-    """How the sender's database names its stream to the receiver; None where it knows nothing of it."""
+    """Return the sender's stream to the receiver, or None if it does not know the receiver."""
     known = sender.running.streams.get(receiver.number)
     if known is None:
         found = sender.query("SELECT no FROM meshnode_sites WHERE site = ?", receiver.site)
@@ -53,7 +53,7 @@ def stream_between(sender: Node, receiver: Host) -> Stream | None:
 
 
 class Settled(Checker):
-    """Once nothing fails any more, nothing stays in flight, to be offered again, or asked for."""
+    """After faults stop, no frames, resends or requests remain pending."""
 
     def open_ends(self) -> list[str]:
         found = []
@@ -69,7 +69,7 @@ class Settled(Checker):
         return found
 
     def _over_quota(self, node: Node, peer: Node) -> int:
-        """What the peer goes on rejecting: events for tables that nobody has, beyond what one site may hold."""
+        """Count the queued events for unknown tables, which the peer keeps rejecting as over quota."""
         stream = stream_between(node, peer)
         if stream is None:
             return 0
@@ -83,7 +83,7 @@ class Settled(Checker):
 
 
 class _Passed(NamedTuple):
-    """Where the cursors of a stream are: of what its sender wrote, and of what others did (profile §14)."""
+    """A stream's cursors for the sender's own events and for other sites' events (profile §14)."""
 
     epoch: bytes
     own: int = 0
@@ -96,7 +96,7 @@ class _Passed(NamedTuple):
 
 
 class CursorsBehindPeers(Checker):
-    """A cursor never passes what its peer does not hold, or has a reason not to hold (profile §8)."""
+    """A cursor passes an event only if the peer holds it or has a valid reason not to (profile §8)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -105,7 +105,7 @@ class CursorsBehindPeers(Checker):
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         if isinstance(job, Advance) and side is not None and isinstance(side.peer, Node):
-            # On a link that came after the receiver's disk was replaced, whatever the stream goes on from is there.
+            # On a connection opened after the receiver's disk was replaced, the cursor must hold for the new disk.
             met = side.made_us >= side.peer.replaced_us and job.room > 0
             self._check(node, side.peer, met=met)
 
@@ -130,11 +130,11 @@ class CursorsBehindPeers(Checker):
         if stream is None or outbound is None or not receiver.is_up:
             return
         pair = (sender.number, receiver.number)
-        # An epoch that begins at the settled cursor stands on the disk that those before it stood on.
+        # An epoch that continues from the settled cursor refers to the same disk as its predecessors.
         before = (self._epochs[each.epoch] for each in reversed(outbound.replaces) if each.epoch in self._epochs)
         if self._epochs.setdefault(outbound.epoch, next(before, receiver.disks)) != receiver.disks:
             if not met:
-                return  # the receiver's disk is another one: what is passed will be sent again when they meet
+                return  # the receiver's disk was replaced; the events are resent when they reconnect
             self._epochs[outbound.epoch] = receiver.disks
             self._passed.pop(pair, None)
         passed, now = self._passed.get(pair, _Passed(b"")), _Passed.of(outbound)
@@ -156,9 +156,9 @@ class CursorsBehindPeers(Checker):
         if event.site == receiver.site or books.may_lack(receiver, event):
             return
         if event.data in books.taken_out[receiver.number]:
-            return  # it was there
+            return  # the receiver had it and removed it
         if not sender.query("SELECT 1 FROM meshnode_log WHERE position = ?", position):
-            return  # taken out since
+            return  # the sender has removed it
         again = sender.query(
             "SELECT 1 FROM meshnode_reoffers WHERE site_no = ? AND path = ? AND kind = ? AND position = ?",
             *stream.key,
@@ -168,11 +168,11 @@ class CursorsBehindPeers(Checker):
         if again or any(position in row.items.positions for row in staged_rows(sender, stream)):
             return
         if asks_for(receiver, event):
-            return  # it has asked for what it dropped before
+            return  # the receiver dropped it and has requested it again
         if event.data in books.lost[receiver.number] and will_ask_for_everything(receiver, sender):
-            return  # it offered it before it lost its disk, and learns of that from the sender's hello (profile §14)
+            return  # the receiver lost it with its disk, and will learn that from the sender's hello (profile §14)
         if event.table in receiver.dropped & books.thinned and books.superseded(receiver, event):
-            return  # it asked for what it dropped, and got what the row needs
+            return  # the receiver requested the table and got a covering set
         self.fail(
             f"the cursor of node {sender.number} for node {receiver.number} passed {name_of(event)} at position "
             f"{position}, which is not there"
@@ -180,13 +180,13 @@ class CursorsBehindPeers(Checker):
 
 
 def asks_for(node: Node, event: Event) -> bool:
-    """Whether a node waits for an answer that brings an event."""
+    """Return whether one of the node's pending requests covers the event."""
     asked = [inbound.read_request(body) for (body,) in node.query("SELECT body FROM meshnode_requests")]
     return any(covers(request, event.site, event.schema, event.table) for request in asked)
 
 
 def will_ask_for_everything(node: Node, peer: Node) -> bool:
-    """Whether a node that was restored has still to read that the peer holds more of its stream than it knows."""
+    """Return whether the peer's next hello will show a restored node that it has lost part of its stream."""
     seen, own = stream_between(peer, node), stream_between(node, peer)
     held = inbound.read_inbound(peer, seen) if seen else None
     if held is None:
@@ -199,13 +199,13 @@ def will_ask_for_everything(node: Node, peer: Node) -> bool:
 
 
 def staged_rows(sender: Node, stream: Stream) -> list[StagedRow]:
-    """What the sender has in flight."""
+    """Return the sender's frames in flight."""
     outbound = outbound_stream.read_outbound(sender, stream)
     return outbound_stream.read_staged(sender, stream, outbound) if outbound else []
 
 
 class NothingAcknowledgedIsLost(Checker):
-    """What a node acknowledged stays in its log, or its removal is on record, whatever dies (NEOTH commit contract)."""
+    """An acknowledged event survives any crash, unless its removal is recorded (NEOTH commit contract)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -251,7 +251,7 @@ class NothingAcknowledgedIsLost(Checker):
 
 
 class PositionsUsedOnce(Checker):
-    """A position of a log names one event for ever, removed or not (profile §1)."""
+    """A log position is never reused, even after its event is removed (profile §1)."""
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         self._check(node)
@@ -266,7 +266,7 @@ class PositionsUsedOnce(Checker):
 
 
 class WatermarksTrue(Checker):
-    """Of a group, all at or below its watermark is there, or has a reason not to be (profile §6, SSP/1 §14.2)."""
+    """A node holds every event up to a group's watermark, or has a valid reason not to (profile §6, SSP/1 §14.2)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -295,30 +295,30 @@ class WatermarksTrue(Checker):
             for event in books.authored.get(group[0], ()):
                 if event.table == group[1] and event.hlc <= hlc and event.data not in books.held[node.number].events:
                     if opted_in and event.table in node.dropped and asks_for(node, event):
-                        continue  # to be told to leave it out was a verdict too; nothing rises before the answer
+                        continue  # dropping it as out of scope advanced the watermark, which now awaits the answer
                     self._account_for(node, event, hlc)
 
     def _account_for(self, node: Node, event: Event, hlc: Hlc) -> None:
         books = self.world.watch.books
-        # What was compacted or taken back anywhere need not be sent from there: no row needs it, or none may have it.
+        # A node that compacted or purged the event need not send it: it is redundant or revoked.
         if books.may_lack(node, event) or any(event.data in each for each in books.taken_out.values()):
             return
         if any(books.may_not_have(other, event) for other in self.world.nodes if other.is_up):
-            return  # a relay dropped it; the record that says so is on its way here, or waits for this node's clock
+            return  # a relay dropped it, under a record that this node has not received or accepted yet
         if books.was_barred(event):
-            return  # a claim does not say under which records it was made (profile §13); `Convergence` sees it come
+            return  # watermarks do not name the records they assume (profile §6.2); `Convergence` checks arrival
         if books.wrote_blindly(event, hlc) or event.data in books.overtaken:
-            return  # its author's stream is whole as far as its author knows
+            return  # the stream is complete as far as its author knows
         if event.table in books.thinned and books.superseded(node, event):
-            return  # a relay has, and had to send, no more than the row needs
+            return  # a relay has only the covering set
         hostile = self.world.hostile
         if hostile is not None and hlc <= hostile.lies.claimed.get((event.site, event.table), ZERO):
-            return  # a member's claim is believed: evidence that decides nothing
+            return  # a member's watermark is trusted, and no delivery depends on it
         self.fail(f"node {node.number} claims {tuple(hlc)} and lacks {name_of(event)}")
 
 
 def watermarks_of(node: Node) -> dict[tuple[bytes, str], Hlc]:
-    """What a node claims, by site and table."""
+    """Return a node's watermarks by site and table."""
     rows = node.query(
         "SELECT s.site, t.name, w.physical, w.logical FROM meshnode_watermarks AS w"
         " JOIN meshnode_sites AS s ON s.no = w.site_no JOIN meshnode_tables AS t ON t.no = w.table_no"
@@ -327,11 +327,12 @@ def watermarks_of(node: Node) -> dict[tuple[bytes, str], Hlc]:
 
 
 class HonestGroupsMove(Checker):
-    """At rest every live node claims each honest author's groups up to their last event (SSP/1 §14.2)."""
+    """At rest, every live node's watermarks reach each honest author's last event (SSP/1 §14.2)."""
 
     def open_ends(self) -> list[str]:
         books, nodes = self.world.watch.books, self.world.live()
-        # Who lost a disk knows of its own writes only what peers gave back, and claims nothing until it writes again.
+        # An author that lost its disk knows only the writes that peers returned, and reports no watermark until it
+        # writes again.
         authors = {node.site: node.number for node in nodes if node.disks == 1 and not self._asks_in_vain(node)}
         found = []
         for node in nodes:
@@ -348,9 +349,10 @@ class HonestGroupsMove(Checker):
         return found
 
     def _asks_in_vain(self, node: Node) -> bool:
-        """Whether it asks for its own events where none come: until then it tells no claims of its own (profile §13).
+        """Return whether a request for the node's own events will never be answered.
 
-        Neither the hostile member answers, nor one that it knows by a bundle alone.
+        Such a node reports no watermarks for itself (profile §6.2). Neither the hostile member nor a peer known only
+        through bundles answers requests.
         """
         near = {number for edge in self.world.network.edges if node.number in edge for number in edge}
         silent = {host.site for host in self.world.hosts if host is self.world.hostile or host.number not in near}
@@ -360,7 +362,7 @@ class HonestGroupsMove(Checker):
 
 
 class ClocksRise(Checker):
-    """An honest site's events have ever later clocks, unless its disk was lost with those before (SSP/1 §5)."""
+    """An honest site's HLCs strictly increase, unless it lost the earlier events with its disk (SSP/1 §5)."""
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         if name == "write":
@@ -377,7 +379,7 @@ class ClocksRise(Checker):
 
 
 class RecordsFirst(Checker):
-    """An event never comes to a node before the vouch for its signer was offered to that node (profile §8)."""
+    """A node is never sent an event before the vouch for its signer (profile §8)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -427,7 +429,7 @@ def _site_vouched_for(data: bytes) -> bytes | None:
 
 
 class FrontierIsOurs(Checker):
-    """A node's own slot of the causal frontier counts the batches that it staged, whatever peers say (NEOTH)."""
+    """Peers cannot change a node's own counter in the causal frontier (NEOTH)."""
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
@@ -449,7 +451,7 @@ class FrontierIsOurs(Checker):
 
 
 class Bounded(Checker):
-    """Tables that peers make grow stay within their bounds (profile §12)."""
+    """Tables that grow with peer input stay within their limits (profile §12)."""
 
     EVERY: Final = 50  # jobs
 
@@ -494,7 +496,7 @@ class Bounded(Checker):
 
 
 class CheckIsClean(Checker):
-    """What `meshnode check` recomputes from the log is what the node has, and SQLite finds its file whole."""
+    """`meshnode check` finds no corruption, and no difference between the log and the stored state."""
 
     def at_rest(self) -> None:
         for node in self.world.live():

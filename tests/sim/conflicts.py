@@ -1,4 +1,4 @@
-"""The conflict ledger against what every author really had on its disk when it wrote."""
+"""Check the conflict ledger against the events that each author really had when it wrote."""
 
 from __future__ import annotations
 
@@ -19,22 +19,22 @@ if TYPE_CHECKING:
 
 
 class _Written(NamedTuple):
-    """Where an event was written: on which copy of its author's database, and at which position there."""
+    """The database copy and log position at which an event was written."""
 
     copy: Held
     position: int
 
 
 class ConflictsTrue(Checker):
-    """What is called a certain conflict is one: neither author had the other's event when it wrote.
+    """A conflict marked as certain is real: neither author had the other's event when it wrote.
 
-    Acks and frames tell that only of copies that were not lost (profile §13, "Conflicts").
+    Acks and frames can prove this only for databases that were not lost (profile §5.9).
     """
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._written: dict[bytes, _Written] = {}  # by event id, of the nodes of the run
-        self._seen: dict[bytes, int] = {}  # by site, how many of its events are in there
+        self._written: dict[bytes, _Written] = {}  # honest nodes' events, by id
+        self._seen: dict[bytes, int] = {}  # by site, the number of events already recorded
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
         self._note(node)
@@ -61,7 +61,7 @@ class ConflictsTrue(Checker):
         authored, held = books.authored.get(node.site, []), books.held[node.number]
         for event in authored[self._seen.get(node.site, 0) :]:
             position = held.events.get(event.data)
-            if event.data in books.reissued:  # it was written where its original was
+            if event.data in books.reissued:  # a reissued event counts as written at its original's position
                 position = self._written[self._original(node, event).event_id].position
             if position is not None:
                 self._written[event.event_id] = _Written(held, position)
@@ -74,7 +74,7 @@ class ConflictsTrue(Checker):
         return voided[[each for each in authored if each.data in books.reissued].index(event)]
 
     def _hidden(self, node: Node, ours: Event, theirs: Event) -> bool:
-        """Whether ours may have been acknowledged by a copy that was lost, or have left one after its backup."""
+        """Return whether a lost database may have acknowledged our event, or sent it after being backed up."""
         books = self.world.watch.books
         author = next(each for each in self.world.nodes if each.site == theirs.site)
         if ours.data in books.lost[author.number] and theirs.data in books.unseen:
@@ -83,8 +83,8 @@ class ConflictsTrue(Checker):
         return in_backup and ours.data in books.at_risk
 
     def _had(self, event: Event, other: Event) -> bool:
-        """Whether the author of an event had the other one when it wrote."""
+        """Return whether the author of `event` had `other` when it wrote."""
         written = self._written.get(event.event_id)
         if written is None:
-            return False  # a hostile member wrote it, who may have known anything
+            return False  # written by the hostile member, whose knowledge is not tracked
         return any(data == other.data for at, data in written.copy.positions.items() if at < written.position)

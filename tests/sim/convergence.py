@@ -1,4 +1,4 @@
-"""Whether the live nodes end with the same: what has to be at each of them, and what its rows then are (profile §5)."""
+"""Check that all live nodes converge on the same events and rows (profile §5)."""
 
 from __future__ import annotations
 
@@ -26,23 +26,25 @@ Rows = dict[str, dict[Any, tuple[Any, ...]]]
 
 
 class Convergence(Checker):
-    """All live nodes end with the same events, records and rows; the rows are what profile §5 makes of the events.
+    """All live nodes end with the same events and records, and with the rows that profile §5 derives from them.
 
-    Two kinds of event may be missing. Of a table that was compacted, or that a node left out and then asked for
-    (feature `covering`), those that no row needs. And, where some links lack the feature `offer`, what a site that lost
-    its disk had written before, unless a peer told it of that or of later events, or was asked while it had it: there a
-    peer tells a site of nothing but its newest event, in a hello or by a watermark, which says nothing to one that has
-    written on, and sends it its own only on its request (profile §8). It lacks them, and with it who hears of them
-    through it alone.
+    Two kinds of event may be missing:
+
+    - Redundant events of a table that was compacted, or was excluded and later requested (feature `covering`).
+    - If some connections lack the feature `offer`: events that their author lost with its disk. Without offers, a peer
+      reports only the author's newest event, in a hello or watermark, which reveals nothing once the author has written
+      again, and it returns the author's events only on request (profile §8). The author may then lack them, as may
+      nodes reachable only through it. The exception does not apply if a peer did reveal the loss, or had the events
+      when the author requested them.
     """
 
     def __init__(self, world: World) -> None:
         super().__init__(world)
-        self._promised: defaultdict[tuple[int, int], set[bytes]] = defaultdict(set)  # from whom, to whom
-        self._greeted: dict[tuple[int, int], Hlc] = {}  # what a hello has to say of the newest event of whom it greets
+        self._promised: defaultdict[tuple[int, int], set[bytes]] = defaultdict(set)  # by sender and receiver
+        self._greeted: dict[tuple[int, int], Hlc] = {}  # the receiver's newest event that each hello should report
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
-        """A hello names the newest event of whom it greets; who was asked for those of its peer brings what it has."""
+        """Record what each hello should report, and which of a peer's own events its request should return."""
         if name == "open link" and side is not None:
             self._greeted[(node.number, side.peer.number)] = self._newest(node, side.peer.site)
         if isinstance(job, Answer) and side is not None and isinstance(side.peer, Node):
@@ -87,12 +89,12 @@ class Convergence(Checker):
         return found or list(self._rows(nodes, every, unknown))
 
     def _unknown(self, nodes: list[Node]) -> dict[int, set[bytes]]:
-        """By node, what it cannot know of: lost by its author, whom nobody told."""
+        """Return, by node, the events that cannot reach it because their author lost them unknowingly."""
         books, unknown = self.world.watch.books, {node.number: set[bytes]() for node in nodes}
         for author in nodes if self.world.plan.mixed else ():
             held = books.held[author.number].events
             written = books.authored.get(author.site, ())
-            known = set(books.held[author.number].positions.values())  # what was taken back too
+            known = set(books.held[author.number].positions.values())  # including purged events
             newest = max((event.hlc for event in written if event.data in known), default=ZERO)
             told = self._told_of_itself(author)
             promised = {
@@ -115,9 +117,9 @@ class Convergence(Checker):
         return max((event.hlc for event in written if event.data in books.held[node.number].events), default=ZERO)
 
     def _told_of_itself(self, node: Node) -> Hlc:
-        """The latest event of its own that a node is told of on the links that it has, by those who do not lie.
+        """Return the newest HLC of the node's own events that its connected honest peers have reported.
 
-        What hellos say is known from what their senders had, watermarks from what they said.
+        Hellos are inferred from what their senders held. Watermarks are read from the sessions.
         """
         peers = [end.peer for end in node.running.ends.values() if isinstance(end.peer, Node)]
         claims = [
@@ -144,7 +146,7 @@ class Convergence(Checker):
 
 
 def _expected_rows(events: Iterable[Event]) -> Rows:
-    """What the reference model makes of these events."""
+    """Return the rows that the reference model derives from these events."""
     facts = [
         Fact(event.site, event.event_id, event.table, event.key or {}, event.columns, (*event.hlc,)) for event in events
     ]

@@ -1,7 +1,7 @@
-"""One node's disk: files that outlive its processes, and what a crash leaves of what was not yet on them.
+"""A simulated disk: a node's files survive crashes, but unsynced writes may not.
 
-The files lie in memory where the platform has such a folder; nothing is really synced. What SQLite would have synced is
-kept account of: at each `BEGIN` all before is safe, so a crash may take, in any part, what the WAL grew by since.
+Files live in a memory-backed folder if there is one, and are never really synced. Instead, everything written before
+the latest `BEGIN` counts as durable, and a crash may lose any part of the WAL after that point.
 """
 
 from __future__ import annotations
@@ -16,12 +16,12 @@ from sim.chance import Chance
 
 _HEADER = 32
 _FRAME_HEADER = 24
-_INDEX_HEADER = struct.Struct("=IIIBBHIIII8s")  # the head of SQLite's WAL index, up to the salts
+_INDEX_HEADER = struct.Struct("=IIIBBHIIII8s")  # SQLite's WAL index header, up to the salts
 
 
 @dataclass(frozen=True, slots=True)
 class WalMark:
-    """How far the WAL is safe: frames of the log with these salts."""
+    """A position in the WAL: its salts and a frame count."""
 
     salts: bytes
     frames: int
@@ -29,20 +29,20 @@ class WalMark:
 
     @property
     def end(self) -> int:
-        """Length of the file up to there."""
+        """The file offset of this position."""
         return _HEADER + self.frames * (_FRAME_HEADER + self.page_bytes)
 
 
 @dataclass(frozen=True, slots=True)
 class Copy:
-    """A backup of the database, taken while nothing was written."""
+    """A backup of the database files, taken between transactions."""
 
     database: bytes
     wal: bytes
 
 
 class Disk:
-    """The folder of one node; each process works on a path of its own, so that the one before can be let go."""
+    """A node's folder. Each process gets a new path, so that closing the old connection cannot affect it."""
 
     def __init__(self, folder: Path, database: bytes) -> None:
         self._folder = folder
@@ -54,48 +54,48 @@ class Disk:
 
     @property
     def path(self) -> Path:
-        """The database."""
+        """The current database file."""
         return self._folder / f"{self._generation}" / "node.db"
 
     def opened(self) -> None:
-        """A process has the database open."""
+        """Start tracking the WAL of a newly opened database."""
         self._index = os.open(f"{self.path}-shm", os.O_RDONLY)
         self._safe = self._mark()
 
     def begin(self) -> None:
-        """A transaction begins: all before it is on the disk."""
+        """Mark everything written so far as durable."""
         self._safe = self._mark()
 
     def copy(self) -> Copy:
-        """What is there now; no transaction may be open."""
+        """Copy the files. No transaction may be open."""
         wal = self.path.with_name("node.db-wal")
         return Copy(self.path.read_bytes(), wal.read_bytes() if wal.exists() else b"")
 
     def settled(self) -> Copy:
-        """The same without what is behind the last commit of the WAL."""
+        """Copy the files, cutting the WAL after its last commit."""
         copy, mark = self.copy(), self._mark()
         return Copy(copy.database, copy.wal[: mark.end] if mark.frames else b"")
 
     def crash(self, chance: Chance, *, unsure: bool) -> str:
-        """The process dies; `unsure`: the last commit was not waited for. Returns what became of it."""
+        """Simulate a crash and return the fate of the last commit. `unsure` means that it was not synced yet."""
         copy, safe, now = self.settled(), self._safe, self._mark()
         assert safe is not None
         wal, fate = copy.wal, "kept"
         if unsure and wal:
             start = safe.end if safe.salts == now.salts else _HEADER
             wal, fate = _torn(wal, start, chance)
-        if chance.hit(0.3):  # the next frames were on their way and never became a commit
+        if chance.hit(0.3):  # partial frames of an uncommitted transaction
             wal += chance.data(chance.between(1, 200)) if wal else b""
         self._release()
         self._place(Copy(copy.database, wal))
         return fate
 
     def close(self) -> None:
-        """Let go of the files."""
+        """Close the files."""
         self._release()
 
     def replace(self, copy: Copy) -> None:
-        """Another copy of the database is put in place of this one; no process may have it open."""
+        """Replace the database with a copy. No process may have it open."""
         self._release()
         self._place(copy)
 
@@ -120,7 +120,7 @@ class Disk:
 
 
 def _torn(wal: bytes, start: int, chance: Chance) -> tuple[bytes, str]:
-    """Cut or scribble over what follows `start`: what is before it was synced."""
+    """Randomly keep, truncate or corrupt the unsynced part of the WAL, which begins at `start`."""
     if start >= len(wal) or chance.hit(0.3):
         return wal, "kept"
     at = chance.between(start, len(wal) - 1)

@@ -1,6 +1,6 @@
-"""Drives one `Session` over a simulated link: effects in order, each job on the writer (contract of `sync.session`).
+"""Drive a `Session` over a simulated connection, running effects in order and jobs on the writer (see `sync.session`).
 
-The process may die before any effect and between any two; nothing here is remembered beyond the link.
+The process may crash before any effect. No state here outlives the connection.
 """
 
 from __future__ import annotations
@@ -44,35 +44,35 @@ if TYPE_CHECKING:
 
 
 class End:
-    """One node's end of a link."""
+    """One node's end of a connection."""
 
     def __init__(self, process: Process, side: Side, *, admitted: bool) -> None:
         self.process, self.side, self.peer = process, side, side.peer
         self.lane = Lane(process.context, self.peer.site)
         self.session = Session(process.greeting(self.peer.site), self.peer.site, admitted=admitted)
-        self.session.linked(process.linked_to, process.wall_ms())  # known before the first word on this link
+        self.session.linked(process.linked_to, process.wall_ms())  # must be set before the first frame
         self._admitted = admitted
         self._timer: Timer | None = None
         self._noticed: dict[str, tuple[int, str]] = {}
         self._noting = False
         if admitted:
             self._start()
-        else:  # two who know nothing of each other both wait
+        else:  # if neither side knows the other, both would wait forever
             process.after(INTRODUCE_S * SECOND, self._not_introduced, idle=True)
 
-    # --- the link
+    # --- connection events
 
     def control(self, data: bytes) -> None:
-        """Bytes of the control stream arrived."""
+        """Receive bytes from the control stream."""
         self._carry_out(self.session.control_untrusted(data, self._now_ms))
 
     def events(self, data: bytes) -> None:
-        """Bytes of the peer's event stream arrived."""
+        """Receive bytes from the peer's event stream."""
         self._carry_out(self.session.events_untrusted(data, self._now_ms))
 
     def closed(self, code: CloseCode | None, reason: str, *, local: bool) -> None:
-        """The link ended."""
-        self.session.send_bye(code or CloseCode.DONE, reason)  # no effect of a job that is under way is carried out
+        """Clean up after the connection ends."""
+        self.session.send_bye(code or CloseCode.DONE, reason)  # suppresses the effects of running jobs
         if self._timer is not None:
             self._timer.cancel()
         if code is CloseCode.NOT_A_MEMBER and not local:
@@ -80,18 +80,18 @@ class End:
         self.process.unlinked(self)
 
     def close(self, code: CloseCode, reason: str) -> None:
-        """End the link from here."""
+        """Close the connection from this side."""
         self._carry_out(self.session.send_bye(code, reason))
         self.side.close(code, reason)
 
-    # --- the node
+    # --- node events
 
     def log_grew(self) -> None:
-        """Something was committed by somebody else than this session."""
+        """Notify the session of a commit made outside it."""
         self._carry_out(self.session.log_grew(self._now_ms))
 
     def tell_links(self) -> None:
-        """Whom this node is linked to changed."""
+        """Notify the session that this node's set of connected peers changed."""
         self._carry_out(self.session.linked(self.process.linked_to, self._now_ms))
 
     def progress(self, frame: Progress) -> None:
@@ -99,7 +99,7 @@ class End:
         self._carry_out(self.session.progress(frame))
 
     def ask(self) -> None:
-        """Send what this node asks of the peer by now."""
+        """Send this node's pending requests to the peer."""
         context, peer = self.process.context, self.peer.site
         self._submit(
             "outstanding",
@@ -152,7 +152,7 @@ class End:
         )
 
     def _do(self, job: Job) -> None:
-        """A job of the session; received batches are verified before it is queued, as on a thread of their own."""
+        """Queue a session job. Batches are verified first, as a real node does outside the writer thread."""
         checked = None
         if isinstance(job, Commit):
             self.process.node.world.happened["live frame"] += sum(isinstance(each.content, Live) for each in job.frames)
@@ -179,7 +179,7 @@ class End:
         self._submit(type(job).__name__, lambda: run_job(lane, job, checked), done, job)
 
     def _sized(self, job: Job) -> Job:
-        """A job that stages, with frames of the run's size."""
+        """Limit a staging job to the plan's batch size."""
         if isinstance(job, Advance):
             return replace(job, batch=min(job.batch, self.process.node.world.plan.batch_events))
         return job
@@ -244,7 +244,7 @@ class End:
         )
 
     def _submit(self, name: str, work: Callable[[], Any], done: Callable[[Any], None], job: Job | None = None) -> None:
-        """A job of this link: what it raises ends the link with its code and nothing else."""
+        """Queue a job whose failure closes only this connection."""
 
         def failed(error: MeshError) -> None:
             self.process.note(f"{name} for {self.peer.number} failed: {error}")

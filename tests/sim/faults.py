@@ -1,4 +1,4 @@
-"""Faults to plant in the production code, each in one place: what the simulator must see within a few seeds."""
+"""Bugs to patch into the production code, each of which the simulator must catch within a few seeds."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ Fault = Callable[[], AbstractContextManager[None]]
 
 @contextmanager
 def ack_before_commit() -> Iterator[None]:
-    """The receiver acknowledges a frame when it accepts it."""
+    """The receiver acknowledges a frame before committing it."""
     accept = Receiver.frame_untrusted
 
     def acknowledge(self: Receiver, content: Content, digest: bytes, size: int) -> list[Effect]:
@@ -55,7 +55,7 @@ def ack_before_commit() -> Iterator[None]:
 
 @contextmanager
 def cursor_before_ack() -> Iterator[None]:
-    """The sender settles what it has sent."""
+    """The sender settles frames without waiting for their acks."""
     advanced = Sender.advanced
 
     def settle(self: Sender, result: Any, now_ms: int) -> list[Effect]:
@@ -72,7 +72,7 @@ def cursor_before_ack() -> Iterator[None]:
 
 @contextmanager
 def rejected_lost_with_a_repeated_ack() -> Iterator[None]:
-    """A repeated frame is acknowledged without what was rejected of it."""
+    """The ack of a duplicate frame omits its rejections."""
     repeat = Receiver._repeat
 
     def forget(self: Receiver, no: int, digest: bytes) -> list[Effect]:
@@ -91,7 +91,7 @@ def rejected_lost_with_a_repeated_ack() -> Iterator[None]:
 
 @contextmanager
 def log_positions_reused() -> Iterator[None]:
-    """After a start the log goes on behind the last position that is there, not behind the last given out."""
+    """After a restart, the log continues from the last existing position instead of the last assigned one."""
     read_counter = meta.read_counter
 
     def behind_the_last(tx: Tx, name: str) -> int:
@@ -105,7 +105,7 @@ def log_positions_reused() -> Iterator[None]:
 
 @contextmanager
 def no_tombstone_clock() -> Iterator[None]:
-    """A delete clears what is there and leaves no clock behind."""
+    """A delete clears the row but leaves no tombstone."""
     delete = RowFold.delete
 
     def clear(self: RowFold, rank: Rank) -> None:
@@ -118,7 +118,7 @@ def no_tombstone_clock() -> Iterator[None]:
 
 @contextmanager
 def arrival_breaks_ties() -> Iterator[None]:
-    """Of two events with one clock the later arrival wins."""
+    """Arrival order breaks ties between events with the same clock."""
     upsert = RowFold.upsert
 
     def let_the_later_win(self: RowFold, rank: Rank, columns: Mapping[str, Scalar]) -> None:
@@ -135,7 +135,7 @@ def arrival_breaks_ties() -> Iterator[None]:
 
 @contextmanager
 def watermark_over_a_hole() -> Iterator[None]:
-    """A group advances whatever was rejected or is held below."""
+    """A watermark advances past rejected and held events."""
 
     def advance(self: Group, *, held: bool) -> None:
         if self.reached > self.applied:
@@ -147,7 +147,7 @@ def watermark_over_a_hole() -> Iterator[None]:
 
 @contextmanager
 def reoffers_not_durable() -> Iterator[None]:
-    """What is to be offered again is forgotten with the process."""
+    """The resend queue is lost on restart."""
     migrate = migrations.migrate
 
     def forget(tx: Tx) -> None:
@@ -175,7 +175,7 @@ def records_after_events() -> Iterator[None]:
 
 @contextmanager
 def own_frontier_slot_merged() -> Iterator[None]:
-    """What peers claim of this node's own counter is believed."""
+    """A peer's value for this node's frontier counter is trusted."""
 
     def merge(tx: Tx, local: bytes, clock: Mapping[bytes, int]) -> None:
         rows = [(counter, site) for site, counter in clock.items()]
@@ -187,7 +187,7 @@ def own_frontier_slot_merged() -> Iterator[None]:
 
 @contextmanager
 def merely_offered_declined() -> Iterator[None]:
-    """What any peer has offered is taken for what will come from there, and declined from then on (profile §14)."""
+    """An event that any peer has offered is declined afterwards, even if it never arrived (profile §14)."""
     really_wanted, offered = inbox.wanted_indexes, defaultdict[bytes, set[bytes]](set)
 
     def decline(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
@@ -201,7 +201,7 @@ def merely_offered_declined() -> Iterator[None]:
 
 @contextmanager
 def resume_from_a_pruned_frame() -> Iterator[None]:
-    """A peer that holds less than was settled is sent what follows the settled frames."""
+    """A stream resumes after its settled frames even though the peer has lost some of them."""
     same_stream = sender.same_stream
 
     def same_or_less(inbound: Inbound | None, epoch: bytes, settled_no: int, *more: Any) -> bool:
@@ -228,19 +228,19 @@ FAULTS: Final[dict[str, Fault]] = {
 }
 
 
-# --- further ones, so that every checker has seen something
+# --- more faults, so that every checker catches at least one
 
 
 @contextmanager
 def clock_not_kept() -> Iterator[None]:
-    """After a start the clock is that of the wall, whatever was written before."""
+    """After a restart, the HLC falls back to the wall clock."""
     with patch.object(meta, "read_clock", lambda _tx: ZERO), patch.object(event_log, "newest_of_all", lambda _tx: ZERO):
         yield
 
 
 @contextmanager
 def log_cut_at_start() -> Iterator[None]:
-    """A start takes the last event that came from others for half-written, and drops it."""
+    """Startup deletes the last event received from another site."""
     migrate = migrations.migrate
 
     def drop(tx: Tx) -> None:
@@ -262,7 +262,7 @@ def acks_kept_for_ever() -> Iterator[None]:
 
 @contextmanager
 def requests_never_answered() -> Iterator[None]:
-    """What a peer asked for is sent, and that it was is never said."""
+    """Requested events are sent, but the `answered` frame is not."""
     with patch.object(FrameStager, "_answers", lambda _self: False):
         yield
 
@@ -276,14 +276,14 @@ def groups_stand_still() -> Iterator[None]:
 
 @contextmanager
 def watermark_over_an_unanswered_request() -> Iterator[None]:
-    """What was left out here before is no hole in what a peer sends, though it was asked for again."""
+    """A watermark advances while a request for dropped events is still unanswered."""
     with patch.object(inbound, "incomplete_requests", lambda _tx, _stream: []):
         yield
 
 
 @contextmanager
 def repeats_taken_for_news() -> Iterator[None]:
-    """What comes again after it was seen here, or written here, is taken for what was unknown until now."""
+    """Conflict detection treats a returning event as one that this node had never seen."""
     with patch.object(Concurrency, "_may_repeat", lambda _self, _rank: False):
         yield
 

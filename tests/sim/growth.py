@@ -1,7 +1,7 @@
-"""How a mesh grows: the same runs without trouble, with ever more nodes. A measurement, not a test.
+"""Measure how fault-free meshes scale with the number of nodes. This is a benchmark, not a test.
 
-Every node has six links, chosen at random; 20,000 events are written in bursts by all nodes within a minute. A job on
-the writer takes as long as it was measured to take with what it carries, so that virtual time means something.
+Each node has six random connections. Together the nodes write 20,000 events in bursts within one minute. Writer jobs
+take their measured durations, so that virtual time is realistic.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ SIZES: Final = (8, 16, 32, 64)
 EVENTS: Final = 20_000
 DEGREE: Final = 6
 WRITING_US: Final = 60 * SECOND
-BURST: Final = 20  # events of one local write
+BURST: Final = 20  # events per local write
 ROWS: Final = 5_000
-JOB_US: Final = 2 * MS  # of a transaction, and of its sync: an SSD
+JOB_US: Final = 2 * MS  # transaction and fsync times on an SSD
 SYNC_US: Final = 2 * MS
 EVENT_US: Final = 100  # to verify and apply one event, as `tests/bench/growth.py` measures it
 LAN: Final = Weather(latency_us=1 * MS, jitter_us=200, loss=0.0, bytes_per_ms=12_500)
@@ -38,7 +38,7 @@ LAN: Final = Weather(latency_us=1 * MS, jitter_us=200, loss=0.0, bytes_per_ms=12
 
 @dataclass(frozen=True, slots=True)
 class Growth:
-    """What one size came to."""
+    """The results for one mesh size."""
 
     nodes: int
     links: int
@@ -54,7 +54,7 @@ class Growth:
         return self.bytes_per_event / self.links
 
     def text(self) -> str:
-        """One line of the table."""
+        """Format one line of the results table."""
         bytes_per_node = self.bytes_per_event / self.nodes
         return (
             f"{self.nodes:5} {self.links:6} {self.settle_s:8.2f} s {self.bytes_per_event / 1024:11.1f} KiB"
@@ -66,27 +66,27 @@ HEAD: Final = "nodes  links  converged  all links/event  a link/event  a node/ev
 
 
 class Counting(Watch):
-    """Counts jobs and looks at nothing."""
+    """Counts jobs without running any checkers."""
 
     def before(self, *_: object) -> None:
-        """A job is about to run."""
+        """Do nothing."""
 
     def after(self, *_: object) -> None:
-        """A job is done."""
+        """Count the job."""
         self.jobs += 1
 
     def booted(self, node: Node) -> None:
-        """A process started."""
+        """Do nothing."""
 
 
 def grow(sizes: tuple[int, ...] = SIZES, events: int = EVENTS, seed: int = 1) -> Iterator[Growth]:
-    """Measure one size after the other."""
+    """Measure each mesh size in turn."""
     for size in sizes:
         yield measure(size, events, seed)
 
 
 def measure(size: int, events: int, seed: int) -> Growth:
-    """One mesh from its start until everything is everywhere."""
+    """Run one mesh until every node has every event."""
     started = time.perf_counter()
     plan = plan_of_size(size, Chance(seed, "growth"))
     with memory_folder() as folder, remembered_signatures(), closing(World(seed, Path(folder), plan=plan)) as world:
@@ -108,7 +108,7 @@ def measure(size: int, events: int, seed: int) -> Growth:
 
 
 def plan_of_size(size: int, chance: Chance) -> Plan:
-    """A mesh without trouble: a random graph in which every node has `DEGREE` links."""
+    """Plan a fault-free mesh: a random graph with up to `DEGREE` connections per node."""
     edges = _edges(chance, size)
     return Plan(
         members=size,
@@ -125,7 +125,7 @@ def plan_of_size(size: int, chance: Chance) -> Plan:
 
 
 def _edges(chance: Chance, size: int) -> tuple[Direction, ...]:
-    """A ring, which holds the mesh together, and random links until nobody has room for another."""
+    """Build a ring for connectivity, then add random edges up to the degree limit."""
     numbers = chance.shuffled(range(1, size + 1))
     found = {_edge(one, numbers[at - 1]) for at, one in enumerate(numbers)}
     room = dict.fromkeys(numbers, DEGREE - 2)

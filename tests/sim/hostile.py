@@ -1,4 +1,4 @@
-"""A hostile member: vouched for, with a key of its own and no store; on each link it behaves in a bad way."""
+"""A hostile member: it has a valid key and vouch but no store, and misbehaves on every connection."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ from sim.watch import Violation
 if TYPE_CHECKING:
     from sim.world import World
 
-FEATURES: Final = (FEATURE_LIVE,)  # that it knows
+FEATURES: Final = (FEATURE_LIVE,)  # the features that it may advertise
 MANNERS: Final = ("acks", "acks", "acks all as rejected", "never acks", "acks what was not sent", "naks", "acks twice")
-NAKS: Final = 100  # on one link: each costs an epoch a second at most, so without end there would be no rest
+NAKS: Final = 100  # per connection; each can force a new epoch, so unlimited naks would keep the run from settling
 
 
 class Hostile:
-    """As a host it is always there, except for a while after each link that ended."""
+    """The hostile host. It is always up, except for a pause after each connection ends."""
 
     number = HOSTILE
 
@@ -56,19 +56,19 @@ class Hostile:
         return not self._away
 
     def now_ms(self) -> int:
-        """The true time."""
+        """Return the true time."""
         return START_MS + self.world.schedule.now_us // MS
 
     def refuses(self, peer: Host) -> bool:
-        """It talks to everybody."""
+        """Accept every peer."""
         return False
 
     def is_linked(self, peer: Host) -> bool:
-        """Whether it has a link to the peer."""
+        """Return whether it is connected to the peer."""
         return peer.number in self.links
 
     def linked(self, side: Side) -> Liar:
-        """A link came."""
+        """Accept a connection, replacing any existing one to the same peer."""
         before = self.links.pop(side.peer.number, None)
         if before is not None:
             before.side.close(CloseCode.DUPLICATE, "a newer link")
@@ -76,7 +76,7 @@ class Hostile:
         return liar
 
     def ended(self, liar: Liar) -> None:
-        """A link ended: it stays away for a while, as whoever is turned away has to."""
+        """Back off for a while after a connection ends."""
         if self.links.get(liar.side.peer.number) is liar:
             del self.links[liar.side.peer.number]
         self._away = True
@@ -87,7 +87,7 @@ class Hostile:
 
 
 class Liar:
-    """One link of the hostile member."""
+    """One connection of the hostile member."""
 
     def __init__(self, hostile: Hostile, side: Side) -> None:
         self.side = side
@@ -107,14 +107,14 @@ class Liar:
             self._offer("batch", events=self._lies.twice(side.peer.number))
         self._wait()
 
-    # --- what it hears
+    # --- receiving
 
     def control(self, data: bytes) -> None:
-        """Bytes of the control stream."""
+        """Receive bytes from the control stream."""
         self._take("control", data)
 
     def events(self, data: bytes) -> None:
-        """Bytes of the peer's event stream."""
+        """Receive bytes from the peer's event stream."""
         for frame, cbor in self._take("events", data):
             if frame["t"] in ("batch", "live", "records", "answered"):
                 self._answer(frame, cbor)
@@ -123,11 +123,11 @@ class Liar:
                 del self._lies.overheard[:-100]
 
     def closed(self, code: CloseCode | None, reason: str, *, local: bool) -> None:
-        """The link ended."""
+        """Report the end of the connection to the host."""
         self._hostile.ended(self)
 
     def _take(self, stream: str, data: bytes) -> list[tuple[Frame, bytes]]:
-        """Whole frames; every one must be as profile §8 spells it, which an honest node can be held to."""
+        """Return the complete frames, checking that the honest node encoded each as profile §8 requires."""
         buffer, found = self._buffers[stream] + data, []
         while len(buffer) >= 4 and len(buffer) >= (end := 4 + int.from_bytes(buffer[:4], "big")):
             cbor, buffer = buffer[4:end], buffer[end:]
@@ -165,7 +165,7 @@ class Liar:
                 expected = self._chance.pick((0, 1, frame["no"], 10**6))
                 self._say({"t": "nak", "epoch": frame["epoch"], "expected": expected, "reason": "no"})
 
-    # --- what it says
+    # --- sending
 
     def _greet(self) -> None:
         inbound: Any = None
@@ -205,7 +205,7 @@ class Liar:
         if not self.side.alive:
             return
         if world.is_peaceful:
-            return  # it keeps its links and its manner of answering, and starts nothing new
+            return  # keep the connection and keep answering, but start nothing new
         deeds: tuple[Callable[[], None], ...] = (
             *(self._offer_events,) * 8,
             *(self._offer_records,) * 2,
@@ -232,7 +232,7 @@ class Liar:
         self._show({"t": kind, "epoch": self._epoch, "no": self._no, **fields})
 
     def _offer_out_of_order(self) -> None:
-        """A number that was used, with other bytes, or one too far ahead, or in an epoch that nobody opened."""
+        """Send a frame with a reused number, a skipped number or an unopened epoch."""
         number = self._chance.pick((1, self._no + 1, self._no + 3))
         epoch = self._chance.pick((self._epoch, bytes(8)))
         if epoch == self._epoch and number == self._no + 1:

@@ -1,4 +1,4 @@
-"""What a hostile member says, in the bytes of the independent encoder: each lie is small and has a name."""
+"""The hostile member's invalid and misleading messages, built with the independent encoder."""
 
 from __future__ import annotations
 
@@ -18,22 +18,22 @@ ROWS: Final = 3
 
 
 class Lies:
-    """Made of one site's key; `now_ms` is the true time, `honest` are the sites that it knows."""
+    """Builds messages as one site. `now_ms` returns the true time, and `honest` lists the other sites."""
 
     def __init__(self, site: Site, chance: Chance, now_ms: Callable[[], int], honest: Sequence[bytes]) -> None:
         self.site = site
-        self.overheard: list[bytes] = []  # events of others, to be said again
-        self.claimed: dict[tuple[bytes, str], Hlc] = {}  # the highest false watermark that it told of a group
+        self.overheard: list[bytes] = []  # other sites' events, kept for replay
+        self.claimed: dict[tuple[bytes, str], Hlc] = {}  # the highest false watermark sent for each group
         self._chance = chance
         self._now_ms = now_ms
         self._honest = honest
         self._said = 0
-        self._sides: dict[int, int] = {}  # which of two stories a peer is told
+        self._sides: dict[int, int] = {}  # which version of an equivocation each peer gets
 
     # --- events
 
     def events(self, peer: int) -> list[bytes]:
-        """Something for a batch; two peers may be told different things under one clock."""
+        """Return the events for one batch, of a randomly chosen kind."""
         make = self._chance.pick(
             (
                 self._plain,
@@ -62,14 +62,14 @@ class Lies:
         return [self._event(None)]
 
     def twice(self, peer: int) -> list[bytes]:
-        """Equivocation: one clock, two events, on rows that nobody else writes."""
+        """Equivocate: give peers different events with the same clock, in rows that no other site writes."""
         side = self._sides.setdefault(peer, len(self._sides) % 2)
         minute = self._now_ms() // 60_000 * 60_000
         told = {"title": f"told to side {side}"}
         return [self._event(told, (minute, number), key={"id": f"twice {number}"}) for number in (1, 2)]
 
     def _ahead(self) -> list[bytes]:
-        """Beyond the skew bound, by a little or for ever."""
+        """Date an event slightly or far beyond the skew limit."""
         by_ms = self._chance.pick((1, 60_000, 3_600_000, 2**62))
         return [self._event({"title": "from the future"}, (self._now_ms() + SKEW_MS + by_ms, 0))]
 
@@ -99,7 +99,7 @@ class Lies:
         return [self._event({"value": 1}, key={"name": "site"}, table="meshnode_meta")]
 
     def _flood(self) -> list[bytes]:
-        """Tables that nobody has: more of them than a site may hold open, now and then."""
+        """Write to unknown tables, sometimes more than the per-site limit."""
         count = self._chance.pick((5, 20, UNKNOWN_GROUPS_PER_SITE + 10))
         return [self._event({"x": "y" * 50}, key={"id": "f"}, table=f"flood {number}") for number in range(count)]
 
@@ -125,7 +125,7 @@ class Lies:
     # --- records
 
     def records(self) -> list[bytes]:
-        """Records that must have no effect."""
+        """Return records that must have no effect."""
         victim, stranger = self._chance.pick(self._honest), Site(bytes(31) + b"\xed")
         now = self._clock()
         retirement = {"site": victim, "cutoff": [0, 0], "honours": [], "issued": list(now)}
@@ -140,21 +140,21 @@ class Lies:
     # --- frames
 
     def clock(self, own: int) -> dict[bytes, int]:
-        """The causal frontier of a batch: of others it claims whatever it likes."""
+        """Return a batch's causal frontier, sometimes with false counters for other sites."""
         slots = {self.site.site: own}
         if self._chance.hit(0.5):
             slots.update(dict.fromkeys(self._honest, self._chance.pick((0, 7, 2**40, 2**63 - 1))))
         return slots
 
     def max_hlc(self) -> dict[bytes, list[int]]:
-        """The hello's hint: sometimes that it knows later events of others than they do."""
+        """Return the hello's `max_hlc` hint, sometimes claiming events that do not exist."""
         if self._chance.hit(0.6):
             return {}
         by_ms = self._chance.pick((-(10**6), 1_000, SKEW_MS - 10_000, SKEW_MS + 10_000, 2**62))
         return {site: [self._now_ms() + by_ms, 0] for site in self._honest}
 
     def watermarks(self, epoch: bytes, no: int) -> Frame:
-        """Claims to have applied what never was."""
+        """Return false watermarks."""
         entries = []
         for site in self._chance.some(self._honest, 0.5):
             table = self._chance.pick((NOTES.name, LATE.name, "flood 1"))
@@ -165,7 +165,7 @@ class Lies:
         return {"t": "watermarks", "after": {"epoch": epoch, "no": no}, "entries": entries}
 
     def requests(self) -> list[Frame]:
-        """Asks for everything, and for more than one node answers at a time."""
+        """Return broad requests, sometimes more than the per-peer limit."""
         count = self._chance.pick((1, 1, 3, REQUESTS_PER_PEER + 6))
         whats: tuple[Frame, ...] = (
             {"what": "table", "schema": "*", "table": "*"},
@@ -176,7 +176,7 @@ class Lies:
         return [{"t": "request", "id": self._chance.data(8), **self._chance.pick(whats)} for _ in range(count)]
 
     def nonsense(self) -> bytes:
-        """Bytes that no peer may send: they end the link."""
+        """Return an invalid frame that must close the connection."""
         return self._chance.pick(
             (
                 encode({"t": "gossip"}),

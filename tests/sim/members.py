@@ -1,4 +1,4 @@
-"""Who belongs to the mesh in the middle of a run: devices let in late, roles given, members retired and taken back."""
+"""Membership changes during a run: late joins, role changes and retirements."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ MOST_NODES: Final = 6
 
 
 class Members:
-    """What the owner of the first device does; it is the mesh's authority."""
+    """Issues membership records on the first device, which is the mesh's authority."""
 
     def __init__(self, world: World) -> None:
         self._world = world
         self._chance: Chance = world.chance.branch("members")
         self._next = len(world.nodes) + 1
-        self._retired: set[int] = set()  # by number: the record may be lost since with a disk, or known to who is down
+        self._retired: set[int] = set()  # tracked here, since the record may be lost or only on a stopped node
         self.kinds: dict[str, Callable[[], None]] = {
             "let a device in": self._let_in,
             "give a role": self._give_role,
@@ -42,7 +42,7 @@ class Members:
         return None if process is None or process.recovering else process
 
     def _issue(self, name: str, issue: Callable[[Tx], bytes], done: Callable[[], None] = lambda: None) -> None:
-        """Sign one record on the first device; what does not count is not issued."""
+        """Sign a record on the first device, unless it would have no effect."""
         process = self._authority()
         if process is None:
             return
@@ -89,7 +89,7 @@ class Members:
             self._issue(f"makes node {subject.number} {role}", lambda tx: issue_role(context, tx, site, role))
 
     def _retire(self) -> None:
-        """A device that was stolen: it writes once more, and is retired from about then on; others may die over it."""
+        """Simulate a stolen device: it writes once more and is retired, while other nodes may crash."""
         subject: Host = self._chance.pick(self._world.hosts[1:])
         if isinstance(subject, Node):
             self._world.workload.burst(subject)
@@ -113,7 +113,7 @@ class Members:
         self._issue(f"retires node {subject.number} from {cutoff}", issue, self._shake)
 
     def _reliable(self, nodes: Iterable[Node]) -> list[Node]:
-        """Those that nobody can turn away."""
+        """Return the nodes for which no retirement was ever issued."""
         return [node for node in nodes if node.number not in self._retired]
 
     def _shake(self) -> None:

@@ -1,8 +1,8 @@
-"""Links in virtual time: what QUIC leaves of a network's weather (profile §7).
+"""Simulated connections that show network faults as they appear through QUIC (profile §7).
 
-A stream is reliable and keeps its order, so datagrams that are lost, doubled or overtaken show as delay, in portions of
-any size, as one stream running ahead of the other, and in the end as a link that breaks: whatever was under way then is
-lost. A direction that is cut stalls; who hears nothing for `SILENCE_S` gives the link up, and only that side.
+Streams are reliable and ordered. Lost, duplicated and reordered datagrams therefore appear as delay, arbitrary
+chunking, one stream overtaking the other, or a broken connection that loses the data in flight. A cut direction stalls.
+A side that receives nothing for `SILENCE_S` closes its own end only.
 """
 
 from __future__ import annotations
@@ -18,21 +18,21 @@ from sim.chance import Chance
 from sim.schedule import MS, SECOND, Schedule
 
 Direction = tuple[int, int]
-"""From one host to another, by number."""
+"""The numbers of the sending and receiving hosts."""
 
 
 @dataclass(frozen=True, slots=True)
 class Weather:
-    """What one link is like."""
+    """The network conditions of one connection."""
 
     latency_us: int
     jitter_us: int
-    loss: float  # how often something has to be sent again
+    loss: float  # probability of a retransmission
     bytes_per_ms: int
 
 
 class Driver(Protocol):
-    """What a host does with its side of a link."""
+    """A host's handler for its side of a connection."""
 
     def control(self, data: bytes) -> None: ...
 
@@ -42,7 +42,7 @@ class Driver(Protocol):
 
 
 class Host(Protocol):
-    """Who can be at the end of a link."""
+    """An endpoint of connections."""
 
     number: int
 
@@ -56,13 +56,13 @@ class Host(Protocol):
     def is_up(self) -> bool: ...
 
     def refuses(self, peer: Host) -> bool:
-        """Whether the peer is turned away before a link is live (profile §7)."""
+        """Return whether this host rejects the peer during the handshake (profile §7)."""
 
     def is_linked(self, peer: Host) -> bool:
-        """Whether this host believes that it has a link to the peer."""
+        """Return whether this host considers itself connected to the peer."""
 
     def linked(self, side: Side) -> Driver | None:
-        """A link is there; it replaces one to the same peer. None where nobody is there any more."""
+        """Accept a connection, replacing any to the same peer. Return None if the host is down."""
 
 
 class Pipe:
@@ -76,7 +76,7 @@ class Pipe:
         self._last_us = 0
 
     def send(self, data: bytes) -> None:
-        """Bytes of the stream; they arrive behind those sent before."""
+        """Send bytes in order, occasionally split in two."""
         network, weather = self._side.network, self._side.weather
         chance = network.chance
         if len(data) > 1 and chance.hit(0.05):
@@ -96,7 +96,7 @@ class Pipe:
         schedule.after(at_us - schedule.now_us, self._arrive)
 
     def drain(self) -> None:
-        """Hand over what arrived, unless the direction is cut."""
+        """Deliver the bytes that have arrived, unless the direction is cut."""
         side = self._side
         if self._arrived and not side.broken and not side.network.is_cut(side.direction):
             data = b"".join(self._under_way.popleft() for _ in range(self._arrived))
@@ -109,14 +109,14 @@ class Pipe:
 
 
 class Side:
-    """One host's side of a link."""
+    """One host's side of a connection."""
 
     def __init__(self, network: Network, host: Host, peer: Host, weather: Weather) -> None:
         self.network, self.host, self.peer, self.weather = network, host, peer, weather
         self.direction = (host.number, peer.number)
         self.made_us = network.schedule.now_us
         self.alive = True
-        self.broken = False  # nothing gets through any more, not even what is under way
+        self.broken = False  # if set, even data in flight is lost
         self.sent = Counter[str]()
         self._other: Side
         self._driver: Driver | None = None
@@ -124,48 +124,48 @@ class Side:
         self._events = Pipe(self, lambda data: self._other._receive_events(data))
 
     def join(self, other: Side) -> None:
-        """The other end."""
+        """Pair this side with the other end."""
         self._other = other
 
     def start(self) -> None:
-        """The link is there."""
+        """Hand the connection to the host."""
         self._driver = self.host.linked(self)
 
     def send_control(self, data: bytes) -> None:
-        """Bytes for the control stream."""
+        """Send bytes on the control stream."""
         if self.alive:
             self.sent["control"] += len(data)
             self._control.send(data)
 
     def send_events(self, data: bytes) -> None:
-        """Bytes for our event stream."""
+        """Send bytes on the event stream."""
         if self.alive:
             self.sent["events"] += len(data)
             self._events.send(data)
 
     def close(self, code: CloseCode, reason: str) -> None:
-        """Close the link; the other side is told, if anything gets through."""
+        """Close the connection, notifying the other side if it is reachable."""
         if self.alive:
             self._end(code, reason, local=True)
             schedule, delay = self.network.schedule, self.weather.latency_us
             schedule.after(delay, lambda: self._other._told(code, reason))
 
     def vanish(self) -> None:
-        """The process is gone without a word."""
+        """Drop the connection without notice, as a crash does."""
         self.alive = False
         self.network.forget(self)
         self._other.listen()
 
     def lost(self) -> None:
-        """The link broke and this side knows."""
+        """Notify this side that the connection broke."""
         self._end(None, "the connection was lost", local=False)
 
     def listen(self) -> None:
-        """Nothing may come any more: give up after a while."""
+        """Start the idle timeout."""
         self.network.schedule.after(SILENCE_S * SECOND, self._silent, idle=True)
 
     def drain(self) -> None:
-        """The direction is open again."""
+        """Deliver the data that was stalled by a cut."""
         self._control.drain()
         self._events.drain()
 
@@ -196,7 +196,7 @@ class Side:
 
 
 class Network:
-    """Who can reach whom, and the links that there are."""
+    """The topology and its open connections."""
 
     def __init__(self, schedule: Schedule, chance: Chance) -> None:
         self.schedule, self.chance = schedule, chance
@@ -205,27 +205,27 @@ class Network:
         self._hosts: dict[int, Host] = {}
         self._edges: dict[Direction, Weather] = {}
         self._cut: Counter[Direction] = Counter()
-        self.sides: list[Side] = []  # of the links that there are
+        self.sides: list[Side] = []  # of all open connections
         self._looking: set[Direction] = set()
 
     def edge(self, left: Host, right: Host, weather: Weather) -> None:
-        """From now on these two look for each other."""
+        """Make two hosts keep trying to connect to each other."""
         self._hosts.update({left.number: left, right.number: right})
         self._edges[(left.number, right.number)] = weather
         self._look_again(left.number, right.number)
 
     @property
     def edges(self) -> list[Direction]:
-        """The pairs that look for each other."""
+        """The pairs of hosts that try to connect."""
         return list(self._edges)
 
     def holds_together(self, hosts: Iterable[Host], through: Iterable[Host]) -> bool:
-        """Whether these hosts, at least two, reach each other by way of some of them."""
+        """Return whether there are at least two hosts and all are connected by the relays in `through`."""
         listed, relays = list(hosts), list(through)
         return len(listed) > 1 and len(self.reached(listed, relays[:1], through=relays)) == len(listed)
 
     def reached(self, hosts: Iterable[Host], starts: Iterable[Host], *, through: Iterable[Host]) -> set[int]:
-        """Which of these hosts, by number, something comes to that starts at some and is passed on by some."""
+        """Return the numbers of the hosts reachable from `starts` by the relays in `through`."""
         left, relays = {host.number for host in hosts}, {host.number for host in through}
         reached: set[int] = set()
         waiting = sorted({host.number for host in starts} & left)
@@ -238,11 +238,11 @@ class Network:
         return reached
 
     def is_cut(self, direction: Direction) -> bool:
-        """Whether nothing gets through."""
+        """Return whether the direction is blocked."""
         return self._cut[direction] > 0
 
     def cut(self, directions: Iterable[Direction], for_us: float) -> None:
-        """Nothing gets through in these directions for a while."""
+        """Block these directions for `for_us` microseconds."""
         listed = list(directions)
         for direction in listed:
             self._cut[direction] += 1
@@ -252,18 +252,18 @@ class Network:
         self.schedule.after(for_us, lambda: self._heal(listed))
 
     def heal(self) -> None:
-        """Everything gets through."""
+        """Unblock all directions."""
         self._heal([direction for direction, times in self._cut.items() for _ in range(times)])
 
     def break_link(self, left: int, right: int) -> None:
-        """The link between two hosts breaks, if there is one: each side learns of it in its own time."""
+        """Break any connection between two hosts. Each side notices after its own delay."""
         for side in list(self.sides):
             if set(side.direction) == {left, right} and side.alive:
                 side.broken = True
                 self.schedule.after(self.chance.spread(2 * SECOND), side.lost)
 
     def forget(self, side: Side) -> None:
-        """A side ended: the two look for each other again."""
+        """Remove a closed side and schedule a reconnect."""
         self.bytes.update(side.sent)
         side.sent.clear()
         self.sides = [each for each in self.sides if each is not side]
@@ -278,14 +278,14 @@ class Network:
                         self.schedule.after(self.chance.spread(50 * MS), side.drain)
 
     def _look_again(self, left: int, right: int) -> None:
-        """After a while, with jitter, where they do not look already."""
+        """Schedule a dial with jitter, unless one is pending."""
         if (left, right) not in self._looking:
             self._looking.add((left, right))
             delay_us = 100 * MS + self.chance.spread(400 * MS)
             self.schedule.after(delay_us, lambda: self._look(left, right), idle=True)
 
     def _look(self, left: int, right: int) -> None:
-        """Dial where one of the two has no link, until both have."""
+        """Keep dialing until both hosts are connected."""
         self._looking.discard((left, right))
         one, other = self._hosts[left], self._hosts[right]
         if one.is_linked(other) and other.is_linked(one):

@@ -1,4 +1,4 @@
-"""A node over its whole life: its key, its disk, its clock, and the process that runs on them, if one does."""
+"""A simulated node across restarts: its key, disk, clock and current process."""
 
 from __future__ import annotations
 
@@ -30,18 +30,18 @@ class Node:
         self.key: SiteKey = site_key(number)
         self.chance: Chance = world.chance.branch(f"node {number}")
         self.scope = Scope()
-        self.dropped: set[str] = set()  # tables that this copy of its database was once told to leave out
+        self.dropped: set[str] = set()  # tables that were ever out of scope for this database
         self.job_us, self.sync_us = world.plan.job_us, world.plan.sync_us
         self.clock_error_us = 0
         self.recovers_clock = False  # whether it runs clock recovery, as `ClockMonitor` does
         self.boots = 0
-        self.disks = 1  # copies of the database that this node has had: one more after each loss or restoration
-        self.replaced_us = 0  # when the last of them was put in place
-        self.shown: tuple[bytes, ...] = ()  # the records that it was let in with, if that was later
+        self.disks = 1  # incremented by each disk loss or restore
+        self.replaced_us = 0  # when the database was last replaced
+        self.shown: tuple[bytes, ...] = ()  # the records received on joining, for a late joiner
         self._first = tables.database(number, members)
         self.disk = Disk(world.folder / f"{number}", self._first)
         self.process: Process | None = None
-        self.sweeps = 0  # compactions under way
+        self.sweeps = 0  # running compactions
         self._drawn = 0
 
     # --- as a host
@@ -62,25 +62,25 @@ class Node:
         return self.process is not None
 
     def refuses(self, peer: Host) -> bool:
-        """A retired site gets no link (profile §7)."""
+        """Refuse connections from retired sites (profile §7)."""
         return self.running.context.membership.retired(peer.site) is not None
 
     def is_linked(self, peer: Host) -> bool:
-        """Whether this node believes that it has a link to the peer."""
+        """Return whether this node considers itself connected to the peer."""
         return self.process is not None and peer.site in self.process.ends
 
     def linked(self, side: Side) -> End | None:
-        """A link came."""
+        """Accept a connection if a process is running."""
         if self.process is None:
             side.vanish()
             return None
         return self.process.linked(side)
 
-    # --- life
+    # --- lifecycle
 
     @property
     def running(self) -> Process:
-        """The process, where it is known that there is one."""
+        """The current process, which must exist."""
         assert self.process is not None
         return self.process
 
@@ -94,7 +94,7 @@ class Node:
         self.world.watch.booted(self)
 
     def crash(self) -> None:
-        """The process dies; what it had not synced may be lost in part."""
+        """Kill the process, possibly losing unsynced writes."""
         process = self.running
         unsure = process.writer.unsure
         process.stop()
@@ -106,18 +106,18 @@ class Node:
         self.note(f"dies{f', its last commit {fate}' if unsure else ''}")
 
     def first_copy(self) -> Copy:
-        """The database that this node had in the beginning: what one has who lost everything and joins again."""
+        """Return the node's initial database, to simulate rejoining after a total loss."""
         return Copy(self._first, b"")
 
     def close(self) -> None:
-        """The run is over."""
+        """Stop the process and close the disk."""
         if self.process is not None:
             self.process.stop()
             self.process.database.close()
         self.disk.close()
 
     def restore(self, copy: Copy, dropped: Iterable[str] = ()) -> None:
-        """Another copy of the database is put in place while no process runs; it was told before to leave these out."""
+        """Replace a stopped node's database. `dropped` lists the tables that were ever out of the copy's scope."""
         assert self.process is None
         self.disk.replace(copy)
         self.disks += 1
@@ -128,27 +128,27 @@ class Node:
         self.note(f"has database number {self.disks}")
 
     def take_scope(self, patterns: tuple[str, ...]) -> None:
-        """What the node takes from its next start on."""
+        """Set the scope for the next start."""
         self.scope = Scope(patterns)
         self.note(f"will take {list(patterns) or 'everything'}")
 
-    # --- looking, beside the process
+    # --- direct database access
 
     def execute(self, sql: str, values: Sequence[Any] = (), /) -> Any:
-        """One statement on the process's connection that no fault stops: how checkers read."""
+        """Run a statement without fault injection, for checkers."""
         return self.running.database._connection.execute(sql, values)
 
     def query(self, sql: str, *values: Any) -> list[tuple[Any, ...]]:
-        """Rows of the database."""
+        """Return all rows of a query."""
         return self.execute(sql, values).fetchall()  # type: ignore[no-any-return]
 
     def log_after(self, position: int) -> list[tuple[int, bytes]]:
-        """The events of the log behind a position."""
+        """Return the logged events after a position."""
         sql = "SELECT position, event FROM meshnode_log WHERE position > ? ORDER BY position"
         return self.query(sql, position)
 
     def gain_column(self, table: str, column: str) -> None:
-        """The application changes its table, by a connection of its own; the node finds out by itself."""
+        """Add a column through a separate connection, as an application would. The node must detect it."""
         if column not in [row[1] for row in self.query(f"PRAGMA table_info({table})")]:
             with closing(sqlite3.connect(self.disk.path, isolation_level=None)) as connection:
                 connection.execute("PRAGMA synchronous = OFF")
@@ -156,14 +156,14 @@ class Node:
             self.note(f"table {table} gains column {column}")
 
     def has_table(self, name: str) -> bool:
-        """Whether the application has made this table."""
+        """Return whether the table exists."""
         return bool(self.query("SELECT 1 FROM sqlite_master WHERE type = 'table' AND name = ?", name))
 
     def random_bytes(self, length: int) -> bytes:
-        """What the process draws from the operating system."""
+        """Return deterministic bytes in place of OS randomness."""
         self._drawn += 1
         return self.chance.bytes_of(f"drawn {self._drawn}", length)
 
     def note(self, text: str) -> None:
-        """A line of the trace."""
+        """Add a line to the trace."""
         self.world.note(f"node {self.number} {text}")

@@ -1,4 +1,4 @@
-"""What one run is like, drawn from its seed: all that differs between runs is here, so that a run can be read."""
+"""The parameters of a run, derived from its seed and gathered in one printable value."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ from sim.chance import Chance
 from sim.network import Direction, Weather
 from sim.schedule import MS, SECOND
 
-HOSTILE: Final = 9  # its number
-TROUBLE: Final = (  # a kind, how many of the runs have it, how often at most in one
+HOSTILE: Final = 9  # the hostile member's host number
+TROUBLE: Final = (  # kind, probability per run, maximum count per run
     ("crash", 0.5, 4),
     ("die in a transaction", 0.5, 6),
     ("die between effects", 0.4, 4),
@@ -32,47 +32,47 @@ TROUBLE: Final = (  # a kind, how many of the runs have it, how often at most in
     ("retire a member", 0.3, 2),
     ("change a scope", 0.15, 3),
 )
-BUNDLES: Final = ("carry a bundle", 0.15, 3)  # likewise, drawn apart
+BUNDLES: Final = ("carry a bundle", 0.15, 3)  # as in TROUBLE, but drawn from its own branch
 TAKES_BACK: Final = {"retire a member", "give a role"}
-"""What an event superseded comes back with these, unless it was compacted, or never asked for (feature `covering`)."""
+"""Faults that purge events. Superseded values then return, unless compaction or a covering set left them out."""
 
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class Plan:
-    """The choices of one run."""
+    """The parameters of one run."""
 
     members: int
-    hostile: bool  # one more member, who lies
+    hostile: bool  # whether to add a hostile member
     edges: tuple[Direction, ...]
     weather: dict[Direction, Weather]
-    trouble_us: int  # how long things go wrong
-    bursts: int  # of local writes
+    trouble_us: int  # duration of the fault phase
+    bursts: int  # number of local write bursts
     job_us: int  # mean time of a job on the writer
-    sync_us: int  # mean time until what it committed is on the disk
-    event_us: int = 0  # what each event of a batch adds to that
-    batch_events: int = BATCH_EVENTS  # what a frame holds at most: small ones make a long way of a short log
-    live_backlog: int = LIVE_BACKLOG  # positions ahead of a cursor from which own new events go ahead of them
-    mixed: bool = False  # whether some devices are older ones, now and then, which list fewer features
-    offer_wait_ms: int = OFFER_WAIT_MS  # that an event waits for its author before it is offered
-    trouble: tuple[tuple[str, int], ...]  # what goes wrong, and how often (`trouble.Trouble`)
+    sync_us: int  # mean fsync time
+    event_us: int = 0  # extra job time per event
+    batch_events: int = BATCH_EVENTS  # events per frame; small values turn a short log into many frames
+    live_backlog: int = LIVE_BACKLOG  # backlog length from which new local events are sent live
+    mixed: bool = False  # whether nodes sometimes advertise fewer features, like older versions
+    offer_wait_ms: int = OFFER_WAIT_MS  # how long a relay waits for the author before offering an event
+    trouble: tuple[tuple[str, int], ...]  # fault kinds and their counts (`trouble.Trouble`)
     reports: bool = False  # whether nodes exchange progress reports, which never affect delivery
     always_covering: bool = False  # keep the feature `covering` even in runs that revoke events
     accident: str = ""  # a module of `sim.accidents`
 
     @property
     def compacts(self) -> bool:
-        """Whether nodes drop events that no row needs."""
+        """Whether any node compacts its log."""
         return any(name == "compact" and times for name, times in self.trouble)
 
     @property
     def keeps_history(self) -> bool:
-        """Whether somebody who left a table out asks for its history, not only for what its rows need."""
+        """Whether a node that widens its scope requests full history rather than a covering set."""
         names = {name for name, _ in self.trouble}
         return "change a scope" in names and not TAKES_BACK.isdisjoint(names) and not self.always_covering
 
 
 def plan_of(seed: int, accident: str = "") -> Plan:
-    """The plan of a seed."""
+    """Derive the plan for a seed."""
     chance = Chance(seed, "plan")
     members = chance.pick((2, 2, 2, 3, 3, 3, 3, 4, 4, 5))
     edges = _edges(chance, members)
@@ -113,7 +113,7 @@ def _bundles(chance: Chance) -> tuple[tuple[str, int], ...]:
 
 
 def _edges(chance: Chance, members: int) -> tuple[Direction, ...]:
-    """A line, a star, a ring or a full mesh."""
+    """Choose a line, star, ring or full mesh topology."""
     numbers = chance.shuffled(range(1, members + 1))
     line = list(pairwise(numbers))
     kind = chance.pick(("line", "star", "ring", "full", "full"))
@@ -127,7 +127,7 @@ def _edges(chance: Chance, members: int) -> tuple[Direction, ...]:
 
 
 def weather_of(chance: Chance, *, rough: bool) -> Weather:
-    """What a link is like; rough ones lose and are slow."""
+    """Choose network conditions. Rough ones are lossy and may be slow."""
     return Weather(
         latency_us=chance.pick((200, 5 * MS, 60 * MS)),
         jitter_us=chance.pick((100, 5 * MS, 100 * MS)),

@@ -1,8 +1,6 @@
-"""One run of a node: from the moment its database was opened until it dies. Knows what `features.replication.network`
-knows.
+"""A simulated node process, standing in for `features.replication.network`.
 
-Nothing of it survives but the disk. Its death may come at any statement of a transaction (`fuse`) and before any effect
-of a session (`effects_left`).
+Only the disk survives a crash, which can happen before any statement (`fuse`) or session effect (`effects_left`).
 """
 
 from __future__ import annotations
@@ -39,18 +37,18 @@ from sim.writer import Failed, Writer
 if TYPE_CHECKING:
     from sim.node import Node
 
-RECOVERY_S = 30  # as the real node: how long a restored one waits for its own history before it writes again
+RECOVERY_S = 30  # how long a restored node waits for its own history before writing, as in production
 
 
 def _events_in(job: Job | None) -> int:
-    """How many events a job is given to apply."""
+    """Count the events that a job applies."""
     if not isinstance(job, Commit):
         return 0
     return sum(len(frame.content.events) for frame in job.frames if isinstance(frame.content, Batch | Live))
 
 
 class Died(BaseException):
-    """The process dies here; nothing may catch this on its way."""
+    """A simulated crash. It is a BaseException so that production code does not handle it."""
 
     def __init__(self, process: Process) -> None:
         super().__init__()
@@ -58,18 +56,18 @@ class Died(BaseException):
 
 
 class Process:
-    """Made when the node starts."""
+    """One run of a node, from startup to crash."""
 
     def __init__(self, node: Node) -> None:
         self.node = node
         self.alive = True
         self.fuse: int | None = None  # statements left until it dies
         self.effects_left: int | None = None  # effects left until it dies
-        self.refusals: list[str | None] = []  # what the disk answers to the next statements
+        self.refusals: list[str | None] = []  # errors to inject into the next statements
         self.ends: dict[bytes, End] = {}
-        self.streams: dict[int, Stream] = {}  # by peer, for checkers: sites keep their numbers while a process lives
-        self.met: set[bytes] = set()  # sites that know us: no introduction for them
-        self.unknown_to: set[bytes] = set()  # sites that turned us away as strangers
+        self.streams: dict[int, Stream] = {}  # a cache for checkers; site numbers are stable within a process
+        self.met: set[bytes] = set()  # sites that need no introduction
+        self.unknown_to: set[bytes] = set()  # sites that rejected this node as a non-member
         self.writer = Writer(
             node.world.schedule, node.chance.branch(f"writer {node.boots}"), job_us=node.job_us, sync_us=node.sync_us
         )
@@ -82,11 +80,11 @@ class Process:
         self._introduction: tuple[bytes, ...] = ()
         self._generation = -1
         self.database = Database(node.disk.path, sqlite=sqlite3, fault=self._fault, lock_files=lock_files)
-        self.database._connection.execute("PRAGMA synchronous = OFF")  # `Disk` keeps account of what would be synced
+        self.database._connection.execute("PRAGMA synchronous = OFF")  # `Disk` simulates fsync
         node.disk.opened()
 
     def open(self) -> None:
-        """Start on what is in the database."""
+        """Open the engine on the existing database."""
         environment = Environment(self.wall_ms, self.node.random_bytes, sqlite3, self._fault)
         self.engine = Engine.open(self.database, environment, self.node.key)
         self.context = self.engine.context
@@ -100,11 +98,11 @@ class Process:
     # --- time and jobs
 
     def wall_ms(self) -> int:
-        """What this device's clock shows."""
+        """Return this device's wall clock, including its error."""
         return START_MS + (self.node.world.schedule.now_us + self.node.clock_error_us) // MS
 
     def after(self, delay_us: float, what: Callable[[], None], *, idle: bool = False) -> Timer:
-        """Do something later, if the process still lives."""
+        """Schedule a callback that runs only if the process is still alive."""
         return self.node.world.schedule.after(delay_us, lambda: what() if self.alive else None, idle=idle)
 
     def submit(
@@ -121,7 +119,7 @@ class Process:
         watch = self.node.world.watch
 
         def run() -> Any:
-            self.node.disk.begin()  # the job before was waited for, whether or not this one has a transaction
+            self.node.disk.begin()  # the previous job is durable, even if this one starts no transaction
             watch.before(self.node, name, side, job)
             return work()
 
@@ -139,14 +137,14 @@ class Process:
         self.writer.submit(name, run, finished, gave_up, events)
 
     def may_die(self) -> None:
-        """A point between two effects."""
+        """Crash if the effect countdown has run out."""
         if self.effects_left is not None:
             self.effects_left -= 1
             if self.effects_left < 0:
                 raise Died(self)
 
     def _fault(self, point: str) -> None:
-        """The fault hook of the store: called before each statement."""
+        """Inject a crash or disk error before a statement."""
         if point.startswith("BEGIN"):
             self.node.disk.begin()
         if self.fuse is not None:
@@ -160,21 +158,21 @@ class Process:
                 raise sqlite3.OperationalError(refusal)
 
     def note(self, text: str) -> None:
-        """A line of the trace."""
+        """Add a line to the trace."""
         self.node.note(text)
 
     def stop(self) -> None:
-        """Dead: no timer, no job, no link of this process does anything any more."""
+        """Stop all timers, jobs and connections."""
         self.alive = False
         self.writer.stop()
         for end in list(self.ends.values()):
             end.side.vanish()
         self.ends.clear()
 
-    # --- links
+    # --- connections
 
     def greeting(self, peer: bytes) -> HelloInfo:
-        """What this node says of itself."""
+        """Build this node's hello for a peer."""
         return HelloInfo(
             site=self.node.site,
             name=f"node {self.node.number}",
@@ -186,7 +184,7 @@ class Process:
         )
 
     def linked(self, side: Side) -> End:
-        """A link came; it replaces one to the same peer."""
+        """Accept a connection, replacing any existing one to the same peer."""
         before = self.ends.get(side.peer.site)
         if before is not None:
             before.close(CloseCode.DUPLICATE, "a newer link to the same site")
@@ -202,7 +200,7 @@ class Process:
         self.log_grew()
 
     def unlinked(self, end: End) -> None:
-        """A link ended."""
+        """Remove a closed connection."""
         if self.ends.get(end.peer.site) is end:
             del self.ends[end.peer.site]
             self.reports.gossip.disconnected(end.peer.site)
@@ -211,16 +209,16 @@ class Process:
 
     @property
     def linked_to(self) -> list[bytes]:
-        """Whom this node says that it is linked to (profile §14)."""
+        """The connected peers that this node advertises (profile §14)."""
         return [end.peer.site for end in self.ends.values() if end.session.hello is not None]
 
     def tell_links(self) -> None:
-        """Peers offer us at once what we do not hear of from its author."""
+        """Advertise the connected peers, so that events of other authors are offered without delay."""
         for end in list(self.ends.values()):
             end.tell_links()
 
     def committed(self, end: End, result: CommitResult) -> None:
-        """A session's commit that may concern the other sessions."""
+        """Notify the other sessions of one session's commit."""
         if result.answered:
             self._asked.clear()
         if result.membership_changed or self.context.generation != self._generation:
@@ -230,7 +228,7 @@ class Process:
             self.log_grew(but=end)
 
     def took_in(self) -> None:
-        """A bundle was: as the running node does, whatever came of it."""
+        """Refresh all sessions after a bundle import or purge, as a real node does."""
         if self.context.generation != self._generation:
             self.membership_changed()
         self.log_grew()
@@ -238,13 +236,13 @@ class Process:
             end.ask()
 
     def log_grew(self, but: End | None = None) -> None:
-        """Something new is there to be offered."""
+        """Notify the sessions that there is new data to send."""
         for end in list(self.ends.values()):
             if end is not but:
                 end.log_grew()
 
     def membership_changed(self) -> None:
-        """Judge links again, and ask for what a new standing makes acceptable (profile §9)."""
+        """Disconnect retired peers and request newly acceptable events (profile §9)."""
         self.submit("introduction", self._shown, self._introduce_as)
         for end in list(self.ends.values()):
             if self.context.membership.retired(end.peer.site) is not None:
@@ -261,7 +259,7 @@ class Process:
         self._introduction = shown if sum(map(len, shown)) + 8 * len(shown) < INTRODUCE_BYTES else ()
 
     def rolled_back(self, peer: bytes) -> None:
-        """A peer knows later events of this site: nothing is written until it answered (profile §8)."""
+        """Block writes until a peer that has later events of this site returns them (profile §8)."""
         if peer not in self._rolled_back_by:
             self._rolled_back_by.add(peer)
             self._asked.add(peer)
@@ -279,10 +277,10 @@ class Process:
             return False
         return peer in self.met or any(one in by_site and by_site[one].vouched_by == other for one, other in pairs)
 
-    # --- what the application does
+    # --- application actions
 
     def write(self, changes: Sequence[LocalChange], done: Callable[[list[Event]], None]) -> None:
-        """Local writes: acknowledged to the application when `done` is called."""
+        """Queue local writes. `done` is called when they are confirmed to the application."""
 
         def written(events: list[Event]) -> None:
             done(events)
@@ -291,7 +289,7 @@ class Process:
         self.submit("write", lambda: self.engine.write(changes), written)
 
     def change(self, name: str, work: Callable[[Engine], Any], *, records: bool = False) -> None:
-        """Any other work of the node's owner or of its application."""
+        """Queue any other engine operation."""
 
         def changed(_: Any) -> None:
             if records:
@@ -301,7 +299,7 @@ class Process:
         self.submit(name, lambda: work(self.engine), changed)
 
     def _follow_schema(self) -> None:
-        """Bring rows up to a changed schema, one step between the other jobs."""
+        """Queue the next step of a pending rebuild or purge."""
         if self.alive and self.context.is_behind and not self._following:
             self._following, purging = True, self.context.taking_back
 

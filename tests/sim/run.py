@@ -1,4 +1,4 @@
-"""Runs seeds, one or many, on one core or on all."""
+"""Run one seed, or many in parallel."""
 
 from __future__ import annotations
 
@@ -23,18 +23,18 @@ from sim.tables import memory_folder
 from sim.watch import Violation
 from sim.world import World
 
-TRACEBACK = 4  # last entries of a traceback that are shown
-AT_ONCE = 5  # seeds that one worker is given
+TRACEBACK = 4  # traceback entries shown
+AT_ONCE = 5  # seeds per worker task
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """What became of one seed."""
+    """The result of one seed."""
 
     seed: int
-    checker: str = ""  # that saw something
+    checker: str = ""  # the checker that failed
     failure: str = ""
-    where: str = ""  # in the code, where an error was raised
+    where: str = ""  # traceback of an unexpected error
     steps: int = 0
     events: int = 0
     happened: Counter[str] = field(default_factory=Counter)
@@ -42,14 +42,14 @@ class Outcome:
 
     @property
     def text(self) -> str:
-        """What is wrong, and how to see it again."""
+        """The failure and the command that reproduces it."""
         flag = f" --accident {self.accident}" if self.accident else ""
         return f"seed {self.seed}: {self.failure}\n{self.where}    python tests/sim --seed {self.seed}{flag} --trace"
 
 
 @contextmanager
 def remembered_signatures() -> Iterator[None]:
-    """Every node verifies every event: a signature that held once holds always, so it is computed once."""
+    """Cache signature checks, since every node verifies the same events."""
     computed = cose.verify
     cose.verify = lru_cache(maxsize=None)(computed)  # type: ignore[attr-defined]
     try:
@@ -60,7 +60,7 @@ def remembered_signatures() -> Iterator[None]:
 
 @contextmanager
 def bounds_of(plan: Plan) -> Iterator[None]:
-    """Limits that a run is too short to come to, as small as its plan has them."""
+    """Lower the limits that a short run would never reach to the plan's values."""
     with (
         patch.object(staging, "LIVE_BACKLOG", plan.live_backlog),
         patch.object(offer_delay, "OFFER_WAIT_MS", plan.offer_wait_ms),
@@ -69,7 +69,7 @@ def bounds_of(plan: Plan) -> Iterator[None]:
 
 
 def run_seed(seed: int, tell: Callable[[str], None] | None = None, *, accident: str = "") -> Outcome:
-    """One run, from its seed alone."""
+    """Run the simulation for one seed."""
     plan = plan_of(seed, accident)
     with (
         memory_folder() as folder,
@@ -84,7 +84,7 @@ def run_seed(seed: int, tell: Callable[[str], None] | None = None, *, accident: 
             checker, failure = violation.checker, str(violation)
             if violation.__cause__ is not None:
                 where = "".join(traceback.format_exception(violation.__cause__)[-TRACEBACK:])
-        except Exception as error:  # of a checker: it names its seed as well
+        except Exception as error:  # report a crashing checker with its seed too
             checker, failure = "Errors", f"Errors: {type(error).__name__}: {error}"
             where = "".join(traceback.format_exception(error)[-TRACEBACK:])
         events = len(world.watch.books.events)
@@ -92,7 +92,7 @@ def run_seed(seed: int, tell: Callable[[str], None] | None = None, *, accident: 
 
 
 def run_seeds(seeds: Iterable[int], accident: str = "") -> Iterator[Outcome]:
-    """Many runs on every core, in no particular order."""
+    """Run seeds on all cores, yielding outcomes in completion order."""
     workers = os.cpu_count() or 1
     left = iter(seeds)
     with ProcessPoolExecutor(workers, multiprocessing.get_context("spawn")) as pool:

@@ -1,4 +1,4 @@
-"""Virtual time: what is to happen, in order; ties are broken by the order in which it was asked for."""
+"""A scheduler for virtual time. Callbacks due at the same time run in the order in which they were scheduled."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ SECOND = 1_000_000
 
 
 class Timer:
-    """One thing that is to happen."""
+    """A scheduled callback."""
 
     __slots__ = ("what",)
 
@@ -18,12 +18,12 @@ class Timer:
         self.what = what
 
     def cancel(self) -> None:
-        """It does not happen."""
+        """Prevent the callback from running."""
         self.what = None
 
 
 class Schedule:
-    """The one queue of a run. `work` counts what is under way: timers that only wait are asked for as `idle`."""
+    """The event queue of a run."""
 
     def __init__(self) -> None:
         self.now_us = 0
@@ -33,7 +33,7 @@ class Schedule:
         self._working = 0
 
     def after(self, delay_us: float, what: Callable[[], None], *, idle: bool = False) -> Timer:
-        """Do `what` in this many microseconds; an `idle` timer may be waited for without anything going on."""
+        """Schedule `what` after `delay_us`. An `idle` timer does not count as pending work."""
         timer = Timer(what)
         self._asked += 1
         if not idle:
@@ -43,19 +43,19 @@ class Schedule:
 
     @property
     def quiet(self) -> bool:
-        """Whether only timers that wait are left."""
+        """Whether only idle timers remain."""
         while self._queue and self._queue[0][3].what is None:
             self._drop()
         return self._working == 0
 
     def next_us(self) -> int | None:
-        """When the next thing happens."""
+        """Return the time of the next callback, or None."""
         while self._queue and self._queue[0][3].what is None:
             self._drop()
         return self._queue[0][0] if self._queue else None
 
     def step(self) -> None:
-        """Let the next thing happen."""
+        """Advance to the next callback and run it."""
         at_us, _, idle, timer = heappop(self._queue)
         if not idle:
             self._working -= 1

@@ -1,4 +1,4 @@
-"""The tables that a run's applications have, and databases that have them, made once and copied for every run."""
+"""The simulated application's tables, and template databases that are built once and copied for each run."""
 
 from __future__ import annotations
 
@@ -20,8 +20,8 @@ from meshnode.engine.schema.registry import TableSpec
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Database
 
-PAGE_BYTES = 1024  # small ones: most of what a commit costs is copying pages
-MEMORY = Path("/dev/shm")  # where there is one
+PAGE_BYTES = 1024  # small, because copying pages dominates the cost of a commit
+MEMORY = Path("/dev/shm")  # used if it exists
 NOTES = TableSpec("main", "notes", {"id": "TEXT"}, {"title": "TEXT", "n": "INTEGER"})
 LATE = TableSpec("main", "late", {"id": "TEXT"}, {"title": "TEXT"})
 EXTRA = "extra"  # the column that `notes` gains in the middle of a run
@@ -29,20 +29,20 @@ EXTRA = "extra"  # the column that `notes` gains in the middle of a run
 
 @dataclass(frozen=True, slots=True)
 class Plain:
-    """A table as the reference model asks for it: a text key `id`, and columns that take whatever is written here."""
+    """A table for the reference model, with a text key `id` and columns that accept any value."""
 
     columns: tuple[str, ...]
 
     def resolves(self, key: Mapping[str, Any]) -> bool:
-        """Whether these columns are its key."""
+        """Return whether `key` is valid for the table."""
         return key.keys() == {"id"} and isinstance(key["id"], str)
 
     def takes(self, _column: str, _value: Any) -> bool:
-        """It refuses no value."""
+        """Accept every value."""
         return True
 
     def shown(self, _key: Mapping[str, Any], values: Mapping[str, Any]) -> tuple[Any, ...]:
-        """Every row is allowed, and what was never written is null."""
+        """Return the row's values, with None for columns that were never written."""
         return tuple(values.get(name) for name in self.columns)
 
 
@@ -50,19 +50,19 @@ SHAPES = {NOTES.name: Plain(("extra", "n", "title")), LATE.name: Plain(("title",
 
 
 def memory_folder() -> tempfile.TemporaryDirectory[str]:
-    """A folder that costs no disk, where the platform has one."""
+    """Create a temporary folder, in memory if the platform allows."""
     return tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None, prefix="meshnode-sim-")
 
 
 def first_records(numbers: Sequence[int]) -> list[bytes]:
-    """The founding of the mesh by the first of these sites, and its vouches for the others."""
+    """Return the records by which the first site creates the mesh and vouches for the others."""
     first = site_key(numbers[0])
     return [*founding(first), *(vouch(first, site_key(number), 2 + number) for number in numbers[1:])]
 
 
 @lru_cache(maxsize=256)
 def database(number: int, members: tuple[int, ...]) -> bytes:
-    """The database of a node that has `notes` and knows these first members: none of one that was not let in yet."""
+    """Return a node's initial database, with the `notes` table. `members` is empty for a late joiner."""
     return _database(number, first_records(members) if members else [])
 
 

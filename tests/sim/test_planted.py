@@ -1,4 +1,4 @@
-"""The simulator is tested itself: each fault that is planted in the production code is seen within 200 seeds."""
+"""Test the simulator itself: it must catch every planted fault within 200 seeds."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from sim.run import Outcome, run_seed
 
 SEEDS: Final = range(1, 201)
 
-# Which checkers may be the first to see it, and seeds that did when this was written: they are tried first.
+# For each fault: the checkers that may catch it first, and known failing seeds, which are tried first.
 SEEN_BY: Final[dict[str, tuple[set[str], tuple[int, ...]]]] = {
     "ack before commit": ({"CursorsBehindPeers"}, (2, 3, 4)),
     "cursor before ack": ({"CursorsBehindPeers"}, (1, 2, 3)),
@@ -27,7 +27,7 @@ SEEN_BY: Final[dict[str, tuple[set[str], tuple[int, ...]]]] = {
     "decline of a merely offered id": ({"CursorsBehindPeers"}, (1,)),
     "frontier slot merged from a peer": ({"FrontierIsOurs"}, (1, 6)),
     "resume from a pruned frame": ({"CursorsBehindPeers"}, (86,)),
-    # Further ones: every checker has to see something.
+    # More faults, so that every checker catches at least one.
     "clock not kept": ({"ClocksRise", "CheckIsClean"}, (1,)),
     "log cut at a start": ({"NothingAcknowledgedIsLost", "CursorsBehindPeers", "CheckIsClean"}, (10, 19)),
     "acks kept for ever": ({"Bounded"}, (1,)),
@@ -59,4 +59,4 @@ def test_a_planted_fault_is_seen(name: str) -> None:
     assert outcome is not None, f"{len(SEEDS)} seeds did not show it"
     print(outcome.text)
     assert outcome.checker in checkers, outcome.text
-    assert not run_seed(outcome.seed).failure  # it was the fault
+    assert not run_seed(outcome.seed).failure  # the seed passes without the fault

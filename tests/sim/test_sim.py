@@ -15,7 +15,7 @@ from sim.plan import TROUBLE, plan_of
 from sim.run import Outcome, run_seed, run_seeds
 
 SEEDS = int(os.environ.get("MESHNODE_SIM_SEEDS", "150"))
-FOUND = (900037, 3537592220)  # fresh ones that failed once: copies that were restored
+FOUND = (900037, 3537592220)  # regression seeds for restored databases
 FIXED = (*range(1, 1 + SEEDS), *FOUND)
 ROOT = Path(__file__).parents[2]
 SHOWN = 5  # failures shown in full
@@ -27,7 +27,7 @@ def test_the_fixed_seeds_hold() -> None:
     happened = sum((each.happened for each in outcomes), Counter[str]())
     failures = [each for each in outcomes if each.failure]
     assert not failures, told(failures)
-    # What never came to pass was not tested.
+    # Make sure that the seeds exercised every kind of fault.
     expected = {"crash", "last commit cut", "last commit scribbled", "another disk", "refused write", "lets"}
     expected |= {"retires", "makes", "closed PROTOCOL_ERROR", "closed RETIRED", "live frame", "bundle taken in"}
     assert expected - happened.keys() == set()
@@ -36,13 +36,13 @@ def test_the_fixed_seeds_hold() -> None:
 
 
 def told(failures: list[Outcome]) -> str:
-    """What failed, and the commands that show it again."""
+    """Format the failures with the commands that reproduce them."""
     return "\n".join(each.text for each in sorted(failures, key=lambda each: each.seed)[:SHOWN])
 
 
 @pytest.mark.parametrize("seed", [3, 6])
 def test_a_seed_replays_exactly(seed: int) -> None:
-    """In another process with other hashes, to the last step."""
+    """Traces are identical across processes with different hash seeds."""
     traces = set()
     for hash_seed in ("1", "2"):
         command = [sys.executable, str(Path(__file__).parent), "--seed", str(seed), "--trace"]
@@ -53,7 +53,7 @@ def test_a_seed_replays_exactly(seed: int) -> None:
 
 
 def test_the_command_that_a_failure_tells_replays_that_seed() -> None:
-    """From the checkout, where the message is read."""
+    """The command works from the repository root."""
     command = shlex.split(Outcome(3, "Settled", "something").text.splitlines()[-1])
     assert command[0] == "python"
     ran = subprocess.run([sys.executable, *command[1:]], cwd=ROOT, check=True, capture_output=True, text=True)

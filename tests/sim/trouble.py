@@ -1,4 +1,4 @@
-"""What goes wrong in a run, at random moments: processes, disks, clocks and the network."""
+"""Inject process, disk, clock and network faults at random times."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ WITHOUT_LATE = ("*.*", f"!{LATE.schema}.{LATE.name}")
 
 
 class Trouble:
-    """Each kind of trouble by its name."""
+    """The fault injectors, by name."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -76,7 +76,7 @@ class Trouble:
             process.note(f"finds its disk refuse {sum(each is not None for each in process.refusals)} statements")
 
     def _restore_a_copy(self) -> None:
-        """A backup is made, and some time later it is put in place of the database."""
+        """Take a backup and restore it some time later."""
         process = self._running()
         if process is not None and not process.writer.unsure:
             node, copy, dropped = process.node, process.node.disk.settled(), tuple(process.node.dropped)
@@ -130,7 +130,7 @@ class Trouble:
             process.node.gain_column(NOTES.name, EXTRA)
 
     def _change_a_scope(self) -> None:
-        """The owner changes the settings, which takes a restart."""
+        """Change a node's scope and restart it."""
         node = self._chance.pick(self._world.nodes)
         node.take_scope(self._chance.pick(((), WITHOUT_LATE)))
         self._world.crash(node)

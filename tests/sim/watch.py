@@ -1,4 +1,4 @@
-"""Shows a run to the checkers: every job before and after, every start, every other disk, and the rest at the end."""
+"""Notify the checkers of every job, start and database replacement, and of the end of the run."""
 
 from __future__ import annotations
 
@@ -18,11 +18,11 @@ if TYPE_CHECKING:
 
 
 _ASIDE: Final = ("open link", "hello", "introduction", "outstanding", "ask own history", "notices")
-"""Jobs that leave the log alone."""
+"""Jobs that do not change the log."""
 
 
 class Violation(AssertionError):
-    """A checker saw what must never be."""
+    """An invariant was violated."""
 
     def __init__(self, checker: str, text: str) -> None:
         super().__init__(f"{checker}: {text}")
@@ -30,37 +30,37 @@ class Violation(AssertionError):
 
 
 class Checker:
-    """Looks at a run; each says in its docstring what holds. Nothing that it does changes the run."""
+    """Observes a run without affecting it. Each subclass states its invariant in its docstring."""
 
     def __init__(self, world: World) -> None:
         self.world = world
 
     def before(self, node: Node, name: str, side: Side | None, job: Job | None) -> None:
-        """A job is about to run."""
+        """Observe a job before it runs."""
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
-        """A job is done and on the disk."""
+        """Observe a job once it is durable."""
 
     def booted(self, node: Node) -> None:
-        """A process started."""
+        """Observe a process start."""
 
     def restored(self, node: Node) -> None:
-        """A node has another copy of its database."""
+        """Observe the replacement of a node's database."""
 
     def open_ends(self) -> list[str]:
-        """What is still to happen, once nothing fails any more: empty at rest."""
+        """Return the conditions that must still be met before the run is at rest."""
         return []
 
     def at_rest(self) -> None:
-        """Everything came to rest."""
+        """Check the final state."""
 
     def fail(self, text: str) -> None:
-        """This must never be."""
+        """Raise a Violation in this checker's name."""
         raise Violation(type(self).__name__, text)
 
 
 class Watch:
-    """All checkers, and the books that they share."""
+    """Dispatches to all checkers and maintains their shared `Books`."""
 
     def __init__(self, world: World, kinds: Sequence[type[Checker]]) -> None:
         self.books = Books()
@@ -70,12 +70,10 @@ class Watch:
         self._after = [each.after for each in self._checkers if type(each).after is not Checker.after]
 
     def before(self, node: Node, name: str, side: Side | None, job: Job | None) -> None:
-        """A job is about to run."""
         for look in self._before:
             look(node, name, side, job)
 
     def after(self, node: Node, name: str, side: Side | None, job: Job | None, outcome: Any) -> None:
-        """A job is done and on the disk."""
         self.jobs += 1
         if (job is None and name not in _ASIDE) or isinstance(job, Commit):
             self.books.update(node)
@@ -83,7 +81,6 @@ class Watch:
             look(node, name, side, job, outcome)
 
     def booted(self, node: Node) -> None:
-        """A process started."""
         self.books.reread(node)
         if FEATURE_COVERING in node.world.features:
             self.books.thinned |= node.dropped
@@ -91,16 +88,13 @@ class Watch:
             checker.booted(node)
 
     def restored(self, node: Node) -> None:
-        """A node has another copy of its database."""
         self.books.replaced(node)
         for checker in self._checkers:
             checker.restored(node)
 
     def open_ends(self) -> list[str]:
-        """What every checker still waits for."""
         return [f"{type(checker).__name__}: {text}" for checker in self._checkers for text in checker.open_ends()]
 
     def at_rest(self) -> None:
-        """Everything came to rest."""
         for checker in self._checkers:
             checker.at_rest()

@@ -1,4 +1,4 @@
-"""What the applications of a run do: bursts of writes to few rows, so that most of them meet others."""
+"""The application workload: bursts of writes to a few rows, so that most writes collide."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ ROWS = 5
 
 
 class Workload:
-    """Writes at random moments."""
+    """Schedules writes at random times."""
 
     def __init__(self, world: World) -> None:
         self._world = world
@@ -31,7 +31,7 @@ class Workload:
         self.burst(self._chance.pick(self._world.nodes))
 
     def burst(self, node: Node) -> None:
-        """Writes in one transaction, if the node can write now."""
+        """Write several changes in one transaction, if the node can write."""
         process = node.process
         if process is None or process.recovering:
             return

@@ -1,4 +1,4 @@
-"""One run: a mesh on one schedule, trouble for a while, then peace, in which everything has to come to rest."""
+"""One simulation run: a fault phase, then a fault-free phase in which the mesh must come to rest."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from sim.trouble import Trouble
 from sim.watch import Checker, Violation, Watch
 from sim.workload import Workload
 
-PEACE_US = 900 * SECOND  # in which all that waits for a time of its own has come
+PEACE_US = 900 * SECOND  # long enough for every timeout and future-dated event
 
 
 class World:
-    """Everything of one run. Use `run` once."""
+    """The state of one run. Call `run` only once."""
 
     def __init__(
         self,
@@ -49,10 +49,10 @@ class World:
         self.nodes = [Node(self, number, members=members) for number in numbers]
         self.hostile = Hostile(self) if self.plan.hostile else None
         self.is_peaceful = False
-        self.happened: Counter[str] = Counter()  # how often each kind of thing came to pass
+        self.happened: Counter[str] = Counter()  # occurrence counts, for coverage assertions
 
     def run(self) -> None:
-        """Raises Violation where a checker sees something."""
+        """Run the simulation. Raises Violation if a checker fails."""
         self.start()
         self.workload = Workload(self)
         self._let_trouble_come()
@@ -63,7 +63,7 @@ class World:
         self.watch.at_rest()
 
     def start(self) -> None:
-        """Everybody starts and looks for the others."""
+        """Boot all nodes and start connecting them."""
         self.note(f"{self.plan}")
         for node in self.nodes:
             self._guarded(node.boot)
@@ -73,11 +73,11 @@ class World:
 
     @property
     def hosts(self) -> list[Host]:
-        """Everybody who has links."""
+        """All nodes, including the hostile member."""
         return [*self.nodes] if self.hostile is None else [*self.nodes, self.hostile]
 
     def members(self) -> list[Node]:
-        """The honest ones that nobody knows to be retired, whether a process of theirs runs or not."""
+        """Return the honest nodes, running or not, that no running node considers retired."""
         running = [node.running for node in self.nodes if node.is_up]
         return [
             node
@@ -86,7 +86,7 @@ class World:
         ]
 
     def live(self) -> list[Node]:
-        """The members that run: those that have to be equal in the end."""
+        """Return the running members, which must converge."""
         return [node for node in self.members() if node.is_up]
 
     def _let_trouble_come(self) -> None:
@@ -99,12 +99,12 @@ class World:
             self._accident.schedule(self)
 
     def close(self) -> None:
-        """Let go of files; the folder may be removed."""
+        """Close all files so that the folder can be removed."""
         for node in self.nodes:
             node.close()
 
     def crash(self, node: Node) -> None:
-        """A process dies, and starts again after a while."""
+        """Crash a node and schedule its restart."""
         if node.process is None or self.is_peaceful:
             return
         node.crash()
@@ -116,23 +116,23 @@ class World:
 
     @property
     def has_strangers(self) -> bool:
-        """Whether somebody writes to tables that nobody has."""
+        """Whether any member writes to unknown tables."""
         return self.hostile is not None
 
     @property
     def features(self) -> tuple[str, ...]:
-        """What honest members may list."""
+        """The features that honest members may advertise."""
         optional = {FEATURE_COVERING: not self.plan.keeps_history, FEATURE_PROGRESS: self.plan.reports}
         return tuple(each for each in FEATURES if optional.get(each, True))
 
     def features_of(self, node: Node) -> tuple[str, ...]:
-        """What one lists from its last start on: in some runs there are older versions, put in place and taken back."""
+        """Return a node's features for this boot. Mixed runs vary them to simulate upgrades and downgrades."""
         if not self.plan.mixed:
             return self.features
         return tuple(self.chance.branch(f"features {node.number} {node.boots}").some(self.features, 0.6))
 
     def note(self, text: str) -> None:
-        """A line of the trace."""
+        """Add a line to the trace."""
         if self._tell is not None:
             self._tell(f"{self.schedule.now_us / SECOND:11.6f} {text.replace(str(self.folder), '')}")
 
@@ -145,7 +145,7 @@ class World:
             self.make_peace_with(node)
 
     def make_peace_with(self, node: Node) -> None:
-        """Nothing goes wrong at this node any more, and it has what every node has in the end."""
+        """Stop injecting faults into the node, and give it the final schema and full scope."""
         if node.scope.patterns:
             node.take_scope(())
             node.crash()

@@ -1,4 +1,4 @@
-"""The one writer of a process: jobs in the order in which they were asked for, each takes virtual time."""
+"""A simulated writer thread that runs jobs in submission order, each taking virtual time."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def _unexpected(error: MeshError) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Job:
-    """One job: what it does on the database, and what is done with the outcome once that is on disk."""
+    """Database work, and the callbacks to run once it is durable."""
 
     name: str
     work: Callable[[], Any]
@@ -30,7 +30,7 @@ class Job:
 
 
 class Writer:
-    """Runs one job at a time; `unsure` while a job has committed and its sync is still waited for."""
+    """Runs one job at a time. `unsure` is set between a job's commit and its fsync."""
 
     def __init__(self, schedule: Schedule, chance: Chance, *, job_us: float, sync_us: float) -> None:
         self.unsure = False
@@ -49,12 +49,12 @@ class Writer:
         failed: Failed = _unexpected,
         more_us: int = 0,
     ) -> None:
-        """Queue a job; it takes `more_us` longer than one that carries nothing."""
+        """Queue a job that takes `more_us` longer than the base time."""
         self._queue.append(Job(name, work, done, failed, more_us))
         self._next()
 
     def stop(self) -> None:
-        """The process died: nothing of what is queued happens."""
+        """Discard all queued jobs after a crash."""
         self._stopped = True
         self._queue.clear()
 
