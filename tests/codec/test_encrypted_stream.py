@@ -16,7 +16,7 @@ WHOLE = CHUNK_BYTES + 16
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The passphrase's own slowness has its tests with the keys."""
+    """Skip the slow key derivation, which test_pkcs8 covers."""
     monkeypatch.setattr(encrypted_stream, "passphrase_key", lambda passphrase, salt: (passphrase + salt).ljust(32)[:32])
 
 

@@ -48,7 +48,7 @@ def test_output_hides_the_seed_and_depends_on_salt_and_iv() -> None:
 
 
 def test_a_key_with_other_kdf_parameters_is_rejected() -> None:
-    """Whoever can write the file cannot make the node spend gigabytes on opening it."""
+    """A crafted key file must not make the node allocate gigabytes."""
     theirs = Ed25519PrivateKey.from_private_bytes(SEED).private_bytes(
         serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, serialization.BestAvailableEncryption(b"open")
     )

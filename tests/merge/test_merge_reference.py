@@ -18,7 +18,7 @@ NAMES = ("a", "b", "c")
 
 
 class Anything:
-    """A table that takes whatever there is."""
+    """A table that accepts every value."""
 
     columns = NAMES
 
@@ -61,7 +61,7 @@ def rank(fact: Fact) -> bytes:
 @cases(7000)
 @given(numbers(min_size=4, max_size=20))
 def test_fold_matches_the_reference_model(drawn: list[int]) -> None:
-    """After every batch, and the whole of it once more from any place on."""
+    """Compare after every batch, and after replaying the events from any point."""
     size, again, turn = 1 + drawn[0] % 6, drawn[1] % 12, drawn[2]
     history = [pick(FACTS, number, turn) for number in drawn[3:]]
     state: RowState | None = None

@@ -40,7 +40,7 @@ def _bench(folder: Path) -> Bench:
 
 
 def _orders(count: int) -> Iterator[list[int]]:
-    """All orders of a few events; many of more, each with some events delivered twice."""
+    """Use every order of a short list, or a sample of orders with duplicates for a long one."""
     if count <= 4:
         yield from (list(order) for order in permutations(range(count)))
     chooser = random.Random(count)
@@ -55,7 +55,7 @@ def _in_sql(value: Any) -> Any:
 
 
 class _UndoError(Exception):
-    """Ends a transaction so that nothing of it stays: the next order starts from nothing, without a new database."""
+    """Rolls back the transaction, so that the next order can reuse the database."""
 
 
 def _check(tx: Tx, bench: Bench, scenario: dict[str, Any]) -> tuple[bytes, int]:

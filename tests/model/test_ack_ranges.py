@@ -130,7 +130,7 @@ def test_a_restarted_stream_marks_sent_events_as_possibly_delivered(tmp_path: Pa
 
 
 def test_requested_or_filtered_events_do_not_count_as_received(tmp_path: Path) -> None:
-    """A frame of other events passed it over, and its ack says nothing of that one."""
+    """An ack proves nothing about an event that its frame skipped."""
     left, right = mesh(tmp_path, 2)
     left.classify(TableClass.PRIVATE)
     left.write("n1", "private")

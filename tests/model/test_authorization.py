@@ -35,7 +35,7 @@ def device(tmp_path: Path) -> Iterator[Device]:
 
 @st.composite
 def bodies(draw: st.DrawFn) -> RecordBody:
-    """A record that somebody is about to sign."""
+    """Generate a record body to sign."""
     subject: SiteKey = draw(st.sampled_from(SITES))
     match draw(st.sampled_from(["vouch", "role", "retire"])):
         case "vouch":
@@ -47,7 +47,7 @@ def bodies(draw: st.DrawFn) -> RecordBody:
 
 
 def standing(membership: Membership) -> dict[bytes, object]:
-    """What anybody can tell of who is in."""
+    """Return the observable state of a membership."""
     return {
         site: (each.public_key, each.role, each.cutoff, each.path is None, each.spans())
         for site, each in membership.by_site.items()

@@ -30,7 +30,7 @@ def walked(*records: bytes) -> Membership:
 
 
 def orders(records: list[bytes], shuffler: random.Random) -> Iterator[Sequence[bytes]]:
-    """Every order in which few records can arrive; of many, some of them, with repeats."""
+    """Use every order of a short list, or a sample of orders with duplicates for a long one."""
     if len(records) <= 5:
         yield from permutations(records)
     for _ in range(20):

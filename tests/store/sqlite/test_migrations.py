@@ -17,7 +17,7 @@ from meshnode.store.sqlite.reader import Reader
 
 
 def of_format(path: Path, number: int) -> None:
-    """An empty database as the program of that format made it."""
+    """Create an empty database in the given format."""
     database = Database(path, sqlite=sqlite3)
     with database.transaction() as tx:
         for script in MIGRATIONS[:number]:

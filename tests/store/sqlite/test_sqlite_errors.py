@@ -55,15 +55,15 @@ DATABASE = {"full": _full, "read only": _read_only}
 
 
 class OperationalError(Exception):
-    """As a DB-API module without codes raises it."""
+    """An error from a DB-API module without result codes."""
 
 
 class IntegrityError(Exception):
-    """Likewise."""
+    """An error from a DB-API module without result codes."""
 
 
 class DataError(Exception):
-    """Likewise."""
+    """An error from a DB-API module without result codes."""
 
 
 def _without_code(error: sqlite3.Error) -> Exception:
@@ -107,7 +107,7 @@ def test_a_failed_batch_leaves_no_cursor_that_blocks_writes(tmp_path: Path) -> N
 
 
 class _ByText(Exception):
-    """As a module that tells no code says it."""
+    """An error from a DB-API module without result codes."""
 
 
 def _coded(text: str, code: int) -> Exception:

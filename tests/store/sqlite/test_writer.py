@@ -19,7 +19,7 @@ LANES = st.sampled_from([OWN, *PEERS])
 
 
 class Stepped(Executor):
-    """Runs what it was given one at a time, when a test says so; `closed` is an executor after its shutdown."""
+    """An executor that the test steps by hand. `closed` simulates shutdown."""
 
     def __init__(self) -> None:
         self.waiting: deque[Callable[[], Any]] = deque()
@@ -45,7 +45,7 @@ def stepped() -> Stepped:
 
 
 def queued(writer: Writer, done: list[str], name: str, count: int, lane: bytes | None) -> None:
-    """So many jobs that note their name when they run."""
+    """Queue jobs that record their name when they run."""
     for number in range(count):
         writer.submit(lambda name=name, number=number: done.append(f"{name}{number}"), lane)  # type: ignore[misc]
 

@@ -38,7 +38,7 @@ def database() -> Iterator[sqlite3.Connection]:
 
 
 def _stored(database: sqlite3.Connection, table: str, value: Any) -> tuple[bool, Any]:
-    """Whether the table takes the value, and what it makes of it."""
+    """Return whether the table accepts the value, and the stored result."""
     try:
         database.execute(f"INSERT INTO {table} VALUES (?)", (value,))
     except (sqlite3.IntegrityError, sqlite3.DataError):

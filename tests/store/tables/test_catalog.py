@@ -15,7 +15,7 @@ from meshnode.store.tables.catalog import Catalog, read_now, same_tables
 
 
 def prepared(t_last: bool) -> sqlite3.Connection:
-    """Tables before and after t, with a gap; t holds what nothing else can put there."""
+    """Create `t` among other tables, with a rowid gap and a marker row."""
     connection = sqlite3.connect(":memory:", isolation_level=None)
     creates = ["CREATE TABLE gap (x)", TWIN, T, "CREATE TABLE other (x)", FTS.format("words")]
     if t_last:
@@ -36,7 +36,7 @@ def is_intact(connection: sqlite3.Connection) -> bool:
         return False
 
 
-def test_row_changes_leave_a_table_unchanged() -> None:
+def test_an_identical_catalog_reports_every_table_unchanged() -> None:
     with closing(prepared(t_last=False)) as connection:
         assert is_intact(connection)
         assert {"t", "twin", "other"} <= same_tables(catalog_of(connection), catalog_of(connection))
@@ -70,7 +70,7 @@ def test_replacing_a_table_or_column_is_detected(change: str, t_last: bool) -> N
 @example([], ["ALTER TABLE t RENAME TO tmp", T, "DROP TABLE tmp"], True)
 @example(["VACUUM"], ["DROP TABLE t", 'ALTER TABLE twin RENAME TO "t"', "VACUUM", "CREATE TABLE x (y)"], True)
 def test_a_changed_table_is_never_reported_as_unchanged(first: list[str], then: list[str], t_last: bool) -> None:
-    """From any schema, by any statements: where the row that marks the table is gone, the table is not the same."""
+    """Any statements that remove the marker row must make the table count as changed."""
     with closing(prepared(t_last)) as connection:
         for statement in first:
             with suppress(sqlite3.Error):

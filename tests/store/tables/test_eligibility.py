@@ -23,13 +23,13 @@ COPY = "INSERT INTO t (id, mail, n) SELECT id, mail, n FROM old"
 
 
 def instead(create: str, copy: str = COPY) -> list[str]:
-    """How applications change what SQLite cannot change in place."""
+    """Recreate the table, as applications do for changes that ALTER TABLE cannot make."""
     return ["CREATE TABLE old AS SELECT * FROM t", "DROP TABLE t", create, copy, "DROP TABLE old"]
 
 
 @dataclass(frozen=True)
 class Refusal:
-    """What the application does to the table, and what the refusal names."""
+    """A schema change and the facts that its error must name."""
 
     statements: list[str]
     named: str  # the column, or what else is wrong
