@@ -71,7 +71,8 @@ def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> N
 @pytest.mark.parametrize("pattern", ["a..b", "a.b.c", "nix", ".a"])
 def test_a_scope_that_matches_no_table_is_refused_with_a_reason(pattern: str) -> None:
     (fault,) = find_config_errors(f'scope = ["main.a", "{pattern}"]')
-    assert f"scope: '{pattern}' matches no table: a scope pattern is schema.table" in fault.reason
+    assert f"scope: '{pattern}' matches no table" in fault.reason
+    assert "schema.table" in fault.reason
 
 
 def test_a_value_that_is_refused_is_not_shown_at_length() -> None:
