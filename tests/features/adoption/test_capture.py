@@ -448,6 +448,8 @@ def test_triggers_of_the_format_before_are_made_anew_and_what_they_noted_is_sign
     for name, sql in bench.sql("SELECT name, sql FROM sqlite_master WHERE tbl_name = 't' AND type = 'trigger'"):
         bench.sql(f"DROP TRIGGER {name}")
         bench.sql(sql.replace("WHEN", f"{gate} AND") if "WHEN" in sql else sql.replace("BEGIN", f"{gate} BEGIN"))
+    for table in ("clock_bounds", "reports", "log_sums"):  # added by format 7
+        bench.sql(f"DROP TABLE meshnode_{table}")
     bench.sql("UPDATE meshnode_meta SET value = 5 WHERE name = 'format'")
     bench.sql("UPDATE t SET b = 1 WHERE a <= 200")
     bench.sql("DELETE FROM t WHERE a > 200")
