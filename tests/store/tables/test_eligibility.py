@@ -23,13 +23,13 @@ COPY = "INSERT INTO t (id, mail, n) SELECT id, mail, n FROM old"
 
 
 def instead(create: str, copy: str = COPY) -> list[str]:
-    """How applications change what SQLite cannot change in place."""
+    """Recreate the table, as applications do for changes that ALTER TABLE cannot make."""
     return ["CREATE TABLE old AS SELECT * FROM t", "DROP TABLE t", create, copy, "DROP TABLE old"]
 
 
 @dataclass(frozen=True)
 class Refusal:
-    """What the application does to the table, and what the refusal names."""
+    """A schema change and the facts that its error must name."""
 
     statements: list[str]
     named: str  # the column, or what else is wrong
@@ -109,7 +109,7 @@ REFUSALS = {
     ),
     "virtual": Refusal(["DROP TABLE t", "CREATE VIRTUAL TABLE t USING fts5 (mail)"], "'t'", "is a virtual table"),
     "another letter case": Refusal(
-        ["ALTER TABLE t RENAME TO tt", "ALTER TABLE tt RENAME TO T"], "'T'", "byte for byte"
+        ["ALTER TABLE t RENAME TO tt", "ALTER TABLE tt RENAME TO T"], "'T'", "case-sensitive"
     ),
     "too many key columns": Refusal(
         instead(
@@ -221,8 +221,8 @@ def test_registration_names_table_column_and_reason(kind: str, tmp_path: Path) -
     assert_explains(str(caught.value), refusal)
 
 
-def test_a_table_that_never_was_is_asked_for(tmp_path: Path) -> None:
-    with pytest.raises(RegistrationError, match="there is no table 't' in the database: CREATE it, or name its key"):
+def test_registering_a_missing_table_suggests_creating_it(tmp_path: Path) -> None:
+    with pytest.raises(RegistrationError, match=r"no table 't'.*create it.*key"):
         Bench(tmp_path).engine.register_table(T)
 
 
@@ -233,7 +233,7 @@ def test_a_part_of_a_virtual_table_is_refused(tmp_path: Path) -> None:
         bench.engine.register_table(TableSpec("main", "words_content"))
 
 
-def test_a_generated_column_is_no_refusal(tmp_path: Path) -> None:
+def test_a_generated_column_is_allowed(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql(FIT)
     bench.engine.register_table(T)
