@@ -28,6 +28,7 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 
 if TYPE_CHECKING:
+    from meshnode.engine.core.context import Context
     from meshnode.engine.core.signature_verification import VerificationResult
     from meshnode.runtime.engine import Engine
     from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
@@ -152,6 +153,10 @@ class Storage:
         `lane` is the site of the peer that it serves: peers take turns with each other and with this node's own work.
         """
         return await self.submit(job, lane)
+
+    async def transact(self, job: Callable[[Context, Tx], T], lane: bytes | None = OWN) -> T:
+        """Run a job like `write`, inside one transaction."""
+        return await self.submit(lambda engine: engine.context.transact(lambda tx: job(engine.context, tx)), lane)
 
     def submit(
         self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
