@@ -7,14 +7,16 @@ import logging
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final
+from typing import Final, Protocol
 
+from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.errors import MeshError
 from meshnode.features.progress.gossip import Gossip
 from meshnode.features.progress.report_jobs import active_sites, update_reports
-from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import REPORT_BYTES
+from meshnode.net.quic.link import Link
 from meshnode.runtime.storage import Storage
+from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import FEATURE_PROGRESS, Progress
 
@@ -26,6 +28,19 @@ _FLUSH_POLL_S: Final = 0.01
 logger = logging.getLogger("meshnode.network")
 
 
+class PeerSession(Protocol):
+    """The part of a session driver that the exchange uses."""
+
+    link: Link
+    session: Session
+    offered: PeerFilter
+
+    @property
+    def peer(self) -> bytes: ...
+
+    def progress(self, frame: Progress) -> None: ...
+
+
 class ReportExchange:
     """Drives `features.progress.gossip`. It sleeps until the store changes or a frame arrives."""
 
@@ -33,23 +48,23 @@ class ReportExchange:
         self.gossip = Gossip(storage.engine.context.site)
         self._storage = storage
         self._publishing = publishing
-        self._drivers: dict[bytes, SessionDriver] = {}
+        self._drivers: dict[bytes, PeerSession] = {}
         self._storing = asyncio.Lock()
 
-    def connected(self, driver: SessionDriver) -> None:
+    def connected(self, driver: PeerSession) -> None:
         """Add a connection after its hello, if the peer supports reports."""
         if FEATURE_PROGRESS in driver.offered.features:
             self._drivers[driver.peer] = driver
             self.gossip.connected(driver.peer)
             self._send(driver)  # at once, so that even a short connection can end with a report
 
-    def disconnected(self, driver: SessionDriver) -> None:
+    def disconnected(self, driver: PeerSession) -> None:
         """Remove a connection, unless a newer one has replaced it."""
         if self._drivers.get(driver.peer) is driver:
             del self._drivers[driver.peer]
             self.gossip.disconnected(driver.peer)
 
-    def receive_untrusted(self, driver: SessionDriver, frame: Progress) -> None:
+    def receive_untrusted(self, driver: PeerSession, frame: Progress) -> None:
         """Take a peer's frame. Raises ProtocolError if it exceeds a limit."""
         if self._drivers.get(driver.peer) is driver:
             self.gossip.receive_untrusted(driver.peer, frame)
@@ -99,7 +114,7 @@ class ReportExchange:
         busy = [self._send(driver) for driver in list(self._drivers.values())]
         return any(busy)
 
-    def _send(self, driver: SessionDriver) -> bool:
+    def _send(self, driver: PeerSession) -> bool:
         """Send a peer at most one frame. Return whether there may be more to send."""
         if driver.link.control_backlog > REPORT_BYTES:
             return True

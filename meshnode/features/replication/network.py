@@ -7,27 +7,26 @@ import errno
 import logging
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import incarnation, session_setup
 from meshnode.engine.delivery.policy import PolicyChange
+from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import CloseCode, TransportError
 from meshnode.features.clock.monitor import ClockMonitor
 from meshnode.features.discovery.dial_state import Attempt
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
-from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter
-from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties
 from meshnode.features.progress.report_exchange import ReportExchange
-from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+from meshnode.features.replication.handlers import ComparisonHandler, PairingHandler
 from meshnode.features.replication.history_recovery import HistoryRecovery
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.retirement_notification import RetirementNotifier
 from meshnode.features.replication.session_driver import Hooks, SessionDriver, SessionEnd, live_peer_state
-from meshnode.features.replication.store_jobs import StoreJobs
-from meshnode.features.replication.stored_peers import load_stored_peers
 from meshnode.home.config import Config
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
@@ -44,13 +43,16 @@ from meshnode.net.quic.endpoint import (
     Link,
 )
 from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.delivery import peers
+from meshnode.store.log import notices
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURES
-from meshnode.wire.stream_state import CommitResult
+from meshnode.wire.stream_state import PATH, CommitResult
 
 BOOT_BYTES = 8  # profile §8
 REPLACED_S = 10.0  # seconds that a link waits for the jobs of the one it replaces
@@ -64,13 +66,15 @@ PORT_TAKEN = "port-taken"
 class Network:
     """Everything that has a socket. Made at start and when the owner lets a node talk again; `stop` ends it."""
 
-    def __init__(self, settings: NetworkSettings, storage: Storage) -> None:
+    def __init__(
+        self, settings: NetworkSettings, storage: Storage, *, pairing: PairingHandler, comparisons: ComparisonHandler
+    ) -> None:
         self.settings = settings
-        self.jobs = StoreJobs(storage)
         self.publishing = settings.publishing
         self._storage = storage
         self._boot = secrets.token_bytes(BOOT_BYTES)
-        self.comparisons = ComparisonCoordinator(storage)
+        self.comparisons = comparisons
+        self._pairing = pairing
         self._reports = ReportExchange(storage, lambda: self.publishing)
         self._hooks = Hooks(
             self._started,
@@ -80,21 +84,20 @@ class Network:
             self._ended,
             self._rolled_back,
             self.comparisons.on_frame_untrusted,
-            self._own_end,
+            self._on_retirement_proof,
             self._reports.receive_untrusted,
         )
         self._drivers: dict[Link, SessionDriver] = {}
         self._leaving: set[SessionDriver] = set()  # their links ended, jobs of theirs may still be under way
-        self._heard: dict[bytes, PeerState] = {}
+        self._peer_states: dict[bytes, PeerState] = {}
         self._met: set[bytes] = set()  # sites that know us: no introduction for them
         self._unknown_to: set[bytes] = set()  # sites that turned us away as strangers: an old copy of them was restored
         self._introduction: tuple[bytes, ...] = ()
-        self._answer_until = 0  # pairing is answered until then
+        self._pairing_until = 0  # pairing is answered until then
         self._generation = -1
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
         self._own_history = HistoryRecovery(time.monotonic)
         self._clock = ClockMonitor(storage, self.clock_changed)
-        self._unknown = UnknownInvites(wall_ms)
         self._background = BackgroundTasks()
         self._spawn = self._background.spawn
         self._finder = PeerDiscovery(
@@ -105,7 +108,7 @@ class Network:
             on_worked=self._dial_worked,
             on_failed=self._dial_failed,
             on_notice=self._notice,
-            on_over=self._over,
+            on_over=lambda kind: self._spawn(self._end_notice(kind)),
         )
         self._endpoint: Endpoint
 
@@ -114,12 +117,12 @@ class Network:
     async def start(self) -> None:
         """Listen, announce, dial. TransportError where the port cannot be used; then nothing runs."""
         self._endpoint = await self._listen()
-        kept = await self._storage.read(load_stored_peers)
-        self._met = set(kept.met)
-        self._answer_until = kept.answer_until
+        self._met, addresses, self._pairing_until = await self._storage.read(
+            lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
+        )
         await self.membership_changed()
         self._spawn(self._reports.run())
-        self._finder.start(self._endpoint, self._members(), kept.addresses)
+        self._finder.start(self._endpoint, self._members(), addresses)
         self._spawn(self._clock.run())
 
     async def _listen(self) -> Endpoint:
@@ -131,9 +134,9 @@ class Network:
             cause = error.__cause__
             if self.settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
                 raise
-            await self.jobs.record_notice(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
+            await self.record_notice(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
             return await self._create_endpoint(0)
-        await self.jobs.over(PORT_TAKEN)
+        await self._end_notice(PORT_TAKEN)
         return endpoint
 
     async def _create_endpoint(self, port: int) -> Endpoint:
@@ -183,10 +186,10 @@ class Network:
     def heard(self) -> dict[bytes, PeerState]:
         """What is known of each peer beyond the database, as it is now: any thread may read it."""
         for driver in self.live():
-            self._remember(driver)
+            self._update_peer_state(driver)
         current = self._reports.gossip.current_sites()
-        return self._heard | {
-            site: replace(self._heard.get(site, PeerState()), report_current=True) for site in current
+        return self._peer_states | {
+            site: replace(self._peer_states.get(site, PeerState()), report_current=True) for site in current
         }
 
     # --- what the node tells
@@ -201,7 +204,7 @@ class Network:
         for driver in self.live():
             driver.hurry()
 
-    def _tell_links(self) -> None:
+    def _broadcast_links(self) -> None:
         """Peers offer us at once what we do not hear of from its author (profile §14)."""
         linked = self._linked_to()
         for driver in self.live():
@@ -212,7 +215,7 @@ class Network:
 
     def invite_opened(self, until_ms: int) -> None:
         """Answer pairing until then."""
-        self._answer_until = max(self._answer_until, until_ms)
+        self._pairing_until = max(self._pairing_until, until_ms)
 
     @property
     def linked(self) -> frozenset[bytes]:
@@ -251,7 +254,7 @@ class Network:
     async def membership_changed(self) -> None:
         """Judge links, dials and sightings again, and ask for what a new standing makes acceptable (profile §9)."""
         self._generation = self._storage.engine.context.generation
-        shown = await self.jobs.introduction()
+        shown = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         self._introduction = shown if sum(map(len, shown)) + _ITEM_HEAD * len(shown) < INTRODUCE_BYTES else ()
         self._endpoint.recheck()
         self._finder.members(self._members())
@@ -271,7 +274,12 @@ class Network:
     async def ask(self) -> None:
         """Send every linked peer what this node asks of it by now (profile §8, "Requests")."""
         for driver in self.live():
-            driver.requests(await self.jobs.outstanding(driver.peer))
+            driver.requests(await self._outstanding_requests(driver.peer))
+
+    async def _outstanding_requests(self, peer: bytes) -> tuple[bytes, ...]:
+        return await self._storage.write(
+            lambda engine: session_setup.outstanding_requests(engine.context, peer, PATH), peer
+        )
 
     # --- links
 
@@ -281,7 +289,7 @@ class Network:
         if membership.retired(site) is not None:
             return Admission.RETIRED
         if alpn == ALPN_PAIRING:
-            return Admission.UNKNOWN if wall_ms() <= self._answer_until else Admission.REFUSED
+            return Admission.UNKNOWN if wall_ms() <= self._pairing_until else Admission.REFUSED
         known = membership.key_of(site)
         if known is None:
             return Admission.UNKNOWN
@@ -289,10 +297,10 @@ class Network:
 
     def _linked(self, link: Link) -> None:
         if link.alpn == ALPN_PAIRING:
-            self._spawn(self._pair(link, self._ceremony(link)))
+            self._spawn(self._pair(link, self._pairing.accept(link)))
             return
         if self._membership.retired(link.site) is not None:
-            self._spawn(RetirementNotifier(link).say(self.jobs.retirement_proof))
+            self._spawn(RetirementNotifier(link).notify(self._storage))
             return
         if sum(driver.peer == link.site for driver in self._leaving) >= LEAVING_LINKS:
             link.close(CloseCode.LIMIT, "work of earlier links is still under way here")
@@ -308,11 +316,11 @@ class Network:
         )
         session = Session(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
-        driver = SessionDriver(link, session, self.jobs, self._hooks, wall_ms)
+        driver = SessionDriver(link, session, self._storage, self._hooks, wall_ms)
         driver.publish(self.publishing)
         driver.linked(self._linked_to())  # known before the first word on this link
         self._drivers[link] = driver
-        link.on_moved = partial(self._came_from, driver)
+        link.on_moved = partial(self._save_inbound_address, driver)
         if link.live:
             driver.start()
 
@@ -341,13 +349,13 @@ class Network:
         self._met.add(driver.peer)
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us:
-            self._came_from(driver)
-        self._heard[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
-        self._tell_links()
+            self._save_inbound_address(driver)
+        self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
+        self._broadcast_links()
         self._reports.connected(driver)
         self._moved(driver)
 
-    def _came_from(self, driver: SessionDriver) -> None:
+    def _save_inbound_address(self, driver: SessionDriver) -> None:
         """Its datagrams come from there, since it dialed or since it moved: there it can be dialed too."""
         address = parse_address(driver.link.remote_address)
         self._finder.record_inbound_address(driver.peer, address)
@@ -368,46 +376,48 @@ class Network:
         self._storage.changed.ring()
 
     def _ended(self, driver: SessionDriver, ending: SessionEnd) -> None:
-        self._remember(driver)
+        self._update_peer_state(driver)
         self.comparisons.ended(driver)
         self._reports.disconnected(driver)
         self._storage.meter.link_ends.add(ending.name, ending.by)
         self._drivers.pop(driver.link, None)
         self._leaving.add(driver)
-        self._spawn(self._left(driver))
+        self._spawn(self._finish_session(driver))
         if not any(other.peer == driver.peer for other in self.live()):
-            self._heard[driver.peer] = replace(
-                self._heard[driver.peer], linked=False, links=frozenset(), note=ending.why
+            self._peer_states[driver.peer] = replace(
+                self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why
             )
             self._finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
-        self._tell_links()
+        self._broadcast_links()
         self._own_history.left(driver.peer)
         if ending.code is CloseCode.NOT_A_MEMBER and not ending.local:
             self._unknown_to.add(driver.peer)
         if ending.code is CloseCode.TWIN and not ending.local:
             self._stop_publishing(driver.peer)
         if ending.code is CloseCode.RETIRED and not ending.local:
-            self._turned_away(driver.peer)
+            self._on_retirement_claim(driver.peer)
         self._storage.changed.ring()
 
-    def _turned_away(self, peer: bytes) -> None:
+    def _on_retirement_claim(self, peer: bytes) -> None:
         """A peer says that this device was retired. That alone proves nothing: it shows the records on a new link."""
         first = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
         if self._membership.retired(self.settings.key.site) is None and first:
             text = f"{short_text(peer)} says that this device was retired, and has not shown by whom"
-            self._spawn(self.jobs.record_retirement_claim(peer, text))
+            self._spawn(self._record_retirement_claim(peer, text))
             self._finder.again(peer)
 
-    def _own_end(self, _driver: SessionDriver) -> None:
+    def _on_retirement_proof(self, _driver: SessionDriver) -> None:
         """It has shown them."""
         self._spawn(self.membership_changed())
 
-    async def _left(self, driver: SessionDriver) -> None:
+    async def _finish_session(self, driver: SessionDriver) -> None:
         await driver.stopped()
         self._leaving.discard(driver)
         if driver.session.hello is not None and not self._background.stopped:
-            await self.jobs.seen(driver.peer)
+            await self._storage.transact(
+                lambda context, tx: peers.update_last_seen(tx, driver.peer, context.env.wall_ms()), driver.peer
+            )
 
     def _rolled_back(self, driver: SessionDriver) -> None:
         """A peer knows later events of this device than are here: nothing is authored until it answered (§8)."""
@@ -431,7 +441,7 @@ class Network:
             f"{short_text(peer)} saw another copy of this node alive, so neither offers anything: "
             f"{IDENTITY_CHOICE_HINT}"
         )
-        self._spawn(self.jobs.record_duplicate_identity(text))
+        self._spawn(self._record_duplicate_identity(text))
 
     async def resumed(self) -> None:
         """The owner said that this copy is the device: publish, but author nothing before its own history came back."""
@@ -443,20 +453,8 @@ class Network:
 
     # --- pairing
 
-    def _ceremony(self, link: Link) -> Coroutine[None, None, bytes | None]:
-        """Attached before this returns: the joiner's first frame may already be on its way."""
-        ends = PairingParties(
-            mesh_id=self.settings.mesh_id,
-            inviter=self.settings.key.site,
-            inviter_spki=link.own_spki,
-            joiner_public_key=link.public_key,
-            joiner_spki=link.spki,
-        )
-        nonce = secrets.token_bytes(NONCE_BYTES)
-        return run_inviter(link, ends, self.jobs, name=self.settings.name, nonce=nonce, unknown=self._unknown)
-
-    async def _pair(self, link: Link, ceremony: Coroutine[None, None, bytes | None]) -> None:
-        if await ceremony is not None:
+    async def _pair(self, link: Link, handshake: Awaitable[bytes | None]) -> None:
+        if await handshake is not None:
             log_event(logger, logging.INFO, LogEvent.MEMBER_JOINED, peer=short_text(link.site))
             await self.joined()
 
@@ -464,11 +462,6 @@ class Network:
         """Somebody was vouched for here: take it in, and tell the others."""
         await self.membership_changed()
         self.log_grew()
-
-    @property
-    def desk(self) -> StoreJobs:
-        """The store, for a ceremony of nearby devices."""
-        return self.jobs
 
     def announce_nearby(self, port: int) -> str:
         """Say on the local network where nearby devices may pair, 0: nowhere any more."""
@@ -486,12 +479,16 @@ class Network:
         except TransportError as error:
             peer = error.site or expect_site
             if error.code is CloseCode.RETIRED and peer is not None and self._membership.retired(peer) is None:
-                self._turned_away(peer)  # it refuses in the handshake, and shows nothing
+                self._on_retirement_claim(peer)  # it refuses in the handshake, and shows nothing
             raise
         return link.site
 
     def _dial_worked(self, site: bytes, address: Address) -> None:
-        self._spawn(self.jobs.worked(site, address.text()))
+        self._spawn(
+            self._storage.transact(
+                lambda context, tx: peers.save_address(tx, site, address.text(), context.env.wall_ms()), site
+            )
+        )
 
     def _dial_failed(self, attempt: Attempt, reason: str) -> None:
         site = attempt.expect_site
@@ -500,7 +497,7 @@ class Network:
             logger, logging.INFO, LogEvent.DIAL_FAILED, peer=short_text(site or b""), address=address, reason=reason
         )
         if site is not None:
-            self._heard[site] = replace(self._heard.get(site, PeerState()), note=reason)
+            self._peer_states[site] = replace(self._peer_states.get(site, PeerState()), note=reason)
 
     # --- the rest
 
@@ -515,13 +512,34 @@ class Network:
         """One for each site that there is a link to."""
         return [driver for link, driver in self._drivers.items() if link.live and not link.closed]
 
-    def _remember(self, driver: SessionDriver) -> None:
-        self._heard[driver.peer] = live_peer_state(driver, self._heard.get(driver.peer, PeerState()))
+    def _update_peer_state(self, driver: SessionDriver) -> None:
+        self._peer_states[driver.peer] = live_peer_state(driver, self._peer_states.get(driver.peer, PeerState()))
+
+    # --- notices
+
+    async def record_notice(self, kind: str, peer: bytes | None, text: str) -> None:
+        """Store a notice about a peer, or about this node if `peer` is None."""
+        await self._storage.transact(lambda context, tx: context.record_notice(tx, kind, peer, text), peer)
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
         if kind == "twin" and site == self.settings.key.site and self.publishing:
             self._stop_publishing(site)  # it answered a dial of this very node
-        self._spawn(self.jobs.record_notice(kind, site, text))
+        self._spawn(self.record_notice(kind, site, text))
 
-    def _over(self, kind: str) -> None:
-        self._spawn(self.jobs.over(kind))
+    async def _end_notice(self, kind: str) -> None:
+        def end(_context: Context, tx: Tx) -> None:
+            if notices.is_active(tx, kind):
+                notices.end(tx, kind)
+
+        await self._storage.transact(end)
+
+    async def _record_retirement_claim(self, peer: bytes, text: str) -> None:
+        def store(context: Context, tx: Tx) -> None:
+            if context.membership.retired(context.site) is None:  # the proof may have arrived in the meantime
+                context.record_notice(tx, "retired-claim", peer, text)
+
+        await self._storage.transact(store, peer)
+
+    async def _record_duplicate_identity(self, text: str) -> None:
+        await self._storage.write(lambda engine: incarnation.record_duplicate_identity(engine.context))
+        await self.record_notice("twin", None, text)

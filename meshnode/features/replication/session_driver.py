@@ -8,21 +8,25 @@ from __future__ import annotations
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping, Sequence
-from concurrent.futures import Future
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, replace
-from typing import Protocol
+from functools import partial
 
-from meshnode.engine.core.signature_verification import VerificationResult
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import inbox, outbox, session_setup
 from meshnode.engine.delivery.peer_filter import PeerFilter
+from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted
+from meshnode.engine.members.membership import accept_introduction_untrusted, accept_own_retirement_untrusted
 from meshnode.errors import CloseCode, CorruptStateError, MeshError, ProtocolError
 from meshnode.features.replication.peer_status import PeerState
-from meshnode.features.replication.verify_ahead import VerifyAhead, verified
+from meshnode.features.replication.verify_ahead import PendingResults, VerifyAhead, verified, verify_frame
 from meshnode.limits import HANDSHAKE_S, UNCOMMITTED_BYTES
 from meshnode.model.site import short_text
 from meshnode.net.quic.link import Link
 from meshnode.net.quic.protocols import PEER_FULL, TOO_MANY_PEERS
+from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import (
     Advance,
     Answer,
@@ -44,54 +48,13 @@ from meshnode.sync.effects import (
 )
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
-from meshnode.wire.frames import CompareFrame, Hello, Progress, Request
-from meshnode.wire.stream_state import (
-    AdvanceResult,
-    CommitResult,
-    GroupName,
-    LinkState,
-    OutboundStream,
-    PeerWatermark,
-    ReceivedFrame,
-    StagedFrame,
-)
+from meshnode.wire.frames import CompareFrame, Progress
+from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
 
 NOTICE_PAUSE_S = 1.0  # seconds between two writes of what one link surfaced
-TOLD_PAUSE_S = 10.0  # seconds between two writes of the watermarks that one peer told; memory knows them at once
+WATERMARK_PAUSE_S = 10.0  # seconds between two writes of the watermarks that one peer told; memory knows them at once
 
 logger = logging.getLogger("meshnode.node")
-
-
-class Jobs(Protocol):
-    """The store calls of a session, each one transaction on the writer thread (`features.replication.store_jobs`)."""
-
-    async def open_link(self, peer: bytes) -> LinkState: ...
-
-    def advance(self, peer: bytes, job: Advance, offered: PeerFilter) -> Awaitable[AdvanceResult | None]: ...
-
-    async def resend(self, peer: bytes, job: Resend, offered: PeerFilter) -> tuple[StagedFrame, ...] | None: ...
-
-    async def open_epoch(self, peer: bytes, job: NewEpoch) -> OutboundStream | None: ...
-
-    async def queue_answer(self, peer: bytes, request: Request, offered: PeerFilter) -> bool: ...
-
-    def verify(self, frame: ReceivedFrame) -> Future[Sequence[VerificationResult]]: ...
-
-    async def receive(
-        self, peer: bytes, job: Commit, checked: Mapping[int, Sequence[VerificationResult]]
-    ) -> CommitResult | None: ...
-
-    async def introduce(self, peer: bytes, public_key: bytes, shown: tuple[bytes, ...]) -> bool: ...
-
-    async def own_end(self, peer: bytes, shown: tuple[bytes, ...]) -> bool: ...
-
-    async def request_own_history(self, peer: bytes, *, everything: bool) -> tuple[bytes, ...]: ...
-
-    async def surface_all(self, peer: bytes, noticed: Mapping[str, tuple[int, str]]) -> None: ...
-
-    async def heard(self, peer: bytes, hello: Hello, clock_offset_ms: int) -> None: ...
-
-    async def told(self, peer: bytes, told: Mapping[GroupName, PeerWatermark], *, anew: bool) -> None: ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -135,31 +98,31 @@ class Hooks:
     ended: Callable[[SessionDriver, SessionEnd], None]
     rolled_back: Callable[[SessionDriver], None]  # a peer knows later events of this site than are here
     compared: Callable[[SessionDriver, CompareFrame], None]  # a frame of a comparison; ProtocolError ends the link
-    own_end: Callable[[SessionDriver], None]  # a peer showed that this device was retired
+    retired: Callable[[SessionDriver], None]  # a peer showed that this device was retired
     progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
 
 
 class SessionDriver:
     """One live link and its session, from `start` until the link ends."""
 
-    def __init__(self, link: Link, session: Session, jobs: Jobs, hooks: Hooks, now_ms: Callable[[], int]) -> None:
+    def __init__(self, link: Link, session: Session, storage: Storage, hooks: Hooks, now_ms: Callable[[], int]) -> None:
         self.link = link
         self.session = session
         self.offered = PeerFilter()  # until the hello said what the peer wants
         self.clock_offset_ms = 0
-        self.farewell = ""  # why the peer said it leaves
+        self._bye_reason = ""  # why the peer said it leaves
         self._fault = ""  # what failed at this end: for its owner, and nothing to a peer
-        self._jobs = jobs
+        self._storage = storage
         self._hooks = hooks
         self._now_ms = now_ms
-        self._noticed: dict[str, tuple[int, str]] = {}  # kind to how often and the last text, not stored yet
-        self._noting = False
-        self._telling = False  # what the peer told is being stored
-        self._told_before = False  # something that it told on this link is stored
-        self._ahead = VerifyAhead(jobs.verify)
-        self._over = asyncio.Event()
+        self._pending_notices: dict[str, tuple[int, str]] = {}  # kind to how often and the last text, not stored yet
+        self._saving_notices = False
+        self._saving_watermarks = False  # what the peer told is being stored
+        self._watermarks_saved = False  # something that it told on this link is stored
+        self._ahead = VerifyAhead(partial(verify_frame, storage))
+        self._link_closed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._unbegun = 0  # of those: what they will ask of the writer comes before anything later
+        self._unstarted_tasks = 0  # of those: what they will ask of the writer comes before anything later
         self._timer: asyncio.TimerHandle | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._started = False
@@ -183,45 +146,45 @@ class SessionDriver:
 
     def send_bye(self, code: CloseCode, reason: str) -> None:
         """Leave politely."""
-        self._carry_out(self.session.send_bye(code, reason))
+        self._execute(self.session.send_bye(code, reason))
         if not self.link.closed:
             self.link.close(code, reason)
 
     def log_grew(self) -> None:
         """Something was committed by somebody else than this session."""
-        self._carry_out(self.session.log_grew(self._now_ms()))
+        self._execute(self.session.log_grew(self._now_ms()))
 
     def linked(self, sites: Iterable[bytes]) -> None:
         """Whom this node is linked to by now."""
-        self._carry_out(self.session.linked(sites, self._now_ms()))
+        self._execute(self.session.linked(sites, self._now_ms()))
 
     def hurry(self) -> None:
         """Somebody waits for the peer to have everything."""
-        self._carry_out(self.session.hurry(self._now_ms()))
+        self._execute(self.session.hurry(self._now_ms()))
 
     def requests(self, bodies: Iterable[bytes]) -> None:
         """What this node asks of the peer now."""
-        self._carry_out(self.session.requests(bodies, self._now_ms()))
+        self._execute(self.session.requests(bodies, self._now_ms()))
 
     def compare(self, frame: CompareFrame) -> None:
         """Say this in a comparison."""
-        self._carry_out(self.session.compare(frame))
+        self._execute(self.session.compare(frame))
 
     def progress(self, frame: Progress) -> None:
         """Send progress reports."""
-        self._carry_out(self.session.progress(frame))
+        self._execute(self.session.progress(frame))
 
     def publish(self, allowed: bool) -> None:
         """Whether this node may offer anything."""
-        self._carry_out(self.session.publish(allowed, self._now_ms()))
+        self._execute(self.session.publish(allowed, self._now_ms()))
 
     def wake(self) -> None:
         """A cycle is wanted now."""
-        self._carry_out(self.session.wake(self._now_ms()))
+        self._execute(self.session.wake(self._now_ms()))
 
     def policy_changed(self, *, widened: bool) -> None:
         """What may be offered is another now."""
-        self._carry_out(self.session.policy_changed(self._now_ms(), widened=widened))
+        self._execute(self.session.policy_changed(self._now_ms(), widened=widened))
 
     async def stopped(self) -> None:
         """Wait for jobs under way: what they commit is theirs to finish."""
@@ -232,17 +195,17 @@ class SessionDriver:
 
     def _control(self, data: bytes) -> None:
         links = self.session.peer_links
-        self._carry_out(self.session.control_untrusted(data, self._now_ms()))
+        self._execute(self.session.control_untrusted(data, self._now_ms()))
         if self.session.peer_links != links:
             self._hooks.moved(self)  # the peer may now need reports that it used to get directly
-        self._bound()
+        self._apply_backpressure()
 
     def _events(self, data: bytes) -> None:
-        self._carry_out(self.session.events_untrusted(data, self._now_ms()))
-        self._bound()
+        self._execute(self.session.events_untrusted(data, self._now_ms()))
+        self._apply_backpressure()
         self._ahead.begin(self.session.queued)
 
-    def _bound(self) -> None:
+    def _apply_backpressure(self) -> None:
         """Back-pressure: what is not on disk yet keeps the peer from sending more (profile §13)."""
         if self.session.uncommitted_bytes > UNCOMMITTED_BYTES:
             self.link.pause()
@@ -253,10 +216,10 @@ class SessionDriver:
         for timer in (self._timer, self._deadline):
             if timer is not None:
                 timer.cancel()
-        self._over.set()
+        self._link_closed.set()
         self.session.send_bye(code or CloseCode.DONE, reason)  # no further effect of a job may be carried out
         self._ahead.begin(())
-        ending = SessionEnd(code, self._fault or self.farewell or reason, local)
+        ending = SessionEnd(code, self._fault or self._bye_reason or reason, local)
         self._say(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
         self._hooks.ended(self, ending)
 
@@ -265,7 +228,7 @@ class SessionDriver:
 
     # --- effects out
 
-    def _carry_out(self, effects: Iterable[Effect]) -> None:
+    def _execute(self, effects: Iterable[Effect]) -> None:
         for effect in effects:
             match effect:
                 case SendControl(data):
@@ -277,22 +240,27 @@ class SessionDriver:
                 case Close(code, reason):
                     self.link.close(code, reason)
                 case PeerBye(_, reason):
-                    self.farewell = reason
+                    self._bye_reason = reason
                 case PeerWatermarks():
-                    self._keep_told()
+                    self._schedule_watermark_save()
                     self._hooks.moved(self)
                 case PeerHello():
-                    self._greet(effect)
+                    self._on_hello(effect)
                 case PeerCompares(frame) | PeerProgress(frame):
                     self._dispatch_untrusted(frame)
                 case Notice(kind, text):
-                    self._note(kind, text)
+                    self._queue_notice(kind, text)
                 case Commit():
                     self._spawn(self._commit(effect, self._ahead.take(effect.frames)))
-                case Advance() if not self._unbegun:  # at once, to find the transaction of the write that it follows
-                    self._spawn(self._send_job(self._advanced(self._jobs.advance(self.peer, effect, self.offered))))
+                case Advance() if not self._unstarted_tasks:
+                    # Submit now, so that staging can share the transaction of the write that caused it.
+                    self._spawn(self._run_outbound(self._advanced(self._submit_advance(effect))))
+                case Introduced(records):
+                    self._spawn(self._introduce(records))
+                case RolledBack():
+                    self._spawn(self._request_own_history(effect))
                 case _:
-                    self._spawn(self._work(effect))
+                    self._spawn(self._run_outbound(self._outbound_effects(effect)))
         self._set_timer()
 
     def _dispatch_untrusted(self, frame: CompareFrame | Progress) -> None:
@@ -304,115 +272,186 @@ class SessionDriver:
         except ProtocolError as error:
             self.link.close(error.code, str(error))
 
-    def _greet(self, effect: PeerHello) -> None:
+    def _on_hello(self, effect: PeerHello) -> None:
         self.offered = PeerFilter(scope=effect.scope, features=effect.features)
         self.clock_offset_ms = effect.clock_offset_ms
         self.link.boot = effect.hello.boot
-        self._spawn(self._jobs.heard(self.peer, effect.hello, effect.clock_offset_ms))
+        self._spawn(
+            self._storage.transact(
+                lambda context, tx: session_setup.save_hello(context, tx, effect.hello, effect.clock_offset_ms),
+                self.peer,
+            )
+        )
         self._say(LogEvent.LINK_UP, address=self.link.remote_address)
         self._hooks.greeted(self, effect)
 
+    # --- writer jobs, all in this peer's lane
+
     async def _open(self) -> None:
         await self._hooks.started(self)
-        state = await self._jobs.open_link(self.peer)
-        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._greeting_due)
-        self._carry_out(self.session.start(state, self._now_ms()))
-        self._bound()
+        state = await self._storage.write(
+            lambda engine: session_setup.open_link(engine.context, self.peer, PATH), self.peer
+        )
+        self._deadline = asyncio.get_running_loop().call_later(HANDSHAKE_S, self._on_hello_timeout)
+        self._execute(self.session.start(state, self._now_ms()))
+        self._apply_backpressure()
 
-    async def _work(self, effect: Effect) -> None:
-        """One job or note: the store call, then the input that answers it."""
-        match effect:
-            case Introduced(records):
-                await self._introduce(records)
-            case RolledBack(claimed, everything):
-                if claimed is not None:
-                    self._hooks.rolled_back(self)
-                self.requests(await self._jobs.request_own_history(self.peer, everything=everything))
-            case _:
-                await self._send_job(self._sent(effect))
+    async def _request_own_history(self, job: RolledBack) -> None:
+        if job.claimed is not None:
+            self._hooks.rolled_back(self)
+        requests = await self._storage.write(
+            lambda engine: session_setup.request_own_history(
+                engine.context, self.peer, PATH, everything=job.everything
+            ),
+            self.peer,
+        )
+        self.requests(requests)
 
-    async def _commit(self, job: Commit, begun: dict[int, Future[Sequence[VerificationResult]]]) -> None:
-        result = await self._jobs.receive(self.peer, job, await verified(begun))
-        self._carry_out(self.session.committed(result, self._now_ms()))
-        self._bound()
+    async def _commit(self, job: Commit, pending: dict[int, PendingResults]) -> None:
+        checked = await verified(pending)
+        result = await self._storage.write(
+            lambda engine: inbox.receive(
+                engine.context,
+                self.peer,
+                PATH,
+                adopt=job.adopt,
+                epoch=job.epoch,
+                frames=job.frames,
+                scope=engine.context.policy.scope,
+                checked=checked,
+                claims=job.claims,
+            ),
+            self.peer,
+        )
+        self._execute(self.session.committed(result, self._now_ms()))
+        self._apply_backpressure()
         if result is not None:
             self._hooks.committed(self, result)
 
-    async def _advanced(self, asked: Awaitable[AdvanceResult | None]) -> list[Effect]:
-        return self.session.advanced(await asked, self._now_ms())
+    def _submit_advance(self, job: Advance) -> Awaitable[AdvanceResult | None]:
+        """Queue a job that settles acks and stages frames. It has its place in the queue when this returns."""
+        peer, offered = self.peer, self.offered
+        return self._storage.submit(
+            lambda engine: outbox.advance(
+                engine.context,
+                peer,
+                PATH,
+                epoch=job.epoch,
+                settled=job.settled,
+                known_no=job.known_no,
+                room=job.room,
+                retry=job.retry,
+                watermarks=job.watermarks,
+                offered=offered,
+                batch=job.batch,
+                live_after=job.live_after,
+                live_room=job.live_room,
+                linked=job.linked,
+                offer_to=job.offer_to,
+            ),
+            peer,
+            joinable=True,
+        )
 
-    async def _send_job(self, job: Awaitable[list[Effect]]) -> None:
+    async def _advanced(self, result: Awaitable[AdvanceResult | None]) -> list[Effect]:
+        return self.session.advanced(await result, self._now_ms())
+
+    async def _run_outbound(self, job: Awaitable[list[Effect]]) -> None:
         """A job of our own stream; state that cannot be read stops that stream and nothing else (NEOTH)."""
         try:
             effects = await job
         except CorruptStateError as error:
             effects = self.session.stream_failed(str(error), self._now_ms())
-        self._carry_out(effects)
+        self._execute(effects)
         self._hooks.moved(self)
 
-    async def _sent(self, job: Effect) -> list[Effect]:
+    async def _outbound_effects(self, job: Effect) -> list[Effect]:
+        peer, offered = self.peer, self.offered
         match job:
             case Advance():
-                return await self._advanced(self._jobs.advance(self.peer, job, self.offered))
-            case Resend():
-                return self.session.resent(await self._jobs.resend(self.peer, job, self.offered), self._now_ms())
-            case NewEpoch():
-                return self.session.epoch_opened(await self._jobs.open_epoch(self.peer, job), self._now_ms())
+                return await self._advanced(self._submit_advance(job))
+            case Resend(epoch=epoch, from_no=from_no):
+                frames = await self._storage.write(
+                    lambda engine: outbox.resend(
+                        engine.context, peer, PATH, epoch=epoch, from_no=from_no, offered=offered
+                    ),
+                    peer,
+                )
+                return self.session.resent(frames, self._now_ms())
+            case NewEpoch(expected=expected, at=at):
+                stream = await self._storage.write(
+                    lambda engine: outbox.open_epoch(engine.context, peer, PATH, expected=expected, at=at), peer
+                )
+                return self.session.epoch_opened(stream, self._now_ms())
             case Answer(request):
-                stored = await self._jobs.queue_answer(self.peer, request, self.offered)
+                stored = await self._storage.write(
+                    lambda engine: outbox.queue_answer(engine.context, peer, PATH, request, offers=offered.offers), peer
+                )
                 return self.session.answer_stored(stored, self._now_ms())
         raise AssertionError(f"no job: {job!r}")
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
         """The walk decides whether the records make the peer a member (profile §7), or this device none (§13)."""
-        if self.link.admitted and await self._jobs.own_end(self.peer, records):
-            self._hooks.own_end(self)
-        elif self.link.admitted or await self._jobs.introduce(self.peer, self.link.public_key, records):
+        peer, key = self.peer, self.link.public_key
+        if self.link.admitted and await self._storage.transact(
+            lambda context, tx: accept_own_retirement_untrusted(context, tx, records, peer=peer), peer
+        ):
+            self._hooks.retired(self)
+        elif self.link.admitted or await self._storage.transact(
+            lambda context, tx: accept_introduction_untrusted(context, tx, records, site=peer, public_key=key), peer
+        ):
             self.link.admit()
         else:
             self.link.close(CloseCode.NOT_A_MEMBER, "the records shown do not make this site a member")
 
     # --- notices
 
-    def _note(self, kind: str, text: str) -> None:
+    def _queue_notice(self, kind: str, text: str) -> None:
         """Gather what one link surfaces: a peer that breaks a rule all the time costs one write a second."""
-        before = self._noticed.get(kind)
-        self._noticed[kind] = (1 if before is None else before[0] + 1, text)
-        if not self._noting:
-            self._noting = True
+        before = self._pending_notices.get(kind)
+        self._pending_notices[kind] = (1 if before is None else before[0] + 1, text)
+        if not self._saving_notices:
+            self._saving_notices = True
             self._spawn(self._store_notices())
 
     async def _store_notices(self) -> None:
-        while self._noticed:
-            noticed, self._noticed = self._noticed, {}
-            await self._jobs.surface_all(self.peer, noticed)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(NOTICE_PAUSE_S):
-                    await self._over.wait()
-        self._noting = False
+        def store(notices: Mapping[str, tuple[int, str]], context: Context, _tx: Tx) -> None:
+            for kind, (count, text) in notices.items():
+                context.notices.add(kind, self.peer, "", text, count)
+
+        while self._pending_notices:
+            notices, self._pending_notices = self._pending_notices, {}
+            await self._storage.transact(partial(store, notices), self.peer)
+            await self._sleep_unless_closed(NOTICE_PAUSE_S)
+        self._saving_notices = False
 
     # --- watermarks of the peer
 
-    def _keep_told(self) -> None:
+    def _schedule_watermark_save(self) -> None:
         """Store what the peer told now and then: evidence for people, which the next start still has."""
-        if not self._telling:
-            self._telling = True
-            self._spawn(self._store_told())
+        if not self._saving_watermarks:
+            self._saving_watermarks = True
+            self._spawn(self._store_watermarks())
 
-    async def _store_told(self) -> None:
-        while (
-            told := self.session.drain_peer_watermarks()
-        ) or not self._told_before:  # its first word counts, an empty one too
-            anew, self._told_before = not self._told_before, True
-            await self._jobs.told(self.peer, told, anew=anew)
-            with suppress(TimeoutError):
-                async with asyncio.timeout(TOLD_PAUSE_S):
-                    await self._over.wait()
-        self._telling = False
+    async def _store_watermarks(self) -> None:
+        def store(watermarks: Mapping[GroupName, PeerWatermark], first: bool, context: Context, tx: Tx) -> None:
+            save_peer_watermarks_untrusted(context, tx, self.peer, watermarks, anew=first)
+
+        # The first report on a connection replaces the stored one, even if it is empty.
+        while (watermarks := self.session.drain_peer_watermarks()) or not self._watermarks_saved:
+            first, self._watermarks_saved = not self._watermarks_saved, True
+            await self._storage.transact(partial(store, watermarks, first), self.peer)
+            await self._sleep_unless_closed(WATERMARK_PAUSE_S)
+        self._saving_watermarks = False
 
     # --- time and tasks
 
-    def _greeting_due(self) -> None:
+    async def _sleep_unless_closed(self, seconds: float) -> None:
+        with suppress(TimeoutError):
+            async with asyncio.timeout(seconds):
+                await self._link_closed.wait()
+
+    def _on_hello_timeout(self) -> None:
         """A peer that never says hello holds a link for nothing."""
         if self.session.hello is None:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
@@ -428,17 +467,17 @@ class SessionDriver:
 
     def _tick(self) -> None:
         self._timer = None
-        self._carry_out(self.session.timer(self._now_ms()))
+        self._execute(self.session.timer(self._now_ms()))
 
     def _spawn(self, work: Coroutine[None, None, None]) -> None:
         task = asyncio.get_running_loop().create_task(self._guarded(work))
-        self._unbegun += 1
+        self._unstarted_tasks += 1
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
         """What a job raises ends the link with its code and nothing else."""
-        self._unbegun -= 1
+        self._unstarted_tasks -= 1
         try:
             await work
         except ProtocolError as error:

@@ -1,0 +1,64 @@
+"""The database transactions of the admitting side of invite and nearby pairing (profile §10)."""
+
+from __future__ import annotations
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import CloseCode
+from meshnode.features.pairing import invite_store, invite_validation
+from meshnode.features.pairing.invite_validation import Admission, PendingApproval
+from meshnode.features.pairing.proofs import Proof
+from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.notifier import ChangeNotifier
+
+JOINERS = b""  # all joiners share one writer lane, so they rejection crowd out members
+
+
+class PairingJobs:
+    """Implements `InviteStore` and `NearbyStore` on the node's storage."""
+
+    def __init__(self, storage: Storage) -> None:
+        self._storage = storage
+
+    async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
+        """Return the close code if the joiner may not use this invite, otherwise None."""
+        return await self._storage.transact(
+            lambda context, tx: invite_validation.invite_rejection_reason(context, tx, invite_id, public_key), JOINERS
+        )
+
+    async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | PendingApproval | CloseCode:
+        """Check the proof, consume the invite and vouch for the joiner, in one transaction."""
+        return await self._storage.transact(
+            lambda context, tx: invite_validation.redeem_invite(context, tx, invite_id, proof, name), JOINERS
+        )
+
+    async def decided(self, invite_id: bytes, seconds: float) -> bool:
+        """Return True if approval is no longer pending. Otherwise wait up to `seconds` for a write and return False."""
+        changed = self._storage.changed.listen()
+
+        def is_decided(tx: Tx) -> bool:
+            invite = invite_store.get(tx, invite_id)
+            return invite is None or not invite.asks(wall_ms())
+
+        if await self._storage.read(is_decided):
+            return True
+        await ChangeNotifier.wait(changed, seconds)
+        return False
+
+    async def nearby_rejection_reason(self, public_key: bytes) -> CloseCode | None:
+        """Return the close code if this site cannot be admitted even with approval, otherwise None."""
+        return await self._storage.transact(
+            lambda context, _tx: invite_validation.cannot_admit_reason(context, public_key), JOINERS
+        )
+
+    async def grant_access(self, public_key: bytes, name: str) -> tuple[bytes, ...] | CloseCode:
+        """Vouch for a nearby site. Return its initial records, or the close code if it cannot be admitted."""
+
+        def vouch(context: Context, tx: Tx) -> tuple[bytes, ...] | CloseCode:
+            rejection = invite_validation.cannot_admit_reason(context, public_key)
+            if rejection is not None:
+                return rejection
+            invite_validation.admit(context, tx, public_key, name, "nearby")
+            return invite_validation.records_for(context, tx, public_key)
+
+        return await self._storage.transact(vouch, JOINERS)
