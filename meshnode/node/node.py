@@ -55,6 +55,7 @@ from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey, site_text
 from meshnode.node.embedded_api import WAIT_POLL_S, EmbeddedOperations
 from meshnode.node.local import LocalNode
+from meshnode.node.network_setup import create_network
 from meshnode.node.open_options import OpenOptions, Settings, check_same_mesh, database_path, path_of, use_database
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.engine import Engine
@@ -254,7 +255,7 @@ class Node(EmbeddedOperations, ReloadOperations, LocalNode):
 
     async def _connect(self) -> None:
         self._settings = replace(self._settings, publishing=await self._may_publish())
-        network = Network(self._settings, self.storage)
+        network = create_network(self._settings, self.storage)
         await network.start()
         self._network = network
 
@@ -271,7 +272,7 @@ class Node(EmbeddedOperations, ReloadOperations, LocalNode):
         text = (
             f"the database may be a copy, so nothing is offered to others until its owner chose: {IDENTITY_CHOICE_HINT}"
         )
-        await self._network.jobs.record_notice("incarnation", None, text)
+        await self._network.record_notice("incarnation", None, text)
 
     # --- what a running node does otherwise
 
@@ -353,7 +354,7 @@ class Node(EmbeddedOperations, ReloadOperations, LocalNode):
             await self._close_nearby("it was opened again")
             if self._network is None:
                 raise UsageError("this node is cut off from others on purpose: let it talk again first")
-            self._nearby = PairingMode(self._settings, founder, self._network, self.storage.changed.ring)
+            self._nearby = PairingMode(self._settings, founder, self._network, self.storage)
             await self._nearby.open(ttl_ms)
             return self._nearby.view
 
