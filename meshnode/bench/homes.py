@@ -10,7 +10,7 @@ from pathlib import Path
 
 from meshnode.bench.workload import add_table
 from meshnode.errors import CloseCode, StoreError
-from meshnode.features.replication.store_jobs import StoreJobs
+from meshnode.features.pairing.pairing_jobs import PairingJobs
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.model.site import SiteKey
@@ -43,7 +43,7 @@ async def _let_in(node: LocalNode, folder: Path, address: str) -> Home:
     home.prepare()
     home.begin(JOINING)
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
-    records = await StoreJobs(node.storage).grant_access(key.public_key, folder.name)
+    records = await PairingJobs(node.storage).grant_access(key.public_key, folder.name)
     if isinstance(records, CloseCode):
         raise StoreError(f"the member {folder.name} could not be let in: {records.name.lower()}")
     context = node.storage.engine.context

@@ -8,12 +8,13 @@ import threading
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from pathlib import Path
-from unittest.mock import AsyncMock, MagicMock
+from unittest.mock import MagicMock
 
 import pytest
 from support.nodes import PATIENCE_S, TABLE, add_notes, changes_until, ids, loopback, note, take
 
 from meshnode import Node, join
+from meshnode.engine.delivery import outbox, session_setup
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.runtime import storage
 from meshnode.runtime.read_ahead import FEW_CHANGES, FEW_READERS
@@ -141,11 +142,17 @@ async def test_a_node_that_comes_back_is_not_synced_before_it_has_the_backlog(pa
     assert (await b.status()).events == 3000
 
 
-async def test_a_staging_overtakes_no_job_that_its_link_wanted_before() -> None:
+async def test_a_staging_overtakes_no_job_that_its_link_wanted_before(monkeypatch) -> None:
     """A restored copy asks for its own history first: only then does it claim nothing of it (SSP/1 §14.2)."""
-    session, jobs = MagicMock(**{"next_timer.return_value": None}), AsyncMock()
+    session, jobs = MagicMock(**{"next_timer.return_value": None}), MagicMock()
+    monkeypatch.setattr(session_setup, "request_own_history", jobs.request_own_history)
+    monkeypatch.setattr(outbox, "advance", jobs.advance)
+
+    def submit(job, _lane, **_options):
+        return asyncio.sleep(0, job(MagicMock()))  # runs jobs in the order of submission
+
     session.log_grew.return_value = [RolledBack(None, everything=False), Advance(bytes(8), (), 0, 1, False, True)]
-    driver = SessionDriver(MagicMock(), session, jobs, MagicMock(), lambda: 0)
+    driver = SessionDriver(MagicMock(), session, MagicMock(write=submit, submit=submit), MagicMock(), lambda: 0)
     driver.log_grew()
     await driver.stopped()
     assert [name for name, _, _ in jobs.method_calls] == ["request_own_history", "advance"]

@@ -9,7 +9,7 @@ from __future__ import annotations
 import asyncio
 import logging
 import secrets
-from collections.abc import Callable, Coroutine
+from collections.abc import Coroutine
 from typing import Any, Protocol
 
 import msgspec
@@ -20,16 +20,16 @@ from meshnode.features.pairing.nearby_handshake import (
     BUSY,
     HostContext,
     HostResult,
-    NearbyStore,
     endpoint_config,
     run_host,
 )
 from meshnode.features.pairing.nearby_protocol import CodeComparison
+from meshnode.features.pairing.pairing_jobs import PairingJobs
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import short_text, site_text
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
-from meshnode.runtime.storage import wall_ms
+from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
@@ -43,10 +43,6 @@ class Around(Protocol):
     def port(self) -> int:
         """Where it listens for `ssp/1`."""
 
-    @property
-    def desk(self) -> NearbyStore:
-        """The store."""
-
     def announce_nearby(self, port: int) -> str:
         """Say on the local network that this device is open there, 0: not any more; `on`, or why nobody hears it."""
 
@@ -57,12 +53,13 @@ class Around(Protocol):
 class PairingMode:
     """One opening; `view` is what people see of it, and `changed` is called whenever that is another."""
 
-    def __init__(self, settings: NetworkSettings, founder: bytes, around: Around, changed: Callable[[], None]) -> None:
+    def __init__(self, settings: NetworkSettings, founder: bytes, around: Around, storage: Storage) -> None:
         self.view = NearbyView(state="closed")
         self._settings = settings
         self._founder = founder
         self._around = around
-        self._changed = changed
+        self._jobs = PairingJobs(storage)
+        self._changed = storage.changed.ring
         self._endpoint: Endpoint | None = None
         self._visits: set[asyncio.Task[None]] = set()  # as many as the endpoint has strangers, and the end
         self._compared = False  # this opening's digits were given out
@@ -121,7 +118,7 @@ class PairingMode:
             self._around.port,
             lambda: self._turn(link),
         )
-        ceremony = run_host(link, ends, self._around.desk, hosting, lambda comparison: self._ask(link, comparison))
+        ceremony = run_host(link, ends, self._jobs, hosting, lambda comparison: self._ask(link, comparison))
         self._begin(self._host(ceremony)).add_done_callback(lambda _: ceremony.close())  # it may never have begun
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:

@@ -21,6 +21,7 @@ from meshnode.features.reconcile.classification import (
     classify_differences,
     schema_note,
 )
+from meshnode.features.reconcile.coordinator import ComparisonCoordinator
 from meshnode.features.reconcile.initiator import ComparisonInitiator, Outcome
 from meshnode.features.replication.network import Network
 from meshnode.model.formatting import clock_text
@@ -56,6 +57,8 @@ class Verification:
     def __init__(
         self, network: Network, storage: Storage, site: bytes, name: str, only: tuple[str, str] | None, tell: Tell
     ) -> None:
+        assert isinstance(network.comparisons, ComparisonCoordinator)
+        self._comparisons = network.comparisons
         self._network = network
         self._storage = storage
         self._site = site
@@ -102,7 +105,7 @@ class Verification:
                 "`meshnode peers` says why"
             )
         progress = _Progress(self._tell)
-        asking = self._network.comparisons.open(driver, self._only, progress.read)
+        asking = self._comparisons.open(driver, self._only, progress.read)
         try:
             self._tell(VerifyProgress(state="waiting"))
             outcome = await asking.run()
@@ -116,7 +119,7 @@ class Verification:
             await _repair(self._storage, asking, outcome, found)
             return report, (len(ours), len(theirs))
         finally:
-            self._network.comparisons.close(asking)
+            self._comparisons.close(asking)
 
 
 def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:

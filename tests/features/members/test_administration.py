@@ -224,7 +224,7 @@ async def test_what_has_been_shown_is_no_mere_claim(tmp_path: Path) -> None:
             if shown:
                 await b.leave()
             before = [each.count for each in (await b.status()).notices if each.kind == "retired-claim"]
-            await b._network.jobs.record_retirement_claim(peer, "text")
+            await b._network._record_retirement_claim(peer, "text")
             after = [each.count for each in (await b.status()).notices if each.kind == "retired-claim"]
             assert (after == before) == shown
 
