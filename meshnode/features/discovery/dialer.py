@@ -1,4 +1,4 @@
-"""Carries out the dialing plan: races the addresses of one target, a few targets at a time (profile §11)."""
+"""Execute the dial plan, racing the addresses of each target (profile §11)."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from meshnode.util.log_events import LogEvent, log_event
 
 logger = logging.getLogger("meshnode.net")
 
-# Dials one address and returns the site that answered, once the link to it is the one that counts; calls the third
-# argument as soon as it has proven itself, since another link may have to be looked at first (profile §7); raises
-# TransportError. Cancelling it leaves nothing behind.
+# Dials one address and returns the peer's site once the link is live, or raises TransportError. It calls its third
+# argument as soon as the peer is authenticated, because resolving a duplicate link can take longer (profile §7.5). It
+# must be safe to cancel.
 Dial = Callable[[Address, bytes | None, Callable[[], None]], Awaitable[bytes]]
 
 
 class Dialer:
-    """Runs until cancelled. After any call to the plan from outside, call `wake`."""
+    """Runs attempts until cancelled. Call `wake` after changing the plan."""
 
     def __init__(
         self,
@@ -45,7 +45,7 @@ class Dialer:
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """The plan changed."""
+        """Check the plan again."""
         self._changed.set()
 
     async def run(self) -> None:
@@ -73,10 +73,9 @@ class Dialer:
             self.wake()
 
     async def _race(self, attempt: Attempt) -> tuple[Address, bytes]:
-        """Start one address after the other, without waiting for a slow one; the first to answer wins.
+        """Dial the addresses with staggered starts and return the first that succeeds.
 
-        Where the site itself answered, and an old link to it is looked at first, no others are started: they would be
-        further links.
+        No further address is started while an authenticated one is pending, since it would only add a duplicate link.
         """
         waiting = list(attempt.addresses)
         running: dict[asyncio.Task[bytes], Address] = {}
@@ -88,7 +87,7 @@ class Dialer:
                     address = waiting.pop(0)
                     dial = self._dial(address, attempt.expect_site, partial(proven.add, address))
                     running[asyncio.ensure_future(dial)] = address
-                # Once all are started the wait is for whichever ends first; every dial is bounded by the handshake.
+                # No timeout is needed once all have started: each dial has a handshake timeout.
                 limit = self._stagger_s if waiting and proven.isdisjoint(running.values()) else None
                 done, _ = await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
@@ -96,15 +95,15 @@ class Dialer:
                     error = TransportError("given up") if task.cancelled() else task.exception()
                     if error is None:
                         return address, task.result()
-                    errors.append(self._judged(attempt, address, _as_transport(address, error)))
+                    errors.append(self._attribute_error(attempt, address, _as_transport(address, error)))
         finally:
             for task in running:
                 task.cancel()
             await asyncio.gather(*running, return_exceptions=True)
-        raise _worst(errors)
+        raise _most_informative(errors)
 
-    def _judged(self, attempt: Attempt, address: Address, error: TransportError) -> TransportError:
-        """Who else answers at an address says nothing lasting about the site that was looked for there."""
+    def _attribute_error(self, attempt: Attempt, address: Address, error: TransportError) -> TransportError:
+        """Drop the close code if a different site answered, so that it does not prolong the target's backoff."""
         if attempt.expect_site is None or error.site in (None, attempt.expect_site):
             return error
         self._plan.passed_over(attempt, address, error.site)
@@ -112,7 +111,7 @@ class Dialer:
 
 
 def _as_transport(address: Address, error: BaseException) -> TransportError:
-    if isinstance(error, TransportError):  # one that the endpoint names the address in is whole already
+    if isinstance(error, TransportError):  # the endpoint may already have added the address
         where = "" if str(error).startswith(f"{address.text()}: ") else f"{address.text()}: "
         return TransportError(f"{where}{error}", error.code, error.site, ours=error.ours)
     if isinstance(error, (MeshError, OSError)):
@@ -121,8 +120,8 @@ def _as_transport(address: Address, error: BaseException) -> TransportError:
     return TransportError(f"{address.text()}: internal error ({type(error).__name__})")
 
 
-def _worst(errors: list[TransportError]) -> TransportError:
-    """What the site itself answered says more than an address at which nobody is."""
+def _most_informative(errors: list[TransportError]) -> TransportError:
+    """Return the most informative error, preferring a refusal to an unanswered dial."""
     if not errors:
         return TransportError("there is no address to dial")
     return next((error for error in errors if error.code not in (None, CloseCode.DONE)), errors[0])

@@ -1,7 +1,7 @@
-"""Whether links still answer, asked when something suggests that one may not (profile §7, §11).
+"""Probe links that may have died (profile §7.5, §11).
 
-A dead link is found by silence within 45 s. News of another path (this machine's network changed, it woke, a member is
-announced elsewhere or has started anew) is a reason to ask at once: a link that does not answer is one to be replaced.
+The idle timeout takes up to 45 s to detect a dead link. After a network change, a wake from sleep, or an announcement
+with a new address or boot id, a PING detects it sooner so that the link can be replaced.
 """
 
 from __future__ import annotations
@@ -15,12 +15,12 @@ from meshnode.net.quic.link import Link
 
 
 def announces_new_path(link_boot: bytes | None, link_address: str, boot: bytes, addresses: Collection[Address]) -> bool:
-    """Whether an announcement is of another start of the site, or has an address that the link to it does not use."""
+    """Return whether an announcement has a different boot id, or an address that the link does not use."""
     return link_boot not in (None, boot) or any(address.text() != link_address for address in addresses)
 
 
 class LivenessProber:
-    """One question under way per site, and at most one a second; `on_silent` and `on_answer` say what came of it."""
+    """Runs one probe at a time per site, at most once a second, and reports to `on_silent` and `on_answer`."""
 
     def __init__(
         self,
@@ -32,23 +32,23 @@ class LivenessProber:
         self._link_to = link_to
         self._on_silent = on_silent
         self._on_answer = on_answer
-        self._asking: dict[bytes, asyncio.Task[None]] = {}
+        self._probes: dict[bytes, asyncio.Task[None]] = {}
 
     def ask(self, site: bytes) -> None:
-        """Does the link to this site answer?"""
-        if site not in self._asking and self._link_to(site) is not None:
-            task = asyncio.get_running_loop().create_task(self._ask(site))
-            self._asking[site] = task
-            task.add_done_callback(lambda _: self._asking.pop(site, None))
+        """Probe the link to a site, unless a probe is already running."""
+        if site not in self._probes and self._link_to(site) is not None:
+            task = asyncio.get_running_loop().create_task(self._probe(site))
+            self._probes[site] = task
+            task.add_done_callback(lambda _: self._probes.pop(site, None))
 
     async def stop(self) -> None:
-        """No more questions."""
-        for task in list(self._asking.values()):
+        """Cancel all probes."""
+        for task in list(self._probes.values()):
             task.cancel()
-        await asyncio.gather(*self._asking.values(), return_exceptions=True)
+        await asyncio.gather(*self._probes.values(), return_exceptions=True)
 
-    async def _ask(self, site: bytes) -> None:
-        """As long as it is the link to the site: it may answer again, and then nothing has to take its place."""
+    async def _probe(self, site: bytes) -> None:
+        """Ping until the link answers or closes. A link that recovers does not need replacing."""
         loop = asyncio.get_running_loop()
         begun, silent = loop.time(), False
         while (link := self._link_to(site)) is not None and not link.closed:

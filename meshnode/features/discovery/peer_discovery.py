@@ -1,4 +1,4 @@
-"""Finding the other members: announcements, addresses remembered or given, and whom to dial when (profile §11)."""
+"""Find and dial members, using mDNS, stored addresses and static peers (profile §11)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ OnNotice = Callable[[str, bytes | None, str], None]
 
 
 class PeerDiscovery:
-    """Discovery, dialer and doubts around one dialing plan. mDNS grants nothing: only members are ever dialed."""
+    """Connects mDNS, the dialer and liveness probes to one dial plan. An announcement never grants access."""
 
     def __init__(
         self,
@@ -67,21 +67,21 @@ class PeerDiscovery:
         self._dialer = Dialer(self._plan, dial, now=time.monotonic, on_worked=on_worked, on_failed=on_failed)
         self._tasks: list[asyncio.Task[None]] = []
         self._endpoint: Endpoint
-        self._doubts: LivenessProber
+        self._prober: LivenessProber
         self._discovery: Discovery | None = None
         self._service: Service | None = None
         self._guard = make_wifi_guard(settings.config)
         self._interfaces = InterfaceCache(lambda: select_interfaces(self._config), time.monotonic)
 
     def start(self, endpoint: Endpoint, members: Iterable[bytes], remembered: Mapping[bytes, Iterable[str]]) -> None:
-        """Dial what is known, look after links, and announce the endpoint's port unless discovery is off."""
+        """Start dialing and monitoring links, and announce the endpoint's port if mDNS is enabled."""
         self._endpoint = endpoint
-        self._doubts = LivenessProber(endpoint.link_to, on_silent=self._silent, on_answer=self._plan.trusted)
+        self._prober = LivenessProber(endpoint.link_to, on_silent=self._silent, on_answer=self._plan.trusted)
         self.members(members)
         now = time.monotonic()
         for site, addresses in remembered.items():
             self._plan.remembered(site, [parse_address(text) for text in addresses], now)
-        self._dial_given()
+        self._set_static_peers()
         self._tasks = [
             asyncio.create_task(self._dialer.run(), name="dialer"),
             asyncio.create_task(self._watch(), name="network-watch"),
@@ -89,12 +89,12 @@ class PeerDiscovery:
         self._discover()
 
     async def stop(self) -> None:
-        """Dial nobody any more and say goodbye on the network."""
+        """Stop dialing and withdraw the announcement."""
         for task in self._tasks:
             task.cancel()
         await asyncio.gather(*self._tasks, return_exceptions=True)
         if self._tasks:
-            await self._doubts.stop()
+            await self._prober.stop()
         if self._discovery is not None:
             await self._discovery.stop()
 
@@ -105,35 +105,35 @@ class PeerDiscovery:
 
     @property
     def selection(self) -> Selection:
-        """The interfaces that are used, and why the others are not."""
+        """The interfaces in use, and the reasons for skipping the others."""
         return select_interfaces(self._config) if self._discovery is None else self._discovery.selection
 
     async def look(self, seconds: float) -> DiscoverySnapshot:
-        """Ask the network again, and tell after so many seconds what is around and how it is with whom is dialed."""
+        """Query the network, wait `seconds`, and return the announcements and dial states."""
         if self._discovery is not None:
             self._discovery.refresh()
         await asyncio.sleep(seconds)
         dialing, discovery = self._plan.reasons(time.monotonic()), self._discovery
-        around = (
+        snapshot = (
             DiscoverySnapshot(OFF, self.selection, deaf=MDNS_OFF)
             if discovery is None
             else snapshot_discovery(discovery)
         )
-        return replace(around, dialing=dialing, owners=self._plan.owners)
+        return replace(snapshot, dialing=dialing, owners=self._plan.owners)
 
     def announce_nearby(self, port: int) -> None:
-        """Say where nearby devices may pair, 0: nowhere any more (profile §10)."""
+        """Announce the nearby pairing port, or withdraw it if `port` is 0 (profile §10.4)."""
         self._nearby = port
         if self._discovery is not None and self._service is not None:
             self._service = replace(self._service, nearby=port)
             self._discovery.update(self._service)
 
     async def follow(self, config: Config) -> None:
-        """From now on dial whom these settings name, and announce and look where they say so, and nowhere else."""
+        """Apply new settings for static peers, the link limit, interfaces and mDNS."""
         self._config = config
         self._interfaces.forget()
         self._guard.follow(wifi_policy_of(config))
-        self._dial_given()
+        self._set_static_peers()
         self._plan.allow(config.max_links)
         self._endpoint.allow_links(config.max_links)
         self._dialer.wake()
@@ -147,36 +147,36 @@ class PeerDiscovery:
             await discovery.stop()
             self._on_over(DISCOVERY_NOTICE)
 
-    # --- news
+    # --- membership and link changes
 
     def members(self, sites: Iterable[bytes]) -> None:
-        """Who may be dialed from now on."""
+        """Set the members that may be dialed."""
         self._plan.members(sites, time.monotonic())
         self._dialer.wake()
         if self._discovery is not None:
             self._discovery.recheck()
 
     def linked(self, site: bytes) -> None:
-        """A link to this site is up."""
+        """Record a live link to a site."""
         self._plan.linked(site, time.monotonic())
 
     def record_inbound_address(self, site: bytes, address: Address) -> None:
-        """A link that this site dialed is up."""
+        """Remember the address from which a site connected."""
         self._plan.record_inbound_address(site, address)
 
     def again(self, site: bytes) -> None:
-        """A link to this site was ended on purpose: another one is wanted at once."""
+        """Redial a site without backoff."""
         self._plan.again(site, time.monotonic())
         self._dialer.wake()
 
     def unlinked(self, site: bytes, code: CloseCode | None, why: str, *, ours: bool) -> None:
-        """The last link to this site is gone; `ours`: this side ended it."""
+        """Record that a site's last link ended. `ours` is True if this node closed it."""
         self._plan.unlinked(site, time.monotonic(), code, why, ours=ours)
         self._dialer.wake()
         if self._discovery is not None:
             self._discovery.refresh()
 
-    def _dial_given(self) -> None:
+    def _set_static_peers(self) -> None:
         self._plan.static([parse_address(text) for text in self._config.peers], time.monotonic())
 
     # --- discovery
@@ -213,58 +213,58 @@ class PeerDiscovery:
         self._dialer.wake()
         link = self._endpoint.link_to(sighting.site)
         if link is not None and announces_new_path(link.boot, link.remote_address, sighting.boot, addresses):
-            self._doubts.ask(sighting.site)
+            self._prober.ask(sighting.site)
 
-    # --- this machine's own network
+    # --- local network changes
 
     def _scan(self) -> Selection:
         return self._interfaces.look()
 
     async def _watch(self) -> None:
-        """Look at the network and at the links. Discovery looks too, but more rarely, and only where it is on."""
-        stirred = asyncio.Event()
+        """Watch for network changes and silent links. mDNS also rescans, but less often and only when enabled."""
+        notified = asyncio.Event()
 
-        def heard() -> None:
+        def on_change() -> None:
             self._interfaces.forget()
-            stirred.set()
+            notified.set()
 
-        news = NetlinkMonitor(heard)
-        self._interfaces.trusted = news.listening
+        monitor = NetlinkMonitor(on_change)
+        self._interfaces.trusted = monitor.listening
         try:
-            before = self._looked(())
+            before = self._snapshot(())
             while True:
                 with suppress(TimeoutError):
                     async with asyncio.timeout(POLL_S):
-                        await stirred.wait()
+                        await notified.wait()
                     await asyncio.sleep(SETTLE_S)
-                stirred.clear()
+                notified.clear()
                 if time.time() - before.wall_s >= POLL_S + SLEPT_S:
-                    self._interfaces.forget()  # what the kernel said meanwhile may be more than it had room for
-                after = self._looked(before.interfaces)
+                    self._interfaces.forget()  # netlink messages may have overflowed during sleep
+                after = self._snapshot(before.interfaces)
                 if changed(before, after):
                     self._network_changed()
                     if self._discovery is not None:
                         self._discovery.refresh()
                 before = after
                 for link in self._endpoint.links():
-                    if link.unanswered_s >= LINK_SILENT_S:  # whatever happened, it happened out of our sight
-                        self._doubts.ask(link.site)
+                    if link.unanswered_s >= LINK_SILENT_S:  # the path may have failed beyond this machine
+                        self._prober.ask(link.site)
         finally:
             self._interfaces.trusted = False
-            news.close()
+            monitor.close()
 
-    def _looked(self, before: tuple[Interface, ...]) -> NetworkSnapshot:
-        """What there is now; as before where the machine does not tell, of which discovery says why."""
+    def _snapshot(self, before: tuple[Interface, ...]) -> NetworkSnapshot:
+        """Snapshot the interfaces, reusing `before` if the scan fails. mDNS discovery reports the error."""
         used = before
         with suppress(TransportError):
             used = self._scan().used
         return NetworkSnapshot(time.monotonic(), time.time(), used)
 
     def _network_changed(self) -> None:
-        """Whoever was dialed in vain may be there now, and links may lead nowhere any more (profile §7)."""
+        """Probe all links and retry failed dials, since any route may have changed (profile §7.5)."""
         self._endpoint.rerouted()
         for link in self._endpoint.links():
-            self._doubts.ask(link.site)
+            self._prober.ask(link.site)
         self._plan.network_changed(time.monotonic())
         self._dialer.wake()
 

@@ -1,4 +1,4 @@
-"""What can be told of a node's surroundings at one moment, and looking around where no node runs (profile §11)."""
+"""Snapshots of discovery state, and one-off browsing without a running node (profile §11)."""
 
 from __future__ import annotations
 
@@ -26,22 +26,22 @@ NO_TIME = "no time was given for it (--seconds 0)"
 
 @dataclass(frozen=True, slots=True)
 class DiscoverySnapshot:
-    """One moment, as frozen values: any thread may read it."""
+    """Immutable discovery state that any thread may read."""
 
     discovery: str  # `on`, `off`, or why it is limited
     selection: Selection
     seen: tuple[SeenAnnouncement, ...] = ()
-    deaf: str = ""  # why nobody out there could be heard, if so
+    deaf: str = ""  # why other machines cannot be discovered; empty if they can
     listening: frozenset[str] = frozenset()  # the interfaces of `selection` that are in use, by name
-    refused: tuple[str, ...] = ()  # a sentence for each that was to be used and cannot be
-    # By site, and by addresses that the operator gave; and who answered at those.
+    refused: tuple[str, ...] = ()  # one message per selected interface that cannot multicast
+    # Dial state by site or static address, and the site that answered at each static address.
     dialing: Mapping[bytes | Address, DialReason] = field(default_factory=dict)
     owners: Mapping[Address, bytes] = field(default_factory=dict)
 
 
 @dataclass(frozen=True, slots=True)
 class MeshKeys:
-    """Whose members are to be told from strangers."""
+    """The mesh identity and keyring used to verify announcements."""
 
     mesh_id: bytes
     own_site: bytes
@@ -52,7 +52,7 @@ STRANGER = MeshKeys(NO_MESH, b"", lambda _site: None)
 
 
 def state_of(discovery: Discovery | None) -> str:
-    """`on`, `off`, or why discovery is limited."""
+    """Return `on`, `off`, or the reason why discovery is limited."""
     if discovery is None:
         return OFF
     state = discovery.state
@@ -60,7 +60,7 @@ def state_of(discovery: Discovery | None) -> str:
 
 
 def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapshot:
-    """What a discovery that runs sees at this moment."""
+    """Return the current state of a running discovery."""
     return DiscoverySnapshot(
         state_of(discovery),
         discovery.selection,
@@ -72,7 +72,7 @@ def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapsho
 
 
 async def browse_once(config: Config, seconds: float, mesh: MeshKeys = STRANGER) -> DiscoverySnapshot:
-    """Browse for so long without announcing anything; nothing at all where the settings turn mDNS off."""
+    """Browse for `seconds` without announcing. Sends nothing if mDNS is disabled."""
     if not config.mdns_enabled:
         return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF)
     discovery = Discovery(

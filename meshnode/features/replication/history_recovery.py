@@ -1,45 +1,45 @@
-"""Whether this node waits for its own history: an old copy of it was restored (profile §8)."""
+"""Block local writes while a restored node fetches its own missing events (profile §8.8)."""
 
 from __future__ import annotations
 
 from collections.abc import Callable
 from typing import Final
 
-RECOVERY_S: Final = 30.0  # seconds at most that a restored node waits for its own history before it authors again
+RECOVERY_S: Final = 30.0  # the longest that writes are blocked
 
 
 class HistoryRecovery:
-    """Over one run of the network; `now_s` is any clock that only goes forward."""
+    """Recovery state for one run of the network. `now_s` is a monotonic clock."""
 
     def __init__(self, now_s: Callable[[], float]) -> None:
         self._now_s = now_s
-        self._claimed_by: set[bytes] = set()  # peers that said they know later events of ours
+        self._claimed_by: set[bytes] = set()  # peers that claimed to have newer events from this site
         self._asked: set[bytes] = set()
         self._until = 0.0
 
     @property
     def awaited(self) -> bool:
-        """Whether a peer that was asked has still to answer, and there is time left."""
+        """Whether an answer is outstanding and the timeout has not expired."""
         return bool(self._asked) and self._now_s() < self._until
 
     def claimed(self, peer: bytes) -> None:
-        """A peer knows later events of this device than are here.
+        """Start waiting for a peer that claims to have newer events from this site.
 
-        Once per peer and start, and for a short time: it may be lying, or leave without an answer.
+        Each peer can cause only one bounded wait per run, because it may be lying or may never answer.
         """
         if peer not in self._claimed_by:
             self._claimed_by.add(peer)
             self.ask(peer)
 
     def ask(self, *peers: bytes) -> None:
-        """Wait for these from now on."""
+        """Wait for these peers and restart the timeout."""
         self._asked.update(peers)
         self._until = self._now_s() + RECOVERY_S
 
     def answered(self) -> None:
-        """One of them did: that is enough."""
+        """Stop waiting. One peer's answer is sufficient."""
         self._asked.clear()
 
     def left(self, peer: bytes) -> None:
-        """Its link ended, so nothing comes of it."""
+        """Stop waiting for a peer that disconnected."""
         self._asked.discard(peer)

@@ -1,6 +1,6 @@
-"""How far behind whom, per authoring site and table: our watermarks against what peers told (SSP/1 §14.2).
+"""Compute lag per author and table by comparing local and peer-reported watermarks (SSP/1 §14.2).
 
-Pure. Fail-closed: a group that a peer told nothing of is behind there by all of it, and never up to date.
+No I/O. The comparison fails closed: a peer that reported no watermark for a group counts as lacking all of it.
 """
 
 from __future__ import annotations
@@ -17,10 +17,10 @@ from meshnode.store.delivery.backlog import Allows
 from meshnode.store.log.stalled_groups import HOLE, StalledGroup
 from meshnode.wire.stream_state import GroupName, PeerWatermark
 
-GROUPS_SHOWN: Final = 100  # of this node, and of one peer half of it on each side: the largest gaps
+GROUPS_SHOWN: Final = 100  # the largest gaps; for a peer, half behind and half ahead
 BEHIND: Final = "behind"
 AHEAD: Final = "ahead"
-MISSING: Final = "missing"  # a peer told of later events, and they are not here
+MISSING: Final = "missing"  # a peer reported newer events that this node lacks
 
 _Names = Callable[[bytes], str]
 
@@ -29,13 +29,13 @@ class Difference(NamedTuple):
     """One group in which a peer and this node differ."""
 
     group: GroupName
-    side: str  # of the peer
+    side: str  # whether the peer is BEHIND or AHEAD
     applied: Hlc | None
     told: PeerWatermark | None
 
     @property
     def gap_ms(self) -> int | None:
-        """Between the physical clocks; None where one side has nothing."""
+        """The difference in physical time, or None if either side has no watermark."""
         if self.applied is None or self.told is None:
             return None
         return abs(self.applied.physical - self.told.hlc.physical)
@@ -43,11 +43,11 @@ class Difference(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class PeerGroups:
-    """What a peer is behind in, and what it is ahead in."""
+    """The groups in which a peer is behind or ahead of this node."""
 
     behind: int = 0
     ahead: int = 0
-    told_ms: int | None = None  # when it last told anything
+    told_ms: int | None = None  # time of its last watermark report
     shown: tuple[GroupView, ...] = ()
 
 
@@ -58,7 +58,7 @@ def peer_groups(
     takes: Allows,
     name_of: _Names,
 ) -> PeerGroups:
-    """A peer against this node, within what it may get and what this node takes; `applied` are our watermarks."""
+    """Compare a peer's watermarks (`told`) with ours (`applied`), in the tables that each side replicates."""
     behind, ahead = list(_behind(applied, told, wants)), list(_ahead(applied, told, takes))
     largest = [each for side in (behind, ahead) for each in nsmallest(GROUPS_SHOWN // 2, side, _order)]
     return PeerGroups(
@@ -76,16 +76,16 @@ def lagging_views(
     takes: Allows,
     name_of: _Names,
 ) -> list[LaggingView]:
-    """This node against all that it knows of: what stopped here, then what peers told of; the largest gaps first.
+    """List the groups that are stalled locally or behind a peer's watermark, largest gap first.
 
-    Of tables that are not taken whole nothing is missing here.
+    A table that this node does not replicate in full is never reported as missing events.
     """
     views = {each.group: _lagging_view(each, name_of) for each in here if each.reason != HOLE or takes(*each.group[1:])}
     best: dict[GroupName, tuple[Hlc, bytes]] = {}
-    for peer, words in told.items():
-        for group, word in words.items():
-            if word.hlc > applied.get(group, ZERO) and group not in views and takes(*group[1:]):
-                best[group] = max(best.get(group, (ZERO, b"")), (word.hlc, peer))
+    for peer, marks in told.items():
+        for group, mark in marks.items():
+            if mark.hlc > applied.get(group, ZERO) and group not in views and takes(*group[1:]):
+                best[group] = max(best.get(group, (ZERO, b"")), (mark.hlc, peer))
     for group, (known, peer) in best.items():
         lagging = StalledGroup(group, applied.get(group, ZERO), known, MISSING)
         views[group] = _lagging_view(lagging, name_of, told_by=name_of(peer))
@@ -96,18 +96,18 @@ def _behind(
     applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], wants: Allows
 ) -> Iterable[Difference]:
     for group, hlc in applied.items():
-        word = told.get(group)
-        if (word is None or word.hlc < hlc) and wants(*group[1:]):
-            yield Difference(group, BEHIND, hlc, word)
+        mark = told.get(group)
+        if (mark is None or mark.hlc < hlc) and wants(*group[1:]):
+            yield Difference(group, BEHIND, hlc, mark)
 
 
 def _ahead(
     applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWatermark], takes: Allows
 ) -> Iterable[Difference]:
-    for group, word in told.items():
+    for group, mark in told.items():
         ours = applied.get(group)
-        if (ours is None or ours < word.hlc) and takes(*group[1:]):
-            yield Difference(group, AHEAD, ours, word)
+        if (ours is None or ours < mark.hlc) and takes(*group[1:]):
+            yield Difference(group, AHEAD, ours, mark)
 
 
 def _order(difference: Difference) -> tuple[int, int, GroupName]:

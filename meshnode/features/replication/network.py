@@ -1,4 +1,4 @@
-"""The running node's network: the endpoint, the finder, and one driver per link (profile §7, §8, §10)."""
+"""A running node's network: the endpoint, peer discovery and one session driver per link (profile §7, §8, §10)."""
 
 from __future__ import annotations
 
@@ -54,9 +54,9 @@ from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURES
 from meshnode.wire.stream_state import PATH, CommitResult
 
-BOOT_BYTES = 8  # profile §8
-REPLACED_S = 10.0  # seconds that a link waits for the jobs of the one it replaces
-_ITEM_HEAD = 8  # bytes, more than CBOR puts around one record
+BOOT_BYTES = 8  # profile §8.2
+REPLACED_S = 10.0  # how long a new link waits for the jobs of the link that it replaces
+_ITEM_HEAD = 8  # upper bound on the CBOR overhead per record, in bytes
 
 logger = logging.getLogger("meshnode.network")
 
@@ -64,7 +64,7 @@ PORT_TAKEN = "port-taken"
 
 
 class Network:
-    """Everything that has a socket. Made at start and when the owner lets a node talk again; `stop` ends it."""
+    """Owns the node's sockets and sessions. A new instance is created each time the node goes online."""
 
     def __init__(
         self, settings: NetworkSettings, storage: Storage, *, pairing: PairingHandler, comparisons: ComparisonHandler
@@ -88,12 +88,12 @@ class Network:
             self._reports.receive_untrusted,
         )
         self._drivers: dict[Link, SessionDriver] = {}
-        self._leaving: set[SessionDriver] = set()  # their links ended, jobs of theirs may still be under way
+        self._leaving: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
         self._peer_states: dict[bytes, PeerState] = {}
-        self._met: set[bytes] = set()  # sites that know us: no introduction for them
-        self._unknown_to: set[bytes] = set()  # sites that turned us away as strangers: an old copy of them was restored
+        self._met: set[bytes] = set()  # sites that know this node and need no introduction
+        self._unknown_to: set[bytes] = set()  # sites that refused us as a non-member, as they may after a restore
         self._introduction: tuple[bytes, ...] = ()
-        self._pairing_until = 0  # pairing is answered until then
+        self._pairing_until = 0  # Unix ms until which pairing connections are accepted
         self._generation = -1
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
         self._own_history = HistoryRecovery(time.monotonic)
@@ -112,10 +112,10 @@ class Network:
         )
         self._endpoint: Endpoint
 
-    # --- life
+    # --- lifecycle
 
     async def start(self) -> None:
-        """Listen, announce, dial. TransportError where the port cannot be used; then nothing runs."""
+        """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
         self._endpoint = await self._listen()
         self._met, addresses, self._pairing_until = await self._storage.read(
             lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
@@ -126,7 +126,7 @@ class Network:
         self._spawn(self._clock.run())
 
     async def _listen(self) -> Endpoint:
-        """On the chosen port; where another program has it, on any, which announcements and dials make up for."""
+        """Bind the configured port, or any port if it is in use. Peers learn it from announcements and dials."""
         port = self.settings.config.port
         try:
             endpoint = await self._create_endpoint(port)
@@ -153,19 +153,19 @@ class Network:
         )
 
     async def stop(self, code: CloseCode, reason: str) -> None:
-        """Say goodbye to everybody and give the port back; jobs under way finish."""
+        """Close all connections, release the port and wait for running jobs."""
         await self._reports.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
         await self._finder.stop()
         await self.comparisons.stop()
-        drivers = [*self._drivers.values(), *self._leaving]  # one may have come meanwhile
+        drivers = [*self._drivers.values(), *self._leaving]  # includes any that connected during the awaits
         await self._endpoint.close(code, reason)
         await self._background.stop()
         for driver in drivers:
             await driver.stopped()
 
-    # --- what the node asks
+    # --- state
 
     @property
     def port(self) -> int:
@@ -174,17 +174,17 @@ class Network:
 
     @property
     def finder(self) -> PeerDiscovery:
-        """Discovery and dialing."""
+        """Peer discovery and dialing."""
         return self._finder
 
     @property
     def handshaking(self) -> int:
-        """Connections of strangers."""
+        """The number of connections from peers that are not yet admitted."""
         return self._endpoint.reception.handshaking
 
     @property
     def heard(self) -> dict[bytes, PeerState]:
-        """What is known of each peer beyond the database, as it is now: any thread may read it."""
+        """A snapshot of each peer's in-memory state, which may be passed to any thread."""
         for driver in self.live():
             self._update_peer_state(driver)
         current = self._reports.gossip.current_sites()
@@ -192,20 +192,20 @@ class Network:
             site: replace(self._peer_states.get(site, PeerState()), report_current=True) for site in current
         }
 
-    # --- what the node tells
+    # --- notifications from the node
 
     def log_grew(self) -> None:
-        """This node wrote something: offer it."""
+        """Offer newly committed events to all peers."""
         for driver in self.live():
             driver.log_grew()
 
     def hurry(self) -> None:
-        """Somebody waits for everybody to have everything: what was gathered for a peer goes out."""
+        """Send delayed offers now, because a caller is waiting for sync to complete."""
         for driver in self.live():
             driver.hurry()
 
     def _broadcast_links(self) -> None:
-        """Peers offer us at once what we do not hear of from its author (profile §14)."""
+        """Tell peers which sites we are connected to, so they relay other authors' events promptly (profile §14.5)."""
         linked = self._linked_to()
         for driver in self.live():
             driver.linked(linked)
@@ -214,25 +214,25 @@ class Network:
         return [driver.peer for driver in self.live() if driver.session.hello is not None]
 
     def invite_opened(self, until_ms: int) -> None:
-        """Answer pairing until then."""
+        """Accept pairing connections until at least `until_ms`."""
         self._pairing_until = max(self._pairing_until, until_ms)
 
     @property
     def linked(self) -> frozenset[bytes]:
-        """The sites with a link whose session hears of what changes."""
+        """The sites that have a session, and so are notified of changes."""
         return frozenset(driver.peer for driver in self._drivers.values())
 
     async def follow(self, config: Config) -> None:
-        """Other settings say whom to dial, and where this node shows itself."""
+        """Apply changed dialing and discovery settings."""
         await self._finder.follow(config)
 
     def driver_to(self, site: bytes) -> SessionDriver | None:
-        """The link to a site, once it greeted."""
+        """Return the driver for a site, or None unless it is connected and has sent its hello."""
         found = [each for each in self.live() if each.peer == site and each.session.hello is not None]
         return found[0] if found else None
 
     async def policy_changed(self, change: PolicyChange) -> None:
-        """Another policy is in force: what hellos say of it takes a new link (profile §8), the rest is told here."""
+        """Apply a new policy. A scope change reconnects, because the scope is part of the hello (profile §8.7)."""
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "its scope is another now: a new link follows")
@@ -252,7 +252,7 @@ class Network:
         self.log_grew()
 
     async def membership_changed(self) -> None:
-        """Judge links, dials and sightings again, and ask for what a new standing makes acceptable (profile §9)."""
+        """Recheck links, dial targets and announcements, and request newly acceptable events (profile §9)."""
         self._generation = self._storage.engine.context.generation
         shown = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         self._introduction = shown if sum(map(len, shown)) + _ITEM_HEAD * len(shown) < INTRODUCE_BYTES else ()
@@ -261,7 +261,7 @@ class Network:
         await self.ask()
 
     async def wake(self, sites: Iterable[bytes]) -> None:
-        """A cycle with these sites now: ask, offer again, look at what stands still, dial whoever is not linked."""
+        """Sync with these sites now: dial the disconnected, retry stalled streams and resend offers and requests."""
         wanted = set(sites)
         for driver in self.live():
             if driver.peer in wanted:
@@ -272,7 +272,7 @@ class Network:
         await self.ask()
 
     async def ask(self) -> None:
-        """Send every linked peer what this node asks of it by now (profile §8, "Requests")."""
+        """Send each connected peer this node's outstanding requests (profile §8.6)."""
         for driver in self.live():
             driver.requests(await self._outstanding_requests(driver.peer))
 
@@ -284,7 +284,7 @@ class Network:
     # --- links
 
     def _admit(self, site: bytes, public_key: bytes, alpn: str) -> Admission:
-        """Profile §7: in the keyring with that key and not retired; for pairing, only while an invite is open."""
+        """Classify a site by its keyring entry (profile §7.2). Pairing requires an open invite."""
         membership = self._membership
         if membership.retired(site) is not None:
             return Admission.RETIRED
@@ -318,14 +318,14 @@ class Network:
         session.counts = self._storage.meter.frames
         driver = SessionDriver(link, session, self._storage, self._hooks, wall_ms)
         driver.publish(self.publishing)
-        driver.linked(self._linked_to())  # known before the first word on this link
+        driver.linked(self._linked_to())  # must be set before the first frame is sent
         self._drivers[link] = driver
         link.on_moved = partial(self._save_inbound_address, driver)
         if link.live:
             driver.start()
 
     def _is_known_to(self, peer: bytes) -> bool:
-        """Whether a peer surely has our records: it greeted us since, or one of us let the other in."""
+        """Return whether a peer has our records: it has sent us a hello, or one of us vouched for the other."""
         if peer in self._unknown_to:
             return False
         by_site, own = self._membership.by_site, self.settings.key.site
@@ -333,9 +333,9 @@ class Network:
         return peer in self._met or any(one in by_site and by_site[one].vouched_by == other for one, other in pairs)
 
     async def _started(self, driver: SessionDriver) -> None:
-        """Let the jobs of a link that this one replaces end first: two sessions of one stream only cost reconnects."""
+        """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
-            return  # it ended before this ran: it is one of those that leave, and is no longer a link to anybody
+            return  # `_ended` has already run, so the peer must not be marked as connected
         self._finder.linked(driver.peer)
         leaving = [other.stopped() for other in self._leaving if other.peer == driver.peer]
         if leaving:
@@ -356,7 +356,7 @@ class Network:
         self._moved(driver)
 
     def _save_inbound_address(self, driver: SessionDriver) -> None:
-        """Its datagrams come from there, since it dialed or since it moved: there it can be dialed too."""
+        """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
         self._finder.record_inbound_address(driver.peer, address)
         self._dial_worked(driver.peer, address)
@@ -399,7 +399,7 @@ class Network:
         self._storage.changed.ring()
 
     def _on_retirement_claim(self, peer: bytes) -> None:
-        """A peer says that this device was retired. That alone proves nothing: it shows the records on a new link."""
+        """Record a peer's unproven claim that this device is retired, and reconnect to receive the proof."""
         first = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
         if self._membership.retired(self.settings.key.site) is None and first:
@@ -408,7 +408,6 @@ class Network:
             self._finder.again(peer)
 
     def _on_retirement_proof(self, _driver: SessionDriver) -> None:
-        """It has shown them."""
         self._spawn(self.membership_changed())
 
     async def _finish_session(self, driver: SessionDriver) -> None:
@@ -420,20 +419,20 @@ class Network:
             )
 
     def _rolled_back(self, driver: SessionDriver) -> None:
-        """A peer knows later events of this device than are here: nothing is authored until it answered (§8)."""
+        """Block local writes until the peer returns this site's missing events (profile §8.8)."""
         self._own_history.claimed(driver.peer)
 
     @property
     def recovering(self) -> bool:
-        """Whether this node waits for its own history and must not author yet."""
+        """Whether local writes are blocked while this node fetches its own history."""
         return self._own_history.awaited
 
     def answered(self) -> None:
-        """A peer answered a request of ours, on its link or in a bundle: that is enough (§8)."""
+        """Unblock local writes after a peer answered a request, on a link or in a bundle (profile §8.8)."""
         self._own_history.answered()
 
     def _stop_publishing(self, peer: bytes) -> None:
-        """Somebody saw this site live twice: neither copy offers anything until its owner chose (profile §8)."""
+        """Stop sending events until the user resolves a duplicate identity (profile §8.8)."""
         self.publishing = False
         for driver in self.live():
             driver.publish(False)
@@ -444,7 +443,7 @@ class Network:
         self._spawn(self._record_duplicate_identity(text))
 
     async def resumed(self) -> None:
-        """The owner said that this copy is the device: publish, but author nothing before its own history came back."""
+        """Resume sending after the user chose this copy. Local writes wait until its own history is fetched."""
         self.publishing = True
         for driver in self.live():
             driver.publish(True)
@@ -459,12 +458,12 @@ class Network:
             await self.joined()
 
     async def joined(self) -> None:
-        """Somebody was vouched for here: take it in, and tell the others."""
+        """Accept a newly vouched member and send its records to the other peers."""
         await self.membership_changed()
         self.log_grew()
 
     def announce_nearby(self, port: int) -> str:
-        """Say on the local network where nearby devices may pair, 0: nowhere any more."""
+        """Announce the nearby pairing port, or withdraw it if `port` is 0. Return the discovery state."""
         self._finder.announce_nearby(port)
         return self._finder.state
 
@@ -479,7 +478,7 @@ class Network:
         except TransportError as error:
             peer = error.site or expect_site
             if error.code is CloseCode.RETIRED and peer is not None and self._membership.retired(peer) is None:
-                self._on_retirement_claim(peer)  # it refuses in the handshake, and shows nothing
+                self._on_retirement_claim(peer)  # a refusal during the handshake carries no proof
             raise
         return link.site
 
@@ -499,7 +498,7 @@ class Network:
         if site is not None:
             self._peer_states[site] = replace(self._peer_states.get(site, PeerState()), note=reason)
 
-    # --- the rest
+    # --- members
 
     @property
     def _membership(self) -> Membership:
@@ -509,7 +508,7 @@ class Network:
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
     def live(self) -> list[SessionDriver]:
-        """One for each site that there is a link to."""
+        """Return the driver of each live link, one per site."""
         return [driver for link, driver in self._drivers.items() if link.live and not link.closed]
 
     def _update_peer_state(self, driver: SessionDriver) -> None:
@@ -523,7 +522,7 @@ class Network:
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
         if kind == "twin" and site == self.settings.key.site and self.publishing:
-            self._stop_publishing(site)  # it answered a dial of this very node
+            self._stop_publishing(site)  # this node dialed a copy of itself
         self._spawn(self.record_notice(kind, site, text))
 
     async def _end_notice(self, kind: str) -> None:

@@ -1,4 +1,4 @@
-"""What is shown of the other members, and whether everybody has everything (`peers`, `status`, `wait`)."""
+"""Peer views and the sync completion check behind `peers`, `status` and `wait`."""
 
 from __future__ import annotations
 
@@ -29,26 +29,24 @@ from meshnode.wire.stream_state import PATH, GroupName, PeerWatermark
 
 @dataclass(frozen=True, slots=True)
 class PeerState:
-    """What a running node knows of one peer beyond the database; kept after its link ended."""
+    """A running node's in-memory state for one peer. It outlives the connection."""
 
     linked: bool = False
     address: str | None = None
     opened_by_us: bool | None = None
     note: str = ""
-    told: Mapping[GroupName, PeerWatermark] = field(
-        default_factory=dict
-    )  # its watermarks on the last link; else those on disk
-    newest: Hlc | None = None  # its newest own event, as its hello said; None once it told its watermarks
-    awaits_backlog: bool = False  # its newest events may have come ahead of others
-    offered: PeerFilter | None = None  # what it asked for; None: as its last hello on disk has it
-    links: frozenset[bytes] = frozenset()  # whom it says it is linked to
-    stopped: str = ""  # why our stream to it stands still
+    told: Mapping[GroupName, PeerWatermark] = field(default_factory=dict)  # if empty, the stored watermarks apply
+    newest: Hlc | None = None  # its newest own event per its hello; None once it has sent watermarks
+    awaits_backlog: bool = False  # its newest events may have arrived before older ones
+    offered: PeerFilter | None = None  # its requested filter; None means use its stored hello
+    links: frozenset[bytes] = frozenset()  # the sites that it reports being connected to
+    stopped: str = ""  # why the outbound stream to it is stalled
     report_current: bool = False  # connected peers have no newer progress report of it
 
 
 @dataclass(frozen=True, slots=True)
 class MeshSnapshot:
-    """What views of the other members are made of: one snapshot of the store, and what a running node heard."""
+    """The inputs of all peer views: one database snapshot and the in-memory peer states."""
 
     tx: Tx
     membership: Membership
@@ -56,9 +54,9 @@ class MeshSnapshot:
     heard: Mapping[bytes, PeerState]
     rows: Mapping[bytes, peers.PeerRow]
     applied: Mapping[GroupName, Hlc]  # our watermarks
-    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer, of members' groups
+    told: Mapping[bytes, Mapping[GroupName, PeerWatermark]]  # by peer; only groups authored by members
     policy: Policy
-    classes: Mapping[tuple[str, str], TableClass]  # of the tables that are not simply shared
+    classes: Mapping[tuple[str, str], TableClass]  # only tables whose class is not SHARED
     now_ms: int
     reports: ReportReader
 
@@ -74,55 +72,55 @@ class MeshSnapshot:
         return self.name_of(stored.via) if stored is not None and stored.via is not None else ""
 
     def name_of(self, site: bytes) -> str:
-        """What people call a site."""
+        """Return a site's display name."""
         row, member = self.rows.get(site), self.membership.by_site.get(site)
         return row.name if row else member.name if member else short_text(site)
 
     def others(self) -> list[Member]:
-        """The other members in site order."""
+        """Return the other members in site order."""
         return [member for member in self.membership.members() if member.site != self.own]
 
     def class_of(self, schema: str, table: str) -> TableClass:
-        """What a table is to the mesh, as this node says."""
+        """Return a table's class on this node."""
         return self.classes.get((schema, table), TableClass.SHARED)
 
     def takes(self, schema: str, table: str) -> bool:
-        """Whether this node takes every event of a table: in any other one it can be behind nobody."""
+        """Return whether this node accepts a table's full history. Only then can it lag behind a peer."""
         return self.policy.accepts_full_history(schema, table, self.class_of(schema, table))
 
     def gives(self, schema: str, table: str) -> bool:
-        """Whether this node lets every event of a table out: in any other one nobody can be behind it."""
+        """Return whether this node sends a table's full history. Only then can a peer lag behind it."""
         return self.policy.days(self.class_of(schema, table)) == inf
 
 
 def read_mesh(
     tx: Tx, membership: Membership, own: bytes, heard: Mapping[bytes, PeerState], now_ms: int
 ) -> MeshSnapshot:
-    """Read what all views share."""
-    words = {}
+    """Read the state that all peer views share."""
+    marks = {}
     for site in membership.by_site:
         on_link = heard[site].told if site in heard else {}
-        words[site] = {
-            group: word
-            for group, word in (on_link or peer_watermarks.of_peer(tx, site)).items()
-            if membership.key_of(group[0]) is not None  # a claim about an invented site tells nothing
+        marks[site] = {
+            group: mark
+            for group, mark in (on_link or peer_watermarks.of_peer(tx, site)).items()
+            if membership.key_of(group[0]) is not None  # ignore watermarks for unknown sites
         }
-    words.pop(own, None)
+    marks.pop(own, None)
     applied = {(each.site, each.schema, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     policy, classes = policies.read(tx), policies.classes(tx)
     reports = ReportReader(tx, membership, applied, now_ms)
     return MeshSnapshot(
-        tx, membership, own, heard, peers.read_all(tx), applied, words, policy, classes, now_ms, reports
+        tx, membership, own, heard, peers.read_all(tx), applied, marks, policy, classes, now_ms, reports
     )
 
 
 def offered_to(tx: Tx, site: bytes, heard: PeerState) -> PeerFilter:
-    """What a peer asked for: on its last link, or before, as it is on disk."""
+    """Return the peer's filter from its latest connection, or from its stored hello."""
     return heard.offered or PeerFilter(peers.scope_of(tx, site))
 
 
 def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
-    """The other members in site order."""
+    """Return a view of each other member, in site order."""
     kept = peers.addresses(mesh.tx)
     return [
         _with_report(mesh, member.site, _peer_view(mesh, member, kept.get(member.site, []))) for member in mesh.others()
@@ -130,18 +128,18 @@ def peer_views(mesh: MeshSnapshot) -> list[PeerView]:
 
 
 def lagging_groups(mesh: MeshSnapshot) -> list[LaggingView]:
-    """The groups that this node itself is behind in, the largest gaps first."""
+    """Return the groups in which this node is behind, largest gap first."""
     return lagging_views(find_stalled_groups(mesh.tx, mesh.own), mesh.applied, mesh.told, mesh.takes, mesh.name_of)
 
 
 def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> PeerView:
     tx, row, heard = mesh.tx, mesh.rows.get(member.site), mesh.heard.get(member.site, PeerState())
     note, stuck = heard.stopped or heard.note, bool(heard.stopped)
-    open_with, groups = Backlog(), PeerGroups()
+    pending, groups = Backlog(), PeerGroups()
     try:
-        if member.cutoff is None:  # nothing goes to a retired one any more
+        if member.cutoff is None:  # nothing is sent to a retired member
             wants = offered_to(tx, member.site, heard).scope.contains
-            open_with = backlog(tx, member.site, PATH, wants, mesh.now_ms, heard.links)
+            pending = backlog(tx, member.site, PATH, wants, mesh.now_ms, heard.links)
             groups = peer_groups(
                 mesh.applied,
                 mesh.told[member.site],
@@ -165,10 +163,10 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
         software=row.software if row else "",
         last_seen_ms=mesh.now_ms if heard.linked else row.last_seen_ms if row else None,
         clock_offset_ms=row.clock_offset_ms if row else None,
-        behind=open_with.events_behind + open_with.records_behind + open_with.unanswered + open_with.backfills,
-        unconfirmed=open_with.waiting,
-        ahead=_ahead(mesh, member.site, heard) + open_with.requests,
-        in_flight=open_with.staged,
+        behind=pending.events_behind + pending.records_behind + pending.unanswered + pending.backfills,
+        unconfirmed=pending.waiting,
+        ahead=_ahead(mesh, member.site, heard) + pending.requests,
+        in_flight=pending.staged,
         stuck=stuck,
         note=note,
         told_ms=groups.told_ms,
@@ -207,31 +205,31 @@ def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
 
 
 def _ahead(mesh: MeshSnapshot, site: bytes, heard: PeerState) -> int:
-    """Groups that this node takes in which the peer told of later events, and whether it authored something else."""
+    """Count the accepted groups in which the peer has newer events, plus one if its own newest event is missing."""
     newest = {} if heard.newest is None else {site: heard.newest}
-    words = heard.told or mesh.told[site]
-    later = {group: word.hlc for group, word in words.items() if word.hlc > mesh.applied.get(group, ZERO)}
-    not_here = groups_ahead(mesh.tx, later, mesh.takes) + len(sites_ahead(mesh.tx, newest))
-    if heard.awaits_backlog and not not_here:  # then only watermarks tell, which a relay may have raised since
-        whole_to = max((hlc for group, hlc in mesh.applied.items() if group[0] == site), default=ZERO)
-        not_here = int(any(mesh.takes(*group[1:]) for group in later) or (heard.newest or ZERO) > whole_to)
-    return not_here + groups_rejected(mesh.tx, site)
+    marks = heard.told or mesh.told[site]
+    later = {group: mark.hlc for group, mark in marks.items() if mark.hlc > mesh.applied.get(group, ZERO)}
+    missing = groups_ahead(mesh.tx, later, mesh.takes) + len(sites_ahead(mesh.tx, newest))
+    if heard.awaits_backlog and not missing:  # fall back to watermarks, which a relay may have raised
+        complete_to = max((hlc for group, hlc in mesh.applied.items() if group[0] == site), default=ZERO)
+        missing = int(any(mesh.takes(*group[1:]) for group in later) or (heard.newest or ZERO) > complete_to)
+    return missing + groups_rejected(mesh.tx, site)
 
 
 def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container[str] = ()) -> WaitResult:
-    """Whether every unretired member (or every linked one) has what is here, and its own events are here.
+    """Check whether this node is in sync with every active member, or every connected one if `live_only`.
 
-    Of the sites in `unsure` that is not known.
+    Sites in `unsure` count as not in sync.
     """
     members = [view for view in views if not view.retired]
-    asked = [view for view in members if view.linked] if live_only else members
+    awaited = [view for view in members if view.linked] if live_only else members
     behind = [
         _behind(view)
-        for view in asked
+        for view in awaited
         if view.behind or view.unconfirmed or view.ahead or view.stuck or view.site in unsure
     ]
     reason = ""
-    if live_only and not asked:
+    if live_only and not awaited:
         reason = "no member is linked"
     return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
 

@@ -1,4 +1,4 @@
-"""What a retired site is told before its link ends with code 4: the records that retired it (profile §7, §13)."""
+"""Send a retired site the records that retired it, then close with code 4 (profile §7.4, §9.5)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from meshnode.net.quic.link import Link
 from meshnode.runtime.storage import Storage
 from meshnode.wire.frames import Introduce, encode_frame
 
-READ_S = 2.0  # seconds that the retired site gets to read it
+READ_S = 2.0  # how long the retired site has to acknowledge the records
 WHY = "the site is retired"
 
 
 class RetirementNotifier:
-    """Attached to a link when it is made: its first word says that the other side listens."""
+    """Attaches to a new link and treats its first control bytes as the sign that the peer is reading."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
@@ -26,7 +26,7 @@ class RetirementNotifier:
         link.on_closed = lambda _code, _reason, _local: self._peer_ready.set()
 
     async def notify(self, storage: Storage) -> None:
-        """Show the records once the site listens, and close. The endpoint closes a link on which nothing is said."""
+        """Send the records once the peer is reading, then close. The endpoint times out a silent link."""
         await self._peer_ready.wait()
         if not self._link.closed:
             site = self._link.site
@@ -42,4 +42,4 @@ class RetirementNotifier:
             async with asyncio.timeout(READ_S):
                 await self._link.drained(0)
         except (TimeoutError, TransportError):
-            return  # it is told again when it comes again
+            return  # the records are sent again on its next connection

@@ -1,7 +1,7 @@
-"""Drives one peer's `Session` over its link: effects are carried out in order, jobs on the writer thread (profile §8).
+"""Run one peer's `Session` over its link, executing its effects in order (profile §8).
 
-The contract is that of `sync.session`: stream bytes leave at once, each job is one transaction whose answer is given
-only after it is on disk, and nothing here is remembered beyond the link.
+The driver follows the contract of `sync.session`. Stream bytes are sent immediately. Each job is one transaction on the
+writer thread, and the session gets its result only after it is on disk. No driver state outlives the link.
 """
 
 from __future__ import annotations
@@ -51,8 +51,8 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.wire.frames import CompareFrame, Progress
 from meshnode.wire.stream_state import PATH, AdvanceResult, CommitResult, GroupName, PeerWatermark
 
-NOTICE_PAUSE_S = 1.0  # seconds between two writes of what one link surfaced
-WATERMARK_PAUSE_S = 10.0  # seconds between two writes of the watermarks that one peer told; memory knows them at once
+NOTICE_PAUSE_S = 1.0  # minimum interval between writes of one link's notices
+WATERMARK_PAUSE_S = 10.0  # minimum interval between writes of a peer's watermarks; memory is updated immediately
 
 logger = logging.getLogger("meshnode.node")
 
@@ -67,17 +67,17 @@ class SessionEnd:
 
     @property
     def name(self) -> str:
-        """The close code in words, `silent` where there was none."""
+        """The name of the close code, or `silent` if there was none."""
         return "silent" if self.code is None else self.code.name.lower().replace("_", "-")
 
     @property
     def by(self) -> str:
-        """Who closed it."""
+        """The side that closed the link."""
         return "here" if self.local else "peer"
 
     @property
     def why(self) -> str:
-        """What an operator needs to know of it; an ordinary end needs no word."""
+        """An explanation for the user, or an empty string after a normal close."""
         if self.code in (None, CloseCode.DONE, CloseCode.SHUTTING_DOWN, CloseCode.DUPLICATE):
             return ""
         if self.code is CloseCode.RETIRED and not self.local:
@@ -89,16 +89,16 @@ class SessionEnd:
 
 @dataclass(frozen=True, slots=True)
 class Hooks:
-    """What the node wants to hear of a link."""
+    """Callbacks from a driver to the network."""
 
-    started: Callable[[SessionDriver], Awaitable[None]]  # it is the one link to its site now; returns when it may open
+    started: Callable[[SessionDriver], Awaitable[None]]  # the link is live; the session opens when this returns
     greeted: Callable[[SessionDriver, PeerHello], None]
-    committed: Callable[[SessionDriver, CommitResult], None]  # after a commit that may concern others
-    moved: Callable[[SessionDriver], None]  # something settled or was told: whoever waits looks again
+    committed: Callable[[SessionDriver, CommitResult], None]  # received frames were committed
+    moved: Callable[[SessionDriver], None]  # delivery state changed, so waiters should check again
     ended: Callable[[SessionDriver, SessionEnd], None]
-    rolled_back: Callable[[SessionDriver], None]  # a peer knows later events of this site than are here
-    compared: Callable[[SessionDriver, CompareFrame], None]  # a frame of a comparison; ProtocolError ends the link
-    retired: Callable[[SessionDriver], None]  # a peer showed that this device was retired
+    rolled_back: Callable[[SessionDriver], None]  # the peer has events from this site that this node lacks
+    compared: Callable[[SessionDriver, CompareFrame], None]  # ProtocolError ends the link
+    retired: Callable[[SessionDriver], None]  # the peer proved that this device is retired
     progress: Callable[[SessionDriver, Progress], None]  # ProtocolError ends the link
 
 
@@ -108,21 +108,21 @@ class SessionDriver:
     def __init__(self, link: Link, session: Session, storage: Storage, hooks: Hooks, now_ms: Callable[[], int]) -> None:
         self.link = link
         self.session = session
-        self.offered = PeerFilter()  # until the hello said what the peer wants
+        self.offered = PeerFilter()  # replaced when the hello arrives
         self.clock_offset_ms = 0
-        self._bye_reason = ""  # why the peer said it leaves
-        self._fault = ""  # what failed at this end: for its owner, and nothing to a peer
+        self._bye_reason = ""
+        self._fault = ""  # a local error, shown to the user but never sent to the peer
         self._storage = storage
         self._hooks = hooks
         self._now_ms = now_ms
-        self._pending_notices: dict[str, tuple[int, str]] = {}  # kind to how often and the last text, not stored yet
+        self._pending_notices: dict[str, tuple[int, str]] = {}  # kind -> (count, latest text)
         self._saving_notices = False
-        self._saving_watermarks = False  # what the peer told is being stored
-        self._watermarks_saved = False  # something that it told on this link is stored
+        self._saving_watermarks = False
+        self._watermarks_saved = False  # at least once on this link
         self._ahead = VerifyAhead(partial(verify_frame, storage))
         self._link_closed = asyncio.Event()
         self._tasks: set[asyncio.Task[None]] = set()
-        self._unstarted_tasks = 0  # of those: what they will ask of the writer comes before anything later
+        self._unstarted_tasks = 0  # later jobs must not reach the writer before theirs
         self._timer: asyncio.TimerHandle | None = None
         self._deadline: asyncio.TimerHandle | None = None
         self._started = False
@@ -136,38 +136,38 @@ class SessionDriver:
         """The site at the other end."""
         return self.link.site
 
-    # --- the link's life
+    # --- commands
 
     def start(self) -> None:
-        """The link is the one to this site: read what the store holds of it and say hello."""
+        """Load the stored stream state and send the hello. Called when the link becomes live."""
         if not self._started and not self.link.closed:
             self._started = True
             self._spawn(self._open())
 
     def send_bye(self, code: CloseCode, reason: str) -> None:
-        """Leave politely."""
+        """Send a `bye` frame and close the link."""
         self._execute(self.session.send_bye(code, reason))
         if not self.link.closed:
             self.link.close(code, reason)
 
     def log_grew(self) -> None:
-        """Something was committed by somebody else than this session."""
+        """Offer events that were committed outside this session."""
         self._execute(self.session.log_grew(self._now_ms()))
 
     def linked(self, sites: Iterable[bytes]) -> None:
-        """Whom this node is linked to by now."""
+        """Update the set of sites that this node is connected to."""
         self._execute(self.session.linked(sites, self._now_ms()))
 
     def hurry(self) -> None:
-        """Somebody waits for the peer to have everything."""
+        """Send delayed offers now."""
         self._execute(self.session.hurry(self._now_ms()))
 
     def requests(self, bodies: Iterable[bytes]) -> None:
-        """What this node asks of the peer now."""
+        """Send this node's outstanding requests."""
         self._execute(self.session.requests(bodies, self._now_ms()))
 
     def compare(self, frame: CompareFrame) -> None:
-        """Say this in a comparison."""
+        """Send a comparison frame."""
         self._execute(self.session.compare(frame))
 
     def progress(self, frame: Progress) -> None:
@@ -175,19 +175,19 @@ class SessionDriver:
         self._execute(self.session.progress(frame))
 
     def publish(self, allowed: bool) -> None:
-        """Whether this node may offer anything."""
+        """Allow or suspend sending events."""
         self._execute(self.session.publish(allowed, self._now_ms()))
 
     def wake(self) -> None:
-        """A cycle is wanted now."""
+        """Start a sync cycle now."""
         self._execute(self.session.wake(self._now_ms()))
 
     def policy_changed(self, *, widened: bool) -> None:
-        """What may be offered is another now."""
+        """Re-evaluate which events may be offered."""
         self._execute(self.session.policy_changed(self._now_ms(), widened=widened))
 
     async def stopped(self) -> None:
-        """Wait for jobs under way: what they commit is theirs to finish."""
+        """Wait for running jobs to finish."""
         while pending := [task for task in self._tasks if not task.done()]:
             await asyncio.wait(pending)
 
@@ -206,7 +206,7 @@ class SessionDriver:
         self._ahead.begin(self.session.queued)
 
     def _apply_backpressure(self) -> None:
-        """Back-pressure: what is not on disk yet keeps the peer from sending more (profile §13)."""
+        """Pause the peer while too many received bytes are uncommitted (profile §8.11)."""
         if self.session.uncommitted_bytes > UNCOMMITTED_BYTES:
             self.link.pause()
         else:
@@ -217,7 +217,7 @@ class SessionDriver:
             if timer is not None:
                 timer.cancel()
         self._link_closed.set()
-        self.session.send_bye(code or CloseCode.DONE, reason)  # no further effect of a job may be carried out
+        self.session.send_bye(code or CloseCode.DONE, reason)  # stops running jobs from producing further effects
         self._ahead.begin(())
         ending = SessionEnd(code, self._fault or self._bye_reason or reason, local)
         self._say(LogEvent.LINK_DOWN, code=ending.name, by=ending.by, reason=ending.reason)
@@ -357,7 +357,7 @@ class SessionDriver:
         return self.session.advanced(await result, self._now_ms())
 
     async def _run_outbound(self, job: Awaitable[list[Effect]]) -> None:
-        """A job of our own stream; state that cannot be read stops that stream and nothing else (NEOTH)."""
+        """Run an outbound job. Corrupt state stops only the outbound stream (NEOTH)."""
         try:
             effects = await job
         except CorruptStateError as error:
@@ -391,7 +391,7 @@ class SessionDriver:
         raise AssertionError(f"no job: {job!r}")
 
     async def _introduce(self, records: tuple[bytes, ...]) -> None:
-        """The walk decides whether the records make the peer a member (profile §7), or this device none (§13)."""
+        """Store the records if they admit the peer (profile §7.2) or prove that this device is retired (§9.5)."""
         peer, key = self.peer, self.link.public_key
         if self.link.admitted and await self._storage.transact(
             lambda context, tx: accept_own_retirement_untrusted(context, tx, records, peer=peer), peer
@@ -407,7 +407,7 @@ class SessionDriver:
     # --- notices
 
     def _queue_notice(self, kind: str, text: str) -> None:
-        """Gather what one link surfaces: a peer that breaks a rule all the time costs one write a second."""
+        """Batch notices, so that a misbehaving peer costs at most one write per second."""
         before = self._pending_notices.get(kind)
         self._pending_notices[kind] = (1 if before is None else before[0] + 1, text)
         if not self._saving_notices:
@@ -428,7 +428,7 @@ class SessionDriver:
     # --- watermarks of the peer
 
     def _schedule_watermark_save(self) -> None:
-        """Store what the peer told now and then: evidence for people, which the next start still has."""
+        """Save the peer's watermarks periodically, so that status can show them after a restart."""
         if not self._saving_watermarks:
             self._saving_watermarks = True
             self._spawn(self._store_watermarks())
@@ -452,7 +452,6 @@ class SessionDriver:
                 await self._link_closed.wait()
 
     def _on_hello_timeout(self) -> None:
-        """A peer that never says hello holds a link for nothing."""
         if self.session.hello is None:
             self.link.close(CloseCode.PROTOCOL_ERROR, f"no hello within {HANDSHAKE_S:g} s")
 
@@ -476,7 +475,7 @@ class SessionDriver:
         task.add_done_callback(self._tasks.discard)
 
     async def _guarded(self, work: Coroutine[None, None, None]) -> None:
-        """What a job raises ends the link with its code and nothing else."""
+        """Run a job. An exception closes only this link."""
         self._unstarted_tasks -= 1
         try:
             await work
@@ -492,7 +491,7 @@ class SessionDriver:
 
 
 def live_peer_state(driver: SessionDriver, before: PeerState) -> PeerState:
-    """What is known of a peer by now, on its live link."""
+    """Return `before` updated with the driver's current state."""
     greeted = driver.session.hello is not None
     return replace(
         before,

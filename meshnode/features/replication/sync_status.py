@@ -1,4 +1,4 @@
-"""Delivery as a person sees it: `sync-state`, `frontier`, and what `request-sync` asks of whom (NEOTH operations)."""
+"""The delivery operations `sync-state`, `frontier` and `request-sync` (NEOTH)."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import WHAT_SITE, Request, encode_frame
 from meshnode.wire.stream_state import PATH
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands do not load the engine
     from meshnode.engine.core.context import Context
 
 _KINDS: Final = {
@@ -39,7 +39,7 @@ _ERRORS: Final = ("unreadable-state", "request-limit", "frontier-full")  # notic
 
 
 def select_peers(tx: Tx, membership: Membership, own: bytes, named: str | None) -> list[Member]:
-    """The other members, or the one of this site id (short or long) or name; an error where none or several are."""
+    """Return all other members, or the one with this name or site id. Raises unless exactly one matches."""
     members = [member for member in membership.members() if member.site != own]
     if named is None:
         return members
@@ -50,15 +50,15 @@ def select_peers(tx: Tx, membership: Membership, own: bytes, named: str | None) 
 def sync_states(
     tx: Tx, members: Sequence[Member], heard: Mapping[bytes, PeerState], now_ms: int
 ) -> list[SyncStateView]:
-    """The streams to and from each member, in site order: those of links, and of bundles where there were any."""
+    """Return each member's stream state in site order, with a second entry if bundles were exchanged."""
     rows = peers.read_all(tx)
     tables = ("meshnode_outbound", "meshnode_inbound")
     bundled = {each.peer for name in tables for each in outbound_stream.streams(tx, name) if each.path == BUNDLE_PATH}
     views = []
     for each in members:
-        name, told = rows[each.site].name if each.site in rows else each.name, heard.get(each.site, PeerState())
+        name, state = rows[each.site].name if each.site in rows else each.name, heard.get(each.site, PeerState())
         views += [
-            _view(tx, each, path, name, told, now_ms)
+            _view(tx, each, path, name, state, now_ms)
             for path in (PATH, BUNDLE_PATH)
             if path == PATH or each.site in bundled
         ]
@@ -66,7 +66,7 @@ def sync_states(
 
 
 def frontier_views(tx: Tx, membership: Membership, own: bytes, wanted: Sequence[Member] | None) -> list[FrontierView]:
-    """Every slot by its site, or those of some members."""
+    """Return the frontier counters of the `wanted` members, or of all sites."""
     slots, names = frontier.read(tx), {member.site: member.name for member in membership.members()}
     sites = sorted({own, *slots}) if wanted is None else [each.site for each in wanted]
     return [
@@ -84,8 +84,8 @@ def frontier_views(tx: Tx, membership: Membership, own: bytes, wanted: Sequence[
 def request_from_members(
     context: Context, members: Sequence[Member], table: tuple[str, str] | None, linked: frozenset[bytes]
 ) -> list[AskedView]:
-    """Ask these members for a table, or for everything: durable until each has answered."""
-    from meshnode.engine.core.backfill_requests import cancel_peer_request, table_request  # of no use to who only reads
+    """Request one table, or all tables, from these members. Each request is stored until it is answered."""
+    from meshnode.engine.core.backfill_requests import cancel_peer_request, table_request  # lazy: loads the engine
 
     schema, name = table or (WILDCARD, WILDCARD)
     asked = []
@@ -100,11 +100,11 @@ def request_from_members(
             cancel_peer_request(tx, number, schema, name)
             request = table_request(context, schema, name, covering=True)
             history_requests.add_request(tx, request.id, number, encode_frame(request))
-            asked.append(_asked(member, request, member.site in linked))
+            asked.append(_request_view(member, request, member.site in linked))
     return asked
 
 
-def _asked(member: Member, request: Request, linked: bool) -> AskedView:
+def _request_view(member: Member, request: Request, linked: bool) -> AskedView:
     return AskedView(
         site=site_text(member.site),
         short=short_text(member.site),
@@ -141,8 +141,8 @@ def _view(tx: Tx, member: Member, path: str, name: str, heard: PeerState, now_ms
         lag_ms=0 if state.oldest_ms is None else max(now_ms - state.oldest_ms, 0),
         reoffers=state.reoffers,
         rejected=state.rejected,
-        backfills=[_wanted(each) for each in state.backfills],
-        asked=[RequestView(id=each.id.hex(), what=_what(each)) for each in state.asked],
+        backfills=[_describe_backfill(each) for each in state.backfills],
+        asked=[RequestView(id=each.id.hex(), what=_describe_request(each)) for each in state.asked],
         unanswered=[each.hex() for each in state.unanswered],
         last_error=_last_error(tx, member, heard, state),
         stuck=bool(state.faults),
@@ -154,18 +154,18 @@ def _last_error(tx: Tx, member: Member, heard: PeerState, state: SyncState) -> s
     return state.faults[-1] if state.faults else heard.note or notices.latest_of(tx, member.site, _ERRORS)
 
 
-def _what(request: Request) -> str:
+def _describe_request(request: Request) -> str:
     if request.what == WHAT_SITE:
         return f"site {short_text(request.site or b'')}"
     return f"table {_table(request.schema, request.table)}"
 
 
-def _wanted(wanted: BackfillSelector) -> str:
+def _describe_backfill(wanted: BackfillSelector) -> str:
     return f"site {short_text(wanted.author)}" if wanted.author else f"table {_table(wanted.schema, wanted.name)}"
 
 
 def _table(schema: str | None, name: str | None) -> str:
-    """A table's text form; with wildcards as a scope writes them."""
+    """Format a table name, using scope syntax for wildcards."""
     if WILDCARD in (schema, name):
         return WILDCARD if schema == name else f"{schema}.{name}"
     return table_text(schema or "", name or "")

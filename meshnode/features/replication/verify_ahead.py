@@ -1,7 +1,7 @@
-"""What one link received is verified as it comes (`runtime.verifier_pool`), while frames before it are being committed.
+"""Verify the signatures of received frames while earlier frames are being committed.
 
-Between the two steps of the door (profile §6) lies only the keyring's generation, which the second one looks at again:
-so nothing that is begun early here can make an event count that would not have counted later.
+Verification depends only on the keyring, whose generation is checked again at commit (profile §6.1). Verifying early
+therefore cannot admit an event that would otherwise be rejected.
 """
 
 from __future__ import annotations
@@ -29,14 +29,14 @@ def verify_frame(storage: Storage, frame: ReceivedFrame) -> PendingResults:
 
 
 class VerifyAhead:
-    """The frames of one link that are being verified; it holds no more of them than the session holds."""
+    """The pending verifications of one link, bounded by the session's receive queue."""
 
     def __init__(self, verify: Callable[[ReceivedFrame], PendingResults]) -> None:
         self._verify = verify
         self._pending: dict[bytes, PendingResults] = {}  # keyed by digest, because a new epoch reuses frame numbers
 
     def begin(self, queued: Iterable[ReceivedFrame]) -> None:
-        """Verify what waits to be committed; what does not wait any more is given up."""
+        """Start verifying the queued frames, and cancel verification of frames that are no longer queued."""
         before, self._pending = self._pending, {}
         for frame in queued:
             if isinstance(frame.content, Batch | Live):
@@ -45,18 +45,17 @@ class VerifyAhead:
             gone.cancel()
 
     def take(self, frames: Iterable[ReceivedFrame]) -> dict[int, PendingResults]:
-        """The batches among the frames of one commit, by number; those that nobody began are begun now."""
+        """Return the verifications for one commit by frame number, starting any that are missing."""
         return {
             frame.no: self._take_or_start(frame, self._pending)
             for frame in frames
             if isinstance(frame.content, Batch | Live)
         }
 
-    def _take_or_start(self, frame: ReceivedFrame, begun: dict[bytes, PendingResults]) -> PendingResults:
-        """What was begun of a frame, or begins now."""
-        return begun.pop(frame.digest) if frame.digest in begun else self._verify(frame)
+    def _take_or_start(self, frame: ReceivedFrame, pending: dict[bytes, PendingResults]) -> PendingResults:
+        return pending.pop(frame.digest) if frame.digest in pending else self._verify(frame)
 
 
-async def verified(begun: dict[int, PendingResults]) -> dict[int, Sequence[VerificationResult]]:
-    """What was found, once all of it is."""
-    return {no: each.result() if each.done() else await asyncio.wrap_future(each) for no, each in begun.items()}
+async def verified(pending: dict[int, PendingResults]) -> dict[int, Sequence[VerificationResult]]:
+    """Wait for all verifications and return their results by frame number."""
+    return {no: each.result() if each.done() else await asyncio.wrap_future(each) for no, each in pending.items()}

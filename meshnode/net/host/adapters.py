@@ -1,4 +1,4 @@
-"""This machine's interfaces as its operating system tells of them: addresses, and on Linux what each is made of."""
+"""Read network interfaces from the operating system: their addresses and, on Linux, their device types."""
 
 from __future__ import annotations
 
@@ -16,26 +16,26 @@ from meshnode.net.host.addresses import parse_host
 from meshnode.net.host.interfaces import NO_RULES, UNKNOWN, Device, Interface, Rules, Selection, is_physical, select
 
 SYSFS = Path("/sys/class/net")
-DEPTH = 4  # levels of bridges, bonds and VLANs that are looked through for a card
-PORTS = 64  # ports of one bridge that are looked at; hosts of many virtual machines have the card among the first
+DEPTH = 4  # levels of bridges, bonds and VLANs to search for a physical card
+PORTS = 64  # bridge ports to inspect; on a host with many VMs, the card is among the first
 # ARPHRD_NONE, ARPHRD_PPP, ARPHRD_TUNNEL, ARPHRD_TUNNEL6, ARPHRD_SIT, ARPHRD_IPGRE, ARPHRD_IP6GRE (Linux if_arp.h)
 _TUNNELS = frozenset({"65534", "512", "768", "769", "776", "778", "823"})
-_NOT_UP = frozenset({"down", "lowerlayerdown", "notpresent", "dormant"})  # RFC 2863; a driver may tell nothing at all
+_NOT_UP = frozenset({"down", "lowerlayerdown", "notpresent", "dormant"})  # RFC 2863; some drivers report no state
 _THROUGH = frozenset({"vlan", "bond", "macvlan", "ipvlan"})
 
-Look = Callable[[str, int], Device]  # what is known of the interface of this name and index
+Look = Callable[[str, int], Device]  # (interface name, index) -> device
 
 
 def linux_device(name: str, index: int, root: Path = SYSFS) -> Device:
-    """What sysfs tells of an interface; UNKNOWN where there is no sysfs, or one of another network namespace."""
-    # The name comes from the operating system, and is one path component for all that Linux allows.
+    """Describe an interface from sysfs. Return UNKNOWN if sysfs is absent or belongs to another network namespace."""
+    # The name comes from the kernel, which guarantees that it is a single path component.
     if _text(root / name / "ifindex") != str(index):
         return UNKNOWN
     return replace(_device(root / name, DEPTH), up=_text(root / name / "operstate") not in _NOT_UP)
 
 
 def mtu_of(name: str, root: Path = SYSFS) -> int | None:
-    """The largest packet that an interface takes, in bytes; None where the system does not tell so."""
+    """Return an interface's MTU in bytes, or None if it is unavailable."""
     text = _text(root / name / "mtu")
     return int(text) if text.isascii() and text.isdigit() else None
 
@@ -50,14 +50,14 @@ def _device(path: Path, depth: int) -> Device:
         return Device(
             card, tunnel, True, tuple((name, _device(path.parent / name, depth - 1)) for name in _below(path))
         )
-    # These lead where their card leads; a VXLAN, say, has its card only to travel by.
+    # These types share their card's network. Others, such as VXLAN, use the card only as a carrier.
     if kind in _THROUGH:
         card = card or any(_device(path.parent / name, depth - 1).card for name in _below(path))
     return Device(card, tunnel)
 
 
 def _below(path: Path) -> list[str]:
-    """The interfaces that one is made of."""
+    """Return the names of an interface's lower devices."""
     try:
         return sorted(each.name[6:] for each in path.iterdir() if each.name.startswith("lower_"))[:PORTS]
     except OSError:
@@ -72,19 +72,19 @@ def _text(path: Path) -> str:
 
 
 def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
-    """Every interface of this machine that has an address, and those cards that are down and have none left.
+    """Return every interface that has an address, and physical ones that are down and have none.
 
-    TransportError where the system does not tell.
+    Raises TransportError if the interfaces cannot be listed.
     """
     try:
         adapters, named = tuple(ifaddr.get_adapters()), socket.if_nameindex()
-    except (OSError, ValueError, AssertionError) as error:  # no file is free; a name in no UTF-8; no netmask
+    except (OSError, ValueError, AssertionError) as error:  # out of descriptors, non-UTF-8 name, or no netmask
         raise TransportError(f"this machine does not tell of its network interfaces: {error}") from error
     found = []
     for adapter in adapters:
         addresses = tuple(sorted({_network(ip) for ip in adapter.ips}, key=lambda one: (one.version, one)))
         if addresses:
-            # The nice name is the name itself but on Windows, where the other one is a GUID (untested there).
+            # `nice_name` differs from `name` only on Windows (untested), where `name` is a GUID.
             name, index = adapter.nice_name, adapter.index or 0
             device = look(name, index)
             found.append(Interface(name, index, addresses, device, device.up))
@@ -92,7 +92,7 @@ def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
 
 
 def _without_address(known: set[str], named: Iterable[tuple[int, str]], look: Look) -> list[Interface]:
-    """A card that is switched off loses its addresses, and shall be missed by nobody who looks for the reason."""
+    """Return cards that lost their addresses by going down, so that diagnostics can still show them."""
     found = []
     for index, name in named:
         if name not in known and is_physical(name, device := look(name, index)) and not device.up:
@@ -107,26 +107,26 @@ def _network(ip: ifaddr.IP) -> IPv4Interface | IPv6Interface:
 
 
 def selection(rules: Rules = NO_RULES) -> Selection:
-    """What a node uses that listens on every interface."""
+    """Select the interfaces for a node that listens on all addresses."""
     return select(local_interfaces(), rules)
 
 
 def loopback_selection() -> Selection:
-    """Loopback alone: what nodes that shall be found on this machine only announce and browse on."""
+    """Select only loopback, for nodes that should be discoverable only on this machine."""
     return select(interface for interface in local_interfaces() if interface.loopback)
 
 
 def selection_at(host: str, rules: Rules = NO_RULES) -> Selection:
-    """What a node uses that listens on `host`: of `::` and `0.0.0.0` every interface, else the one that has it.
+    """Select the interface that has the address `host`, or choose among all for `::` and `0.0.0.0`.
 
-    Whoever names an address to listen on has named its interface: it may be a virtual one.
+    An explicit listen address allows its interface even if that is virtual.
     """
     bare = parse_host(host.partition("%")[0]) if host else None
     if bare is None or ip_address(bare).is_unspecified:
         return selection(rules)
-    heard = [
+    matching = [
         replace(one, addresses=tuple(each for each in one.addresses if each.ip.compressed == bare))
         for one in local_interfaces()
         if any(each.ip.compressed == bare for each in one.addresses)
     ]
-    return select(heard, rules.allowing(one.name for one in heard))
+    return select(matching, rules.allowing(one.name for one in matching))

@@ -1,4 +1,4 @@
-"""Where a node can be reached: parsing addresses, which ones are announced, the order to try them in (profile §11)."""
+"""Parse addresses, choose which to announce, and order them for dialing (profile §11)."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ class Address:
 
 
 def parse_address(text: str, default_port: int | None = None) -> Address:
-    """`host:port` or `[v6]:port`, also with a scope; raises UsageError saying which part is wrong."""
+    """Parse `host:port` or `[v6%scope]:port`. Raises UsageError naming the invalid part."""
     trimmed = text.strip()
     if len(trimmed) > ADDRESS_CHARS:
         raise UsageError(f"an address has at most {ADDRESS_CHARS} characters, this one {len(trimmed)}")
@@ -67,9 +67,9 @@ def _host(host: str, text: str) -> str:
 
 
 def parse_host(host: str) -> str | None:
-    """The usual spelling of a numeric address, its scope kept; None for anything else.
+    """Return the canonical form of an IP address with its scope, or None if `host` is not an IP address.
 
-    An IPv4 address in IPv6's notation is the IPv4 one: it reaches the same, and is judged as that.
+    An IPv4-mapped IPv6 address is converted to IPv4, so that the same checks apply to both forms.
     """
     bare, percent, scope = host.partition("%")
     try:
@@ -84,7 +84,7 @@ def parse_host(host: str) -> str | None:
 
 
 def announced_addresses(interfaces: Sequence[Interface]) -> tuple[str, ...]:
-    """What an announcement lists: every address but loopback's, which counts only where there is no other."""
+    """Return the addresses to announce. Loopback is included only if there are no others."""
     ordered = sorted(interfaces, key=lambda interface: interface.order)
     hosts = [address.ip for interface in ordered for address in interface.addresses if not address.ip.is_loopback]
     hosts = hosts or [address.ip for interface in ordered for address in interface.addresses]
@@ -92,13 +92,13 @@ def announced_addresses(interfaces: Sequence[Interface]) -> tuple[str, ...]:
 
 
 def invite_addresses(interfaces: Sequence[Interface], port: int, *, limit: int = 4) -> tuple[Address, ...]:
-    """What an invite carries: few, since a person may have to read them; no link-local ones, whose scope is ours."""
+    """Return a few addresses, to keep an invite short. Link-local ones are omitted because their scope is local."""
     hosts = [host for host in announced_addresses(interfaces) if not ip_address(host).is_link_local]
     return tuple(Address(host, port) for host in hosts[:limit])
 
 
 def is_own(address: Address, port: int, interfaces: Sequence[Interface]) -> bool:
-    """Whether dialing this reaches this very node: a container bridge has the same address on every machine."""
+    """Return whether an address reaches this node. A container bridge has the same address on every machine."""
     bare = parse_host(address.host.partition("%")[0])
     if address.port != port or bare is None:
         return False
@@ -108,7 +108,7 @@ def is_own(address: Address, port: int, interfaces: Sequence[Interface]) -> bool
 
 
 def dialable_untrusted(hosts: Iterable[str], interfaces: Sequence[Interface]) -> tuple[str, ...]:
-    """The hosts of an announcement that can be dialed, nearest first, at most 16 (profile §11)."""
+    """Return at most 16 dialable hosts from an announcement, nearest first (profile §11)."""
     found: dict[str, int] = {}
     for host in islice(hosts, HOSTS_PER_ANNOUNCEMENT):
         parsed = parse_host(host)
@@ -123,7 +123,7 @@ def dialable_untrusted(hosts: Iterable[str], interfaces: Sequence[Interface]) ->
 
 
 def _scoped(host: str, bare: IPv4Address | IPv6Address, interfaces: Sequence[Interface]) -> tuple[str, ...]:
-    """A link-local address means nothing without a scope that exists here: then every interface is a candidate."""
+    """Add a local scope to a link-local address. If its scope is unknown, return one candidate per interface."""
     plain, _, scope = host.partition("%")
     if bare.version == 4 or not bare.is_link_local:
         return (plain,)
@@ -133,7 +133,7 @@ def _scoped(host: str, bare: IPv4Address | IPv6Address, interfaces: Sequence[Int
 
 
 def _distance(bare: IPv4Address | IPv6Address, interfaces: Sequence[Interface]) -> int:
-    """0 on a network that we are on, 1 on a link of ours, 2 on a virtual network of ours, 3 elsewhere, 4 loopback."""
+    """Rank an address: 0 local subnet, 1 link-local, 2 local virtual network, 3 remote, 4 loopback."""
     if bare.is_loopback:
         return 4
     if bare.is_link_local:

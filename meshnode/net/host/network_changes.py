@@ -1,4 +1,4 @@
-"""Notices that this machine's network is another one, or that it slept: both end paths without a word (profile §11)."""
+"""Detect network changes and wake from sleep, both of which break connections silently (profile §11)."""
 
 from __future__ import annotations
 
@@ -14,15 +14,15 @@ from meshnode.net.host.interfaces import Interface
 
 T = TypeVar("T")
 
-POLL_S = 1.0  # seconds between two looks
-TRUSTED_S = 30.0  # seconds for which a look holds where the kernel would tell of a change
-SETTLE_S = 0.05  # seconds after a change until the look at it: an address often goes and another one comes
-SLEPT_S = 5.0  # seconds later than due from which a look means that the machine, or this process, stood still
+POLL_S = 1.0
+TRUSTED_S = 30.0  # cache lifetime while the kernel reports changes
+SETTLE_S = 0.05  # delay before rescanning, since an address is often removed and then replaced
+SLEPT_S = 5.0  # a poll this late means that the machine or process was suspended
 
 
 @dataclass(frozen=True, slots=True)
 class NetworkSnapshot:
-    """What one look saw. The wall clock goes on while a machine sleeps, the monotonic one of Linux does not."""
+    """The result of one poll. It has both clocks, because Linux's monotonic clock stops during sleep."""
 
     monotonic_s: float
     wall_s: float
@@ -30,26 +30,26 @@ class NetworkSnapshot:
 
 
 def changed(before: NetworkSnapshot, after: NetworkSnapshot) -> bool:
-    """Whether paths may have ended in between; a clock that was set looks like sleep, and costs a PING per link."""
+    """Return whether connections may have broken. A clock step looks like sleep and costs one PING per link."""
     late = max(after.monotonic_s - before.monotonic_s, after.wall_s - before.wall_s) - POLL_S
     return before.interfaces != after.interfaces or late >= SLEPT_S
 
 
 class InterfaceCache(Generic[T]):
-    """What a look at this machine's interfaces found, for as long as the kernel does not say that it changed.
+    """Caches an interface scan until the kernel reports a change.
 
-    A look costs milliseconds, reads many files of sysfs, and is wanted every second. Where the kernel tells nothing
-    each one is made; where it does, one is made all the same now and then, as a message that was lost is told by none.
+    A scan reads many sysfs files, takes milliseconds and is needed every second. Without kernel notifications nothing
+    is cached. With them the cache still expires, in case a notification is lost.
     """
 
     def __init__(self, look: Callable[[], T], now: Callable[[], float]) -> None:
-        self.trusted = False  # the kernel tells of changes
+        self.trusted = False  # whether the kernel reports changes
         self._look, self._now = look, now
         self._found: T | None = None
         self._until = 0.0
 
     def look(self) -> T:
-        """What there is; what the look raises, and the next one looks again."""
+        """Return the cached scan, or scan again. Errors are not cached."""
         if self._found is not None and self.trusted and self._now() < self._until:
             return self._found
         self._found = None
@@ -58,17 +58,17 @@ class InterfaceCache(Generic[T]):
         return found
 
     def forget(self) -> None:
-        """It may be otherwise by now."""
+        """Invalidate the cache."""
         self._found = None
 
 
 class NetlinkMonitor:
-    """Linux says when a link or an address changes, so that nobody has to wait for a look; elsewhere looks are all."""
+    """Reports link and address changes immediately on Linux. Other platforms rely on polling."""
 
     _GROUPS = 0x1 | 0x10 | 0x100  # RTMGRP_LINK, RTMGRP_IPV4_IFADDR, RTMGRP_IPV6_IFADDR
 
-    def __init__(self, heard: Callable[[], None]) -> None:
-        self._heard = heard
+    def __init__(self, on_change: Callable[[], None]) -> None:
+        self._on_change = on_change
         self._loop = asyncio.get_running_loop()
         self._sock: socket.socket | None = None
         if sys.platform == "linux":
@@ -80,19 +80,19 @@ class NetlinkMonitor:
 
     @property
     def listening(self) -> bool:
-        """Whether the kernel tells; elsewhere nothing is known of what nobody looked at."""
+        """Whether kernel notifications are available."""
         return self._sock is not None
 
     def close(self) -> None:
-        """Listen no more."""
+        """Stop listening."""
         if self._sock is not None:
             self._loop.remove_reader(self._sock)
             self._sock.close()
             self._sock = None
 
     def _read(self) -> None:
-        """What it says is not looked at: the interfaces are."""
-        with contextlib.suppress(OSError):  # there is no more, or more than there was room for
+        """Discard the messages and notify the owner, which rescans the interfaces."""
+        with contextlib.suppress(OSError):  # the queue is empty or has overflowed
             while self._sock is not None:
                 self._sock.recv(65_536)
-        self._heard()
+        self._on_change()

@@ -1,4 +1,4 @@
-"""Keeps a node quiet where its owner's policy says so: asks which networks there are, and only while that matters."""
+"""Enforce the Wi-Fi policy, querying the current networks only when the policy depends on them."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ TOOLS = {"darwin": "ipconfig", "win32": "netsh"}
 
 
 def platform_reader(platform: str = sys.platform) -> Reader:
-    """What asks this platform."""
+    """Return the network reader for a platform."""
     if platform == "darwin":
         return read_macos
     if platform == "win32":
@@ -34,34 +34,34 @@ async def _read_nothing(interfaces: Iterable[str]) -> dict[str, Network]:
 
 @dataclass(frozen=True, slots=True)
 class BlockedInterfaces:
-    """Where to keep quiet, and why."""
+    """The interfaces on which discovery is disabled, with the reasons."""
 
     reasons: Mapping[str, str] = field(default_factory=dict)
-    # Whether one of them was joined to another network than when it was last not kept quiet on: that one is to hear
-    # nothing, a goodbye neither, since it would tell strangers who was never there.
+    # True if an allowed interface moved to a blocked network. No mDNS goodbye may be sent then, because it would reveal
+    # this node to that network.
     moved: bool = False
 
 
 class WifiGuard:
-    """Answers for the interfaces as they are at each look. `now` is a clock that only goes forward, in seconds."""
+    """Applies a policy to the current interfaces. `now` is a monotonic clock in seconds."""
 
     def __init__(self, policy: WifiPolicy, *, now: Callable[[], float], read: Reader | None = None) -> None:
         self._policy = policy
         self._now = now
-        self.tool = TOOLS.get(sys.platform, "nmcli")  # what is asked
+        self.tool = TOOLS.get(sys.platform, "nmcli")  # the command that is queried
         self._read = platform_reader() if read is None else read
         self._seen: tuple[Interface, ...] = ()
         self._networks: Mapping[str, Network] = {}
         self._until = float("-inf")
-        self._open: dict[str, Network] = {}  # what those that were last not kept quiet on were joined to then
+        self._open: dict[str, Network] = {}  # the network of each interface allowed by the last check
 
     def follow(self, policy: WifiPolicy) -> None:
-        """Another policy from the next look on, which asks anew."""
+        """Set a new policy. The next check queries the networks again."""
         self._policy = policy
         self._until = float("-inf")
 
     async def look(self, interfaces: Sequence[Interface]) -> BlockedInterfaces:
-        """Which of these interfaces to keep quiet on. Asks where that matters, and they changed or some time passed."""
+        """Return the blocked interfaces. Networks are cached until the interfaces change or WIFI_POLL_S passes."""
         if self._policy.everywhere:
             self._open.clear()
             return BlockedInterfaces()

@@ -1,4 +1,4 @@
-"""Which Wi-Fi networks a Linux machine is joined to: NetworkManager's word, and the kernel's on what is Wi-Fi."""
+"""Read the current Wi-Fi networks on Linux, from NetworkManager and sysfs."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from meshnode.errors import TransportError
 from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Wifi, Wired
 
-# The name as hexadecimal: in the C locale nmcli replaces what is not ASCII in the readable one. No scan is started.
+# The SSID is read as hex because nmcli replaces non-ASCII characters in the C locale. No scan is started.
 COMMAND = ("nmcli", "--terse", "--fields", "DEVICE,IN-USE,SSID-HEX", "device", "wifi", "list", "--rescan", "no")
 NOT_LISTED = "NetworkManager does not tell of this interface"
 NOT_JOINED = "NetworkManager names no network that it is joined to"
@@ -17,7 +17,7 @@ SEVERAL = "NetworkManager names several networks that it is joined to"
 
 
 def wireless(interface: str) -> bool:
-    """Whether the kernel takes it for Wi-Fi, no matter who manages it."""
+    """Return whether the kernel reports the interface as wireless, whichever program manages it."""
     folder = Path("/sys/class/net") / interface
     return (folder / "phy80211").exists() or (folder / "wireless").exists()
 
@@ -25,7 +25,7 @@ def wireless(interface: str) -> bool:
 async def read_linux(
     interfaces: Iterable[str], *, run: ToolRunner = run_tool, is_wireless: Callable[[str], bool] = wireless
 ) -> dict[str, Network]:
-    """What each of these interfaces is joined to."""
+    """Return the network that each interface is connected to."""
     why, joined = NOT_LISTED, dict[str, set[bytes]]()
     try:
         joined = parse_joined_untrusted(await run(COMMAND))
@@ -44,10 +44,10 @@ def _network(ssids: set[bytes]) -> Network:
 
 
 def parse_joined_untrusted(output: bytes) -> dict[str, set[bytes]]:
-    """The names of the networks in use by each Wi-Fi device, none where it is joined to none or to one without a name.
+    """Return the SSIDs in use by each Wi-Fi device. The set is empty if it is disconnected or the SSID is hidden.
 
-    There is a line for each access point in reach, and whoever runs one chooses its name. nmcli marks the one in use by
-    its radio address alone, so another one that pretends to that address counts too, and is not told from the real one.
+    There is one line per access point in range, and its operator controls the SSID. nmcli marks the active one by BSSID
+    alone, so an access point that spoofs the BSSID is indistinguishable and is included too.
     """
     joined: dict[str, set[bytes]] = {}
     for line in output.decode("ascii", "replace").splitlines():
@@ -63,7 +63,7 @@ def parse_joined_untrusted(output: bytes) -> dict[str, set[bytes]]:
 
 
 def terse_fields(line: str) -> list[str]:
-    """A line of `nmcli --terse`: fields between colons, a colon or a backslash in them with a backslash before it."""
+    """Split a line of `nmcli --terse` at colons, honouring backslash escapes."""
     fields, at = [""], 0
     while at < len(line):
         if line[at] == "\\" and at + 1 < len(line):

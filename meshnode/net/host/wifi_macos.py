@@ -1,6 +1,6 @@
-"""Which Wi-Fi networks a Mac is joined to. UNTESTED: written from Apple's documentation, and never run on a Mac.
+"""Read the current Wi-Fi networks on macOS. UNTESTED: written from Apple's documentation and never run on a Mac.
 
-Recent releases show `<redacted>` in place of a network's name to programs without permission to know the location.
+Recent releases report the SSID as `<redacted>` to programs without location permission.
 """
 
 from __future__ import annotations
@@ -22,7 +22,7 @@ HIDDEN = "macOS hides it from programs without permission to know the location"
 
 
 async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
-    """What each of these interfaces is joined to."""
+    """Return the network that each interface is connected to."""
     try:
         ports = parse_ports(await run(PORTS))
     except TransportError as error:
@@ -32,7 +32,7 @@ async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -
 
 async def _network(interface: str, port: str | None, run: ToolRunner) -> Network:
     if port is None:
-        return Unknown(NOT_LISTED)  # what Apple's own peer-to-peer radio is among
+        return Unknown(NOT_LISTED)  # for example, Apple's peer-to-peer interface
     if port not in WIFI_PORTS:
         return Wired()
     try:
@@ -42,13 +42,13 @@ async def _network(interface: str, port: str | None, run: ToolRunner) -> Network
 
 
 def parse_ports(output: bytes) -> dict[str, str]:
-    """Device to hardware port, such as `en0` to `Wi-Fi`."""
+    """Map each device to its hardware port, such as `en0` to `Wi-Fi`."""
     found = re.findall(r"^Hardware Port: (.*)\nDevice: (.*)$", output.decode("utf-8", "replace"), re.MULTILINE)
     return {device: port for port, device in found}
 
 
 def parse_summary_untrusted(output: bytes) -> Network:
-    """The first name is the network's; what else there may be in the text is anybody's choice."""
+    """Parse the first SSID line. Later text may be controlled by the network's operator."""
     found = re.search(rb"^ +SSID : (.*)$", output, re.MULTILINE)
     if found is None or not found[1]:
         return Wifi(None, NOT_JOINED)

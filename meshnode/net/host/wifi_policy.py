@@ -1,6 +1,6 @@
-"""On which networks this node shows itself: what an interface is joined to, against what its owner trusts (NEOTH).
+"""Decide on which networks this node may use discovery (NEOTH).
 
-Pure: how the platform is asked is in `wifi_linux.py`, `wifi_macos.py` and `wifi_windows.py`, when in `wifi_guard.py`.
+No I/O: `wifi_linux`, `wifi_macos` and `wifi_windows` query the platform, and `wifi_guard` decides when.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Wired:
-    """No Wi-Fi: a cable, or what looks like one."""
+    """A network that is not Wi-Fi."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wifi:
-    """A Wi-Fi network by the exact bytes of its name; without one `why` says what keeps it from being read."""
+    """A Wi-Fi network and its raw SSID. If the SSID is None, `why` explains why it could not be read."""
 
     ssid: bytes | None
     why: str = ""
@@ -24,7 +24,7 @@ class Wifi:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """It cannot even be told whether it is Wi-Fi."""
+    """A network whose type could not be determined."""
 
     why: str
 
@@ -34,9 +34,9 @@ Network = Wired | Wifi | Unknown
 
 @dataclass(frozen=True, slots=True)
 class WifiPolicy:
-    """Where to announce and browse. The defaults are every network, and nobody has to be asked for its name.
+    """The networks on which to announce and browse. The default allows all, so no SSID has to be read.
 
-    A name that cannot be read may be that of any café, so it does not count as trusted unless its owner says so.
+    An unreadable SSID could belong to any public network, so it is untrusted unless configured otherwise.
     """
 
     announce_on_untrusted_wifi: bool = True
@@ -46,12 +46,12 @@ class WifiPolicy:
 
     @property
     def everywhere(self) -> bool:
-        """Whether it comes to the same whatever the networks are."""
+        """Whether every network is allowed."""
         return self.announce_on_untrusted_wifi and self.announce_on_wired_networks
 
 
 def blocked_reasons(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
-    """Of each interface where the node keeps quiet, why."""
+    """Return the reason for each interface on which the policy disables discovery."""
     reasons = {name: _refusal(network, policy) for name, network in networks.items()}
     return {name: reason for name, reason in reasons.items() if reason is not None}
 
@@ -79,9 +79,9 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
 
 
 def shown(ssid: bytes) -> str:
-    """A network's name in quotes. It is anybody's choice, so nothing in it reaches a terminal as it is.
+    """Quote an untrusted SSID and escape it for a terminal.
 
-    What can be shown reads as it has to be written in `config.toml`.
+    A printable SSID comes out as it must be written in `config.toml`.
     """
     text = ssid.decode("utf-8", "surrogateescape")
     return '"' + "".join(map(_shown_character, text)) + '"'

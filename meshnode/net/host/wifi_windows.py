@@ -1,7 +1,7 @@
-"""Which Wi-Fi networks a Windows machine is joined to. UNTESTED: written from documentation, never run on Windows.
+"""Read the current Wi-Fi networks on Windows. UNTESTED: written from documentation and never run on Windows.
 
-netsh speaks its user's language, so of its words only `SSID` is used, which is the same in each. Of an interface it
-tells the name, the description and the GUID, in this order; the description is what the interface is known by here.
+netsh output is localized, so the parser relies only on the label `SSID`, which is the same in every language. Each
+interface lists its name, description and GUID in that order. meshnode identifies an interface by its description.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ _GUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 
 
 async def read_windows(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:
-    """What each of these interfaces is joined to."""
+    """Return the network that each interface is connected to."""
     try:
         joined = parse_joined_untrusted(await run(COMMAND), _console_encoding())
     except TransportError as error:
@@ -31,13 +31,13 @@ async def read_windows(interfaces: Iterable[str], *, run: ToolRunner = run_tool)
 
 def _console_encoding() -> str:
     try:
-        return codecs.lookup("oem").name  # what programs print in where no console is attached
+        return codecs.lookup("oem").name  # the output encoding when no console is attached
     except LookupError:
         return "utf-8"
 
 
 def parse_joined_untrusted(output: bytes, encoding: str) -> dict[str, Network]:
-    """Description to network. The first `SSID` after a GUID is the network's; what follows is anybody's choice."""
+    """Map interface descriptions to networks. Only the first `SSID` after a GUID counts; later ones may be forged."""
     joined: dict[str, Network] = {}
     before, interface = "", ""
     for line in output.decode(encoding, "replace").split("\n"):

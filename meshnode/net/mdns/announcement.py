@@ -1,4 +1,4 @@
-"""One announcement as it was claimed, and the attestation in it: reading both, without I/O (profile §11)."""
+"""Parse an mDNS announcement and verify its attestation. No I/O (profile §11)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meshnode.model.record import ENDPOINT, EndpointAttestation, open_record_unt
 
 @dataclass(frozen=True, slots=True)
 class Attested:
-    """A verified endpoint attestation: who signed it, and for which port and start of the node."""
+    """A verified endpoint attestation: its signer, port and boot id."""
 
     signer: bytes
     port: int
@@ -25,7 +25,7 @@ OpenAttestation = Callable[[bytes], Attested]
 
 
 def attestation_opener(mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) -> OpenAttestation:
-    """Attestations as members of one mesh sign them; `key_of` is asked each time, so the keyring may change."""
+    """Return a verifier for one mesh's attestations. It calls `key_of` each time, so the keyring may change."""
 
     def open_untrusted(data: bytes) -> Attested:
         record = open_record_untrusted(data, mesh_id=mesh_id, key_of=key_of, content_type=ENDPOINT)
@@ -38,7 +38,7 @@ def attestation_opener(mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) 
 
 @dataclass(frozen=True, slots=True)
 class Announcement:
-    """One resolved service instance, as it was claimed."""
+    """One resolved service instance, not yet verified."""
 
     instance: str
     site: bytes
@@ -53,7 +53,7 @@ class Announcement:
 def parse_txt_untrusted(
     instance: str, port: int | None, properties: Mapping[bytes, bytes | None], addresses: Iterable[str]
 ) -> Announcement:
-    """Check the shape of a resolved instance; raises MalformedError for what is not version 1 of this profile."""
+    """Parse a resolved instance. Raises MalformedError unless it is a valid version 1 announcement."""
     if properties.get(b"v") != b"1":
         raise MalformedError("the announcement is not of version 1")
     site = _hex(properties.get(b"site"), 16, "site")
@@ -67,7 +67,7 @@ def parse_txt_untrusted(
 
 
 def _nearby(properties: Mapping[bytes, bytes | None]) -> tuple[int, str]:
-    """The port for nearby devices and the name; what is not of that shape counts as not there."""
+    """Return the nearby pairing port and device name, treating invalid values as absent."""
     near, name = properties.get(b"near") or b"", properties.get(b"name") or b""
     if not (near.isdigit() and len(near) <= 5 and 0 < int(near) < 65536) or len(name) > LABEL_BYTES:
         return 0, ""

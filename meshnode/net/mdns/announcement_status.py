@@ -1,4 +1,4 @@
-"""What became of every announcement in sight, in a word and in words: what people are shown (profile §11)."""
+"""The verification status of announcements, as shown to users (profile §11)."""
 
 from __future__ import annotations
 
@@ -9,13 +9,13 @@ from meshnode.limits import REFUSED_ANNOUNCEMENTS
 
 
 class AnnouncementStatus(StrEnum):
-    """What an announcement is worth."""
+    """The result of verifying an announcement."""
 
-    VERIFIED = "verified"  # a member attests it: its site is dialed there
-    UNKNOWN_SITE = "unknown-site"  # no member's, so that nothing in it can be checked
-    OTHER_MESH = "other-mesh"  # the same, and it announces another mesh's tag
+    VERIFIED = "verified"  # signed by a member, so its addresses are dialed
+    UNKNOWN_SITE = "unknown-site"  # not from a member, so it cannot be verified
+    OTHER_MESH = "other-mesh"  # not from a member, and has another mesh's tag
     NO_ATTESTATION = "no-attestation"
-    WRONG_PORT = "wrong-port"  # its attestation is for another one
+    WRONG_PORT = "wrong-port"  # its attestation is for a different port
     BAD_ATTESTATION = "bad-attestation"  # it does not verify, or is by another site
     MALFORMED = "malformed"
     OWN = "own"
@@ -23,7 +23,7 @@ class AnnouncementStatus(StrEnum):
 
 @dataclass(frozen=True, slots=True)
 class SeenAnnouncement:
-    """One announcement as it was claimed, and what it is worth; `reason` says why it is not verified."""
+    """An announcement's contents and status. `reason` explains why it is not verified."""
 
     instance: str
     standing: AnnouncementStatus
@@ -35,28 +35,28 @@ class SeenAnnouncement:
 
 
 class RejectedAnnouncements:
-    """Announcements that do not count, kept to be shown until they go: the first ones, against a flood of others."""
+    """Rejected announcements, kept for display. When full it ignores new ones, so a flood cannot displace any."""
 
     def __init__(self) -> None:
         self._kept: dict[str, SeenAnnouncement] = {}
 
     def keeps(self, instance: str) -> bool:
-        """Whether it is kept."""
+        """Return whether the instance is listed."""
         return instance in self._kept
 
     def has_room(self, instance: str) -> bool:
-        """Whether it is kept, or would be."""
+        """Return whether the instance is listed or could be added."""
         return instance in self._kept or len(self._kept) < REFUSED_ANNOUNCEMENTS
 
     def put(self, seen: SeenAnnouncement) -> None:
-        """It does not count."""
+        """Add or update an announcement if there is room."""
         if self.has_room(seen.instance):
             self._kept[seen.instance] = seen
 
     def drop(self, instance: str) -> None:
-        """It went away, or counts now."""
+        """Remove an instance if it is listed."""
         self._kept.pop(instance, None)
 
     def all(self) -> list[SeenAnnouncement]:
-        """Those that are kept."""
+        """Return the listed announcements."""
         return list(self._kept.values())

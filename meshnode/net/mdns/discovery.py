@@ -1,7 +1,7 @@
-"""Discovery on the local network: announces this node, watches for others, never dies (profile §11).
+"""Announce this node and browse for others on the local network (profile §11).
 
-Whatever goes wrong (no interface, no multicast, port 5353 taken, addresses that change) becomes a state with a
-reason, and is tried again with growing, jittered pauses.
+Failures (no interface, no multicast, port 5353 in use, changing addresses) never stop discovery. They are reported in
+its state and retried with jittered exponential backoff.
 """
 
 from __future__ import annotations
@@ -36,13 +36,13 @@ UNHEARD = (
 )
 NO_NETWORK = f"no network is up ({OFF_LINE}): nodes on this machine are found, others are not"
 STARTING = "starting"
-DISCOVERY_NOTICE = "discovery"  # the notice of it
+DISCOVERY_NOTICE = "discovery"  # notice kind
 
 
 class Discovery:
-    """Announces `service` (None: browses only, for the site and mesh tag in `own`) and reports who else is there.
+    """Announces `service` and reports other nodes until stopped.
 
-    Runs until `stop`.
+    If `service` is None it only browses, and `own` supplies this node's site and mesh tag.
     """
 
     def __init__(
@@ -62,138 +62,140 @@ class Discovery:
         pace: DiscoveryTiming | None = None,
         own: tuple[bytes, bytes] | None = None,
     ) -> None:
-        self._working, self._trouble = False, STARTING
-        self._asking = ""  # the tool that is waited for
+        self._working, self._problem = False, STARTING
+        self._awaited_tool = ""  # the system command being awaited
         self._service = service
         self._on_sighting, self._on_gone, self._on_notice = on_sighting, on_gone, on_notice
         self._random, self._scan, self._make_responder = random, scan, responder
-        self._pace = DiscoveryTiming() if pace is None else pace
+        self._timing = DiscoveryTiming() if pace is None else pace
         self._on_network = on_network
-        self._on_over = on_over  # the condition of a notice came to its end
+        self._on_over = on_over  # called when a notice's condition has cleared
         self._guard = guard
-        self._quiet = BlockedInterfaces()  # in force: nothing is open any more where it says so
-        self._goodbye = True  # whether the life that ends is to say one
+        self._blocked = BlockedInterfaces()  # updated only after the sockets on these interfaces are closed
+        self._goodbye = True  # whether to send an mDNS goodbye when the responder closes
         own_site, own_tag = own or ((None, None) if service is None else (service.site, service.tag))
-        self._book = AnnouncementCache(own_site, open_attestation, own_tag)
+        self._cache = AnnouncementCache(own_site, open_attestation, own_tag)
         self.selection = Selection(())
-        self._looked = False
+        self._scanned = False
         self._responder: Responder | None = None
         self._paths: Paths | None = None
         self._task: asyncio.Task[None] | None = None
         self._resolving: dict[str, asyncio.Task[None]] = {}
-        self._kick = asyncio.Event()
-        self._stale = False  # the announcement differs from what `service` says
+        self._wakeup = asyncio.Event()
+        self._stale = False  # `service` has changed since it was announced
         self._browse_wanted = False
-        self._heard = False
+        self._received_own = False
         self._failures = 0
         self._ignored = 0
         self._ignored_after = float("-inf")
 
-    # --- what the node calls
+    # --- public interface
 
     def start(self) -> None:
-        """Begin, in the background; problems show in `state` and as notices."""
+        """Start in the background. Problems are reported in `state` and as notices."""
         self._task = asyncio.create_task(self._run(), name="discovery")
 
     async def stop(self) -> None:
-        """Say goodbye and release everything; safe to call twice."""
+        """Withdraw the announcement and close the sockets. Idempotent."""
         task, self._task = self._task, None
         if task is not None:
             task.cancel()
             await asyncio.wait({task})
 
     def update(self, service: Service) -> None:
-        """Announce something else from now on: another port, another attestation."""
+        """Replace the announced service."""
         self._service = service
         self._stale = True
-        self._kick.set()
+        self._wakeup.set()
 
     def refresh(self) -> None:
-        """Ask the network again: worth it when a peer was lost or none is linked."""
+        """Query the network again, for example after losing a peer."""
         self._browse_wanted = True
-        self._kick.set()
+        self._wakeup.set()
 
     def rescan(self) -> None:
-        """Which interfaces to use may be another question now."""
-        self._kick.set()
+        """Select the interfaces again."""
+        self._wakeup.set()
 
     def recheck(self) -> None:
-        """The keyring changed: a site that was only seen may be a member now."""
-        self._tell(self._book.recheck())
+        """Verify the announcements again after a keyring change."""
+        self._dispatch(self._cache.recheck())
 
     @property
     def state(self) -> DiscoveryState:
-        """How it is, with where it keeps quiet."""
-        trouble = f"waiting for {self._asking}" if self._asking and self._trouble == STARTING else self._trouble
-        for name, why in self._quiet.reasons.items():
-            trouble = trouble.replace(f"{name}: {why}", name)  # said once is enough
-        quiet = (f"quiet on {name}: {why}" for name, why in self._quiet.reasons.items())
-        return DiscoveryState(self._working, "; ".join(filter(None, (*quiet, trouble))))
+        """The current state, including interfaces blocked by the Wi-Fi policy."""
+        problem = (
+            f"waiting for {self._awaited_tool}" if self._awaited_tool and self._problem == STARTING else self._problem
+        )
+        for name, why in self._blocked.reasons.items():
+            problem = problem.replace(f"{name}: {why}", name)  # avoid repeating the reason
+        quiet = (f"quiet on {name}: {why}" for name, why in self._blocked.reasons.items())
+        return DiscoveryState(self._working, "; ".join(filter(None, (*quiet, problem))))
 
     @property
     def listening(self) -> frozenset[str]:
-        """The interfaces on which it announces and browses at this moment, by name."""
+        """The names of the interfaces in use."""
         return frozenset() if self._paths is None else self._paths.names
 
     @property
     def refused(self) -> tuple[str, ...]:
-        """A sentence for each interface that was to be used and cannot multicast."""
+        """One message for each selected interface that cannot multicast."""
         return () if self._paths is None else self._paths.refused
 
     @property
     def deaf(self) -> str:
-        """Why nobody out there can be heard at the moment, if so."""
+        """Why other machines cannot be discovered, or an empty string if they can."""
         state = self.state
         beyond = self._paths is not None and self._paths.beyond
-        lost = not state.working or not beyond or self._trouble in (NO_NETWORK, UNHEARD)
+        lost = not state.working or not beyond or self._problem in (NO_NETWORK, UNHEARD)
         return state.reason or ONLY_LOOPBACK if lost else ""
 
     def sightings(self) -> list[DiscoveredSite]:
-        return self._book.sightings()
+        return self._cache.sightings()
 
     def seen(self) -> list[SeenAnnouncement]:
-        """Every announcement in sight and what it is worth, this node's own included once it was heard."""
+        """Return every announcement with its status, including this node's own once it has been received."""
         own = None if self._responder is None else self._responder.own_instance
-        if own is None or self._service is None or not self._heard:
-            return self._book.seen()
+        if own is None or self._service is None or not self._received_own:
+            return self._cache.seen()
         addresses = announced_addresses(self.selection.used)
         service = self._service
         mine = SeenAnnouncement(
             own, AnnouncementStatus.OWN, "this very node", service.site, service.tag, service.port, addresses
         )
-        return [mine, *self._book.seen()]
+        return [mine, *self._cache.seen()]
 
-    # --- keeping it alive
+    # --- supervision
 
     async def _run(self) -> None:
         while True:
             try:
                 await self._session()
-            except Exception as error:  # whatever it is, the library's own faults included: a reason, not an end
+            except Exception as error:  # report and retry everything, including bugs in zeroconf
                 expected = isinstance(error, (OSError, TransportError))
                 self._set_state(False, str(error) if expected else f"{type(error).__name__}: {error}")
                 self._failures += 1
-                longest = min(self._pace.retry_cap_s, self._pace.retry_s * 2 ** min(self._failures - 1, 16))
-                if self._quiet.reasons:
-                    longest = min(longest, self._pace.rescan_s)  # another network may be one to speak on
+                longest = min(self._timing.retry_cap_s, self._timing.retry_s * 2 ** min(self._failures - 1, 16))
+                if self._blocked.reasons:
+                    longest = min(longest, self._timing.rescan_s)  # notice a move to an allowed network promptly
                 await self._wait(longest * (0.5 + self._random() / 2))
 
     async def _wait(self, seconds: float) -> None:
-        """Until something is to be done or the time is over."""
+        """Sleep until woken, for at most `seconds`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await self._kick.wait()
-        self._kick.clear()
+                await self._wakeup.wait()
+        self._wakeup.clear()
 
     async def _session(self) -> None:
-        """One life of the responder; returns when the interfaces it uses have changed."""
-        self._quiet, self._goodbye = await self._scan_network(), True
+        """Run one responder until its interfaces change."""
+        self._blocked, self._goodbye = await self._scan_network(), True
         paths = multicast_paths(self.selection)
-        responder = self._make_responder(paths, self._instance_changed, self._pace.ttl_s)
-        self._responder, self._paths, self._heard = responder, paths, False
+        responder = self._make_responder(paths, self._instance_changed, self._timing.ttl_s)
+        self._responder, self._paths, self._received_own = responder, paths, False
         try:
             await responder.browse()
-            self._set_state(True, _reach(paths, self.selection))
+            self._set_state(True, _reach_problem(paths, self.selection))
             if self._service is not None:
                 self._stale = False
                 await responder.announce(self._service, announced_addresses(self.selection.used))
@@ -209,88 +211,88 @@ class Discovery:
         clock = asyncio.get_running_loop().time
         browsed = listening = swept = clock()
         while True:
-            await self._wait(self._pace.rescan_s)
+            await self._wait(self._timing.rescan_s)
             used = self.selection.used
             quiet = await self._scan_network()
             self._goodbye = not quiet.moved
             other = self.selection.used != used
-            # What was refused a moment ago may be ready now: an IPv6 address is tentative at first.
+            # Retry interfaces that failed, since a new IPv6 address is tentative at first.
             if (other or paths.refused) and multicast_paths(self.selection).hosts != paths.hosts:
                 return
-            self._quiet = quiet
+            self._blocked = quiet
             self._stale = self._stale or other
-            if other:  # a cable was pulled, or is back
-                self._set_state(True, _reach(paths, self.selection))
+            if other:  # a cable may have been unplugged or plugged in
+                self._set_state(True, _reach_problem(paths, self.selection))
             if self._stale and self._service is not None:
                 self._stale = False
                 await responder.change(self._service, announced_addresses(self.selection.used))
-            asked = clock() - browsed
-            if asked >= (self._pace.browse_s if self._browse_wanted else self._pace.requery_s):
+            since_query = clock() - browsed
+            if since_query >= (self._timing.browse_s if self._browse_wanted else self._timing.requery_s):
                 self._browse_wanted, browsed = False, clock()
-                if clock() - listening >= self._pace.heard_s:
-                    # Multicast that is blocked by now shows in no address either.
-                    self._heard, listening = False, clock()
+                if clock() - listening >= self._timing.heard_s:
+                    # Repeat the self-check: multicast can become blocked without any address changing.
+                    self._received_own, listening = False, clock()
                 await responder.browse()
-            if clock() - swept >= self._pace.sweep_s:
+            if clock() - swept >= self._timing.sweep_s:
                 swept = clock()
                 self._sweep(responder)
-            if self._service is not None and clock() - listening >= self._pace.heard_s:
+            if self._service is not None and clock() - listening >= self._timing.heard_s:
                 self._set_state(True, self._limits(paths))
-                self._browse_wanted |= not self._heard
+                self._browse_wanted |= not self._received_own
 
     async def _scan_network(self) -> BlockedInterfaces:
-        """Which interfaces there are now, and whether that is another network than a moment ago."""
+        """Update the selection, report a network change, and return the interfaces that the policy blocks."""
         before, found = self.selection, self._scan()
-        quiet = BlockedInterfaces() if self._guard is None else await self._ask(self._guard, found)
+        quiet = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
         self.selection = found.without(quiet.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
-        if self._looked and not same and self._on_network is not None:
+        if self._scanned and not same and self._on_network is not None:
             self._on_network()
-        self._looked = True
+        self._scanned = True
         return quiet
 
-    async def _ask(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
-        self._asking = guard.tool
+    async def _check_policy(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
+        self._awaited_tool = guard.tool
         try:
             return await guard.look(found.used)
         finally:
-            self._asking = ""
+            self._awaited_tool = ""
 
     def _limits(self, paths: Paths) -> str:
-        reach = _reach(paths, self.selection)
-        return reach if self._heard or reach == NO_NETWORK else UNHEARD
+        reach = _reach_problem(paths, self.selection)
+        return reach if self._received_own or reach == NO_NETWORK else UNHEARD
 
     def _set_state(self, working: bool, reason: str) -> None:
-        """A reason is told once, when it arises, and its end too.
+        """Update the state, reporting each problem once when it starts and once when it clears.
 
-        What comes of keeping quiet where that was asked for is none.
+        Being limited to loopback by the Wi-Fi policy is not a problem.
         """
-        if reason == ONLY_LOOPBACK and self._quiet.reasons:
+        if reason == ONLY_LOOPBACK and self._blocked.reasons:
             reason = ""
-        previous, self._working, self._trouble = self._trouble, working, reason
+        previous, self._working, self._problem = self._problem, working, reason
         if reason and reason != previous:
             self._on_notice(DISCOVERY_NOTICE, None, reason)
         elif previous and not reason and self._on_over is not None:
             self._on_over(DISCOVERY_NOTICE)
 
-    # --- what the network says
+    # --- incoming announcements
 
     def _instance_changed(self, instance: str, gone: bool) -> None:
         responder = self._responder
         if responder is None:
             return
         if instance == responder.own_instance:
-            self._heard = self._heard or not gone
+            self._received_own = self._received_own or not gone
         elif gone:
-            self._tell(self._book.lost(instance))
+            self._dispatch(self._cache.lost(instance))
         else:
-            self._look_at(responder, instance)
+            self._process(responder, instance)
 
-    def _look_at(self, responder: Responder, instance: str) -> None:
-        """Take an instance in, ask for what is missing of it, or have its records forgotten."""
-        glance = responder.cached_summary(instance)
-        if glance is not None and not self._counts_untrusted(glance):
-            self._take_untrusted(responder, glance)
+    def _process(self, responder: Responder, instance: str) -> None:
+        """Process an instance from the cache, resolve its missing records, or discard it."""
+        summary = responder.cached_summary(instance)
+        if summary is not None and not self._counts_untrusted(summary):
+            self._take_untrusted(responder, summary)
             return
         resolved = responder.cached(instance)
         if resolved is not None:
@@ -301,29 +303,29 @@ class Discovery:
             task = asyncio.create_task(self._resolve(responder, instance))
             self._resolving[instance] = task
             task.add_done_callback(lambda _: self._resolving.pop(instance, None))
-        elif not self._book.keeps(instance):
+        elif not self._cache.keeps(instance):
             responder.forget(instance)
 
     async def _resolve(self, responder: Responder, instance: str) -> None:
-        resolved = await responder.resolve(instance, self._pace.resolve_s)
+        resolved = await responder.resolve(instance, self._timing.resolve_s)
         if resolved is None:
-            self._tell(self._book.lost(instance))
+            self._dispatch(self._cache.lost(instance))
             responder.forget(instance)
         else:
             self._take_untrusted(responder, resolved)
 
     def _sweep(self, responder: Responder) -> None:
-        """Ask for what has run out; an instance that does not answer any more has left."""
-        for instance in self._book.instances():
-            self._look_at(responder, instance)
+        """Resolve expired records again, dropping instances that no longer answer."""
+        for instance in self._cache.instances():
+            self._process(responder, instance)
 
-    def _counts_untrusted(self, glance: Resolved) -> bool:
-        """Whether its addresses are worth reading; anybody can announce without end."""
+    def _counts_untrusted(self, summary: Resolved) -> bool:
+        """Return whether to read an instance's addresses, which is too expensive to do for a whole flood."""
         try:
-            announcement = parse_txt_untrusted(glance.instance, glance.port, glance.properties, ())
+            announcement = parse_txt_untrusted(summary.instance, summary.port, summary.properties, ())
         except MalformedError:
-            return self._book.has_room(glance.instance)
-        return self._book.would_keep(announcement)
+            return self._cache.has_room(summary.instance)
+        return self._cache.would_keep(announcement)
 
     def _take_untrusted(self, responder: Responder, resolved: Resolved) -> None:
         own_port = 0 if self._service is None else self._service.port
@@ -333,16 +335,16 @@ class Discovery:
         try:
             announcement = parse_txt_untrusted(resolved.instance, resolved.port, resolved.properties, hosts)
         except MalformedError as error:
-            self._tell(self._book.malformed(resolved.instance, port, hosts, str(error)))
+            self._dispatch(self._cache.malformed(resolved.instance, port, hosts, str(error)))
         else:
-            self._tell(self._book.saw(announcement))
-        if not self._book.keeps(resolved.instance):
+            self._dispatch(self._cache.saw(announcement))
+        if not self._cache.keeps(resolved.instance):
             responder.forget(resolved.instance)
 
-    def _tell(self, news: list[DiscoveryEvent]) -> None:
-        """Callbacks run from the event loop, so that nothing they raise reaches the library's packet handling."""
+    def _dispatch(self, changes: list[DiscoveryEvent]) -> None:
+        """Schedule the callbacks on the event loop, so that their exceptions cannot reach zeroconf."""
         loop = asyncio.get_running_loop()
-        for one in news:
+        for one in changes:
             if isinstance(one, DiscoveredSite):
                 loop.call_soon(self._on_sighting, one)
             elif isinstance(one, SiteLost):
@@ -351,17 +353,17 @@ class Discovery:
                 self._count_ignored(one, loop.time())
 
     def _count_ignored(self, one: IgnoredAnnouncement, now: float) -> None:
-        """Anybody on the network can announce rubbish, so this is one notice a minute, with a count."""
+        """Post at most one notice a minute, with a count, since any host can send invalid announcements."""
         self._ignored += 1
         if now >= self._ignored_after:
             others = self._ignored - 1
             text = f"{one.reason} (and {others} more since the last notice)" if others else one.reason
             self._on_notice("announcement-ignored", one.site, text)
-            self._ignored, self._ignored_after = 0, now + self._pace.ignored_s
+            self._ignored, self._ignored_after = 0, now + self._timing.ignored_s
 
 
-def _reach(paths: Paths, selection: Selection) -> str:
-    """What is wrong with the paths, if they lead nowhere beyond this machine."""
+def _reach_problem(paths: Paths, selection: Selection) -> str:
+    """Explain why multicast cannot leave this machine, or return an empty string."""
     if selection.unplugged:
         return NO_NETWORK
     if paths.beyond:

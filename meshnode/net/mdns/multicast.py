@@ -1,4 +1,4 @@
-"""Which interfaces multicast DNS can use right now, and why not the others (profile §11, RFC 6762)."""
+"""Test which interfaces can currently use multicast DNS (profile §11, RFC 6762)."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from meshnode.net.host.interfaces import Interface, Selection
 MDNS_PORT = 5353
 GROUP_V4 = "224.0.0.251"
 GROUP_V6 = "ff02::fb"
-# Of Linux (linux/in.h, linux/in6.h), and not in Python's socket module.
+# From linux/in.h and linux/in6.h; Python's socket module lacks them.
 _IP_MULTICAST_ALL, _IPV6_MULTICAST_ALL = 49, 29
 
 
 @dataclass(frozen=True, slots=True)
 class Paths:
-    """The addresses whose interfaces multicast goes out on; `beyond` is False when that is loopback alone."""
+    """The local addresses to multicast from. `beyond` is False if they are all loopback."""
 
     hosts: tuple[str, ...]
     beyond: bool
-    refused: tuple[str, ...]  # one sentence per interface that cannot
+    refused: tuple[str, ...]  # one message per interface that cannot multicast
     names: frozenset[str] = frozenset()  # of the interfaces that are used
 
     @property
@@ -36,11 +36,10 @@ class Paths:
 
 
 def multicast_paths(selection: Selection) -> Paths:
-    """Try every selected interface, and loopback where none of them can.
+    """Test every selected interface, falling back to loopback if none can multicast.
 
-    Raises TransportError with the reason where none is left or port 5353 cannot be shared. Trying beforehand, on
-    sockets of our own, is what gives a reason: the library skips an interface silently, or raises half-way with its
-    sockets still open.
+    Raises TransportError if no interface works or port 5353 cannot be shared. Testing on separate sockets provides the
+    reason: zeroconf either skips an interface silently or raises with its sockets still open.
     """
     if not selection.used:
         raise TransportError(_none_left(selection))
@@ -55,7 +54,7 @@ def multicast_paths(selection: Selection) -> Paths:
 
 
 def multicast_problems(interface: Interface) -> tuple[str, ...]:
-    """Why one interface cannot multicast, in sentences; none where it can by at least one of its addresses."""
+    """Return the reasons why an interface cannot multicast, or nothing if any of its addresses can."""
     paths = _paths((interface,))
     return () if paths.hosts else paths.refused
 
@@ -88,15 +87,15 @@ def _paths(interfaces: Sequence[Interface]) -> Paths:
 
 
 def _candidates(interface: Interface) -> list[str]:
-    """One IPv4 address and the IPv6 link-local one: answers from a global address would bring no scope along."""
+    """Return one IPv4 address and the IPv6 link-local one. Answers from a global address would lack a scope."""
     first = next((one.ip.compressed for one in interface.addresses if one.version == 4), None)
     return [host for host in (first, interface.link_local) if host is not None]
 
 
 def _try_group(host: str, index: int) -> None:
-    """Bind, join the group and look the route up as a send would; no datagram leaves.
+    """Bind, join the group and look up the route, without sending anything.
 
-    Binding fails while an IPv6 address is still tentative, for a second or two after its interface came up.
+    Binding fails while an IPv6 address is tentative, for a second or two after its interface comes up.
     """
     if ":" not in host:
         with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as trial:
@@ -116,7 +115,7 @@ def _try_group(host: str, index: int) -> None:
 
 
 def _try_port(dual_stack: bool) -> None:
-    """Port 5353 is shared by every responder of a machine, unless one of them does not let it."""
+    """Raise TransportError if another responder holds port 5353 exclusively."""
     with closing(socket.socket(socket.AF_INET6 if dual_stack else socket.AF_INET, socket.SOCK_DGRAM)) as trial:
         if dual_stack:
             trial.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 0)
@@ -133,14 +132,14 @@ def _try_port(dual_stack: bool) -> None:
 
 
 def receive_joined_groups_only(listening: socket.socket) -> None:
-    """Take multicast on the interfaces alone whose groups this very socket joined.
+    """Receive multicast only on the interfaces where this socket joined the group.
 
-    Linux hands a socket what comes in by every interface on which any program of the machine joined the group: with
-    avahi beside us we would hear, and answer, on the interfaces that we skip. Other systems do not.
+    By default Linux, unlike other systems, delivers from every interface where any program joined. With avahi running,
+    the node would otherwise receive and answer queries on skipped interfaces.
     """
     if not sys.platform.startswith("linux"):
         return
-    with suppress(OSError):  # an IPv4 socket has no option of IPv6, nor has an old kernel
+    with suppress(OSError):  # IPv4 sockets and old kernels lack the IPv6 option
         listening.setsockopt(socket.IPPROTO_IP, _IP_MULTICAST_ALL, 0)
         listening.setsockopt(socket.IPPROTO_IPV6, _IPV6_MULTICAST_ALL, 0)
 

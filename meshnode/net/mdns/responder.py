@@ -1,4 +1,4 @@
-"""One life of the mDNS library on a fixed set of interfaces: announce, browse, resolve, say goodbye (profile §11)."""
+"""A zeroconf instance that announces, browses and resolves on a fixed set of interfaces (profile §11)."""
 
 from __future__ import annotations
 
@@ -22,25 +22,25 @@ SERVICE_TYPE = "_meshnode._udp.local."
 _PTR, _TXT, _SRV, _INTERNET = 12, 16, 33, 1  # record types and the class of DNS (RFC 1035, RFC 2782)
 LABEL_BYTES = 63  # one DNS label (RFC 1035)
 TXT_STRING_BYTES = 255  # one key=value pair of a TXT record (RFC 6763 §6.1)
-PROBE_S = 10.0  # seconds that claiming a name may take; against a neighbour that claims every name we try
-CLOSE_S = 2.0  # seconds that the goodbye may take
+PROBE_S = 10.0  # timeout for claiming a name, against a host that disputes every name
+CLOSE_S = 2.0  # timeout for sending the mDNS goodbye
 
 
 @dataclass(frozen=True, slots=True)
 class Service:
-    """What this node announces; `name` is the device's, `attestation` its endpoint attestation record."""
+    """This node's announcement, with its device name and endpoint attestation record."""
 
     name: str
     site: bytes
     tag: bytes
     port: int
     attestation: bytes
-    nearby: int = 0  # the port where it is open to nearby devices, while a person opened it (profile §10)
+    nearby: int = 0  # the nearby pairing port while pairing mode is open (profile §10.4)
 
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """What the network says about one instance, nothing of it checked."""
+    """The unverified records of one instance."""
 
     instance: str
     port: int | None
@@ -49,7 +49,7 @@ class Resolved:
 
 
 def instance_label(service: Service) -> str:
-    """`<name>-<short site id>`: at most one label, no dots (the library would split there), no control characters."""
+    """Return `<name>-<short site id>` as one DNS label, without control characters or dots (zeroconf splits there)."""
     short = service.site.hex()[:8]
     clean = "".join("-" if char == "." or not char.isprintable() else char for char in service.name).strip()
     room = LABEL_BYTES - len(short) - 1
@@ -74,13 +74,13 @@ class Responder:
 
     @property
     def own_instance(self) -> str | None:
-        """The name that our announcement goes by, once it is out."""
+        """This node's instance name, or None before it is announced."""
         return None if self._info is None else self._info.name.lower()
 
     async def browse(self) -> None:
-        """Ask the network who is there; called again it asks again, which is how silent leavers and arrivals show.
+        """Query the network. Repeated calls reveal unannounced arrivals and departures.
 
-        Our own announcement is asked for too, whatever the library knows of it: `on_instance` tells whether it came.
+        This node's own records are dropped from the cache first, so `on_instance` shows whether multicast still works.
         """
         if self._browser is None:
             await self._zeroconf.zeroconf.async_wait_for_start()
@@ -94,8 +94,8 @@ class Responder:
             await self._browser.async_cancel()
         if self.own_instance is not None:
             self.forget(self.own_instance)
-        # Multicast questions only: the answer to a unicast one goes to port 5353 of this machine, where of several
-        # processes that share it one gets the datagram, and not the one that asked.
+        # Ask for multicast answers only. A unicast answer reaches just one of the processes that share port 5353, and
+        # not necessarily this one.
         self._browser = AsyncServiceBrowser(
             self._zeroconf.zeroconf,
             SERVICE_TYPE,
@@ -107,14 +107,14 @@ class Responder:
         self._on_instance(name.lower(), state_change is zeroconf.ServiceStateChange.Removed)
 
     async def announce(self, service: Service, addresses: tuple[str, ...]) -> None:
-        """Claim the instance name and announce it; a name that is taken gets a number behind it."""
+        """Claim the instance name and announce the service. A name in use gets a numeric suffix."""
         info = self._describe(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
         self._claimed = instance_label(service).lower()
         try:
             async with asyncio.timeout(PROBE_S):
                 sent = await self._zeroconf.async_register_service(info, allow_name_change=True)
         except (TimeoutError, zeroconf.Error):
-            # The short site id makes honest names unique: whoever disputes it does not get to silence us.
+            # The site id makes honest names unique, so announce anyway rather than let a dispute silence us.
             info = self._describe(service, addresses, f"{instance_label(service)}.{SERVICE_TYPE}")
             sent = await self._zeroconf.async_register_service(info, cooperating_responders=True)
         finally:
@@ -152,7 +152,7 @@ class Responder:
         )
 
     def cached(self, instance: str) -> Resolved | None:
-        """What is known of an instance without asking, or None when part of it is missing or has expired."""
+        """Return an instance from the cache, or None if any of its records is missing or expired."""
         self._drop_surplus(instance)
         with suppress(zeroconf.Error):
             info = AsyncServiceInfo(SERVICE_TYPE, instance)
@@ -161,7 +161,7 @@ class Responder:
         return None
 
     def _drop_surplus(self, instance: str) -> None:
-        """Of one host's addresses the first to come stay; against a neighbour that adds thousands to a member's."""
+        """Keep only a host's earliest addresses, against an attacker who adds thousands to a member's name."""
         cache = self._zeroconf.zeroconf.cache
         service = cache.get_by_details(instance, _SRV, _INTERNET)
         if isinstance(service, DNSService):
@@ -169,7 +169,7 @@ class Responder:
             cache.async_remove_records(addresses[HOSTS_PER_ANNOUNCEMENT:])
 
     def cached_summary(self, instance: str) -> Resolved | None:
-        """The port and the properties alone, where both are known: a fraction of what reading addresses costs."""
+        """Return only the cached port and properties, or None. Much cheaper than reading the addresses."""
         cache = self._zeroconf.zeroconf.cache
         service = cache.get_by_details(instance, _SRV, _INTERNET)
         text = cache.get_by_details(instance, _TXT, _INTERNET)
@@ -181,13 +181,13 @@ class Responder:
         return None
 
     def forget(self, instance: str) -> None:
-        """Drop every record of an instance that does not count.
+        """Remove all of an instance's records from zeroconf's cache, so that a flood has no lasting cost.
 
-        The library would keep 10,000 records, tell the network at each question which of them it knows, hand them all
-        to the next browser, and plan to ask for each one again: what a flood leaves must not cost anything later.
+        Otherwise zeroconf keeps up to 10,000 records, lists them as known answers in every query, replays them to each
+        new browser and schedules their refresh.
         """
         if self._claimed is not None and instance.startswith(self._claimed):
-            return  # these records are how the library knows that a name is taken
+            return  # zeroconf needs these records to detect a name conflict
         cache = self._zeroconf.zeroconf.cache
         records = cache.entries_with_name(instance)
         cache.async_remove_records(records)
@@ -202,7 +202,7 @@ class Responder:
                 self._browser.query_scheduler.cancel_ptr_refresh(known)
 
     async def resolve(self, instance: str, timeout_s: float) -> Resolved | None:
-        """Ask for what is missing; None when nobody answers in time."""
+        """Query an instance's missing records. Return None on timeout."""
         with suppress(zeroconf.Error):
             info = AsyncServiceInfo(SERVICE_TYPE, instance)
             multicast = zeroconf.DNSQuestionType.QM
@@ -211,7 +211,7 @@ class Responder:
         return None
 
     async def close(self, *, goodbye: bool = True) -> None:
-        """Say goodbye, unless that would tell somebody who was never greeted; release the sockets, in bounded time."""
+        """Close the sockets within CLOSE_S. Pass `goodbye=False` on a network that must not learn of this node."""
         if not goodbye and self._info is not None:
             self._zeroconf.zeroconf.registry.async_remove(self._info)
         if self._browser is not None:

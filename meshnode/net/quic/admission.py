@@ -1,6 +1,6 @@
-"""Who may begin a handshake: version negotiation, Retry past a threshold, a bound on strangers (profile §7, §12).
+"""Decide whether a datagram may start a handshake, using version negotiation and Retry (profile §7.5, §12).
 
-Everything here is about datagrams of unknown origin: nothing is kept for one, and no answer is larger than it was.
+Source addresses are unverified here, so no state is kept and no reply is larger than the datagram that caused it.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ _VERSIONS = [int(QuicProtocolVersion.VERSION_1)]
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """A first datagram that may begin a connection, with the ids that the handshake has to confirm."""
+    """An admitted Initial packet's connection ids, which the handshake must confirm."""
 
     original_destination: bytes
     retry_source: bytes | None
 
 
 class HandshakeAdmission:
-    """Judges first datagrams; `send` carries the stateless answers."""
+    """Screens the first datagram of each connection. `send` transmits the stateless replies."""
 
     def __init__(self, send: Callable[[bytes, Address], object], now: Callable[[], float], retry_from: int) -> None:
         self._send = send
@@ -43,7 +43,7 @@ class HandshakeAdmission:
         self._retry = QuicRetryTokenHandler()
 
     def admit_untrusted(self, header: QuicHeader, size: int, address: Address, handshaking: int) -> Entry | None:
-        """An Entry when a connection may be made for this long-header packet of no known connection."""
+        """Return an Entry if this long-header packet may create a new connection, otherwise None."""
         if size < SMALLEST_MAX_DATAGRAM_SIZE or header.packet_type == QuicPacketType.VERSION_NEGOTIATION:
             return None
         if header.version not in _VERSIONS:
@@ -59,13 +59,13 @@ class HandshakeAdmission:
         if header.packet_type != QuicPacketType.INITIAL or len(header.destination_cid) < CONNECTION_ID_BYTES:
             return None
         if header.token:
-            return self._returned_untrusted(header, address)
+            return self._validate_token_untrusted(header, address)
         if handshaking >= self._retry_from:
-            self._ask_again(header, address)
+            self._send_retry(header, address)
             return None
         return Entry(header.destination_cid, None)
 
-    def _ask_again(self, header: QuicHeader, address: Address) -> None:
+    def _send_retry(self, header: QuicHeader, address: Address) -> None:
         source = os.urandom(CONNECTION_ID_BYTES)
         token = self._retry.create_token(
             address=address,
@@ -84,8 +84,8 @@ class HandshakeAdmission:
             address,
         )
 
-    def _returned_untrusted(self, header: QuicHeader, address: Address) -> Entry | None:
-        """A token of ours proves the address, whether or not a Retry would be asked for by now."""
+    def _validate_token_untrusted(self, header: QuicHeader, address: Address) -> Entry | None:
+        """Validate a Retry token. It proves the address even if a Retry is no longer required."""
         try:
             original = self._retry.validate_token(
                 address=address, destination_cid=header.destination_cid, token=header.token, now=self._now()

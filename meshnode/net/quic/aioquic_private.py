@@ -1,16 +1,15 @@
-"""The one module that touches aioquic's private names (profile §7); a test fails loudly when a release changes them.
+"""The only module that uses aioquic's private names (profile §7). A test fails if a release changes them.
 
-Mutual TLS, back-pressure, prompt news of a close and the size of datagrams have no public API there:
+aioquic has no public API for the following:
 
-- a server asks for a client certificate only if its TLS context is told to, and that context is made at the first
-  datagram, so the connection is subclassed where the context is made;
-- flow-control windows double on bytes received, so that a peer chooses how much is kept for it; here the
-  connection's window slides with bytes consumed instead;
-- `ConnectionTerminated` comes three probe timeouts after the close itself;
-- datagrams stay as large as they were configured, and nothing probes the path;
-- an acknowledgement leaves a millisecond after what it is for, in a datagram of its own, though an answer that could
-  carry it follows soon; and bursts are so small that each wait for the next one, a millisecond of the event loop's
-  clock, bounds how fast a LAN is.
+- Mutual TLS. A server requests a client certificate only if a flag is set on its TLS context, which is created when the
+  first datagram arrives.
+- Back-pressure. aioquic doubles its flow-control windows as bytes arrive, which lets a peer choose how much is
+  buffered. Here the connection's window advances as bytes are consumed.
+- Prompt close detection. `ConnectionTerminated` is emitted three probe timeouts after the close.
+- Path MTU discovery. aioquic uses a fixed datagram size.
+- Delayed acks and pacing. aioquic sends an ack in its own datagram after 1 ms, even if a reply could soon carry it. Its
+  bursts are so small that the event loop's 1 ms timer resolution limits LAN throughput.
 """
 
 from __future__ import annotations
@@ -33,21 +32,21 @@ from meshnode.limits import DATAGRAM_BYTES
 from meshnode.net.quic.certificates import EndpointIdentity
 from meshnode.net.quic.path_mtu import PathSize, Probe
 
-_PROBE_TIMEOUTS = 3  # of QUIC's, after which the probe of a size counts as lost
-_PROBE_S = 0.5  # seconds at least, as a busy peer takes longer than its path
-_ACK_S = 0.01  # seconds an acknowledgement waits for something that carries it; a peer reckons with 25 ms
-_ACK_PACKETS = 8  # packets to be acknowledged from which it does not wait
-_TICK_S = 1e-6  # seconds ago from which an acknowledgement is due: what is due now alone, pacing may still hold back
-_BURST_BYTES = 96 * 1024  # that may leave at once, as far as the congestion window goes
-_PACE = 1.25  # times the congestion window in a round trip
-PEER_STREAMS = 8  # streams of a kind that a peer may open: one is used, a second ends the link with a close code
+_PROBE_TIMEOUTS = 3  # QUIC probe timeouts after which an MTU probe counts as lost
+_PROBE_S = 0.5  # minimum MTU probe timeout, since a busy peer takes longer than the round trip
+_ACK_S = 0.01  # how long an ack waits for outgoing data; peers allow 25 ms
+_ACK_PACKETS = 8  # acknowledge immediately after this many packets
+_TICK_S = 1e-6  # backdates an ack, because pacing can still delay one that is due exactly now
+_BURST_BYTES = 96 * 1024  # largest burst, subject to the congestion window
+_PACE = 1.25  # congestion windows per round trip
+PEER_STREAMS = 8  # per stream type; above the one in use, so that a second stream gets an application close code
 
 
 def configuration(
     identity: EndpointIdentity, *, is_client: bool, alpns: list[str], idle_s: float, window: int
 ) -> QuicConfiguration:
-    """QUIC v1, one certificate of our own, no authority asked about the peer's: the transport binding decides."""
-    # It warns of every malformed packet, so that strangers would write our log; the endpoint has notices instead.
+    """Return a QUIC v1 configuration without CA verification. The transport binding authenticates the peer."""
+    # aioquic logs every malformed packet, which would let any host flood the log. The endpoint posts notices instead.
     logging.getLogger("quic").setLevel(logging.CRITICAL)
     return QuicConfiguration(
         alpn_protocols=alpns,
@@ -64,7 +63,7 @@ def configuration(
 
 
 class ReceiveWindow(Limit):
-    """Connection-wide flow control that opens as bytes are consumed, never because they arrived."""
+    """Connection-level flow control that advances when bytes are consumed rather than received."""
 
     def __init__(self, window: int) -> None:
         self._window = window
@@ -79,10 +78,10 @@ class ReceiveWindow(Limit):
 
     @value.setter
     def value(self, proposed: int) -> None:
-        """Whoever doubles the window on receipt asks in vain."""
+        """Ignore aioquic's attempts to double the window."""
 
     def consume(self, size: int) -> bool:
-        """Count bytes as done with; says whether the peer is now to be told of a wider window."""
+        """Mark bytes as consumed. Return whether a window update should be sent."""
         self._consumed += size
         opening = self._consumed + self._window - self._granted
         if opening < self._window // 2:
@@ -91,8 +90,8 @@ class ReceiveWindow(Limit):
         return True
 
 
-class _Observed(RenoCongestionControl):
-    """aioquic's own congestion control, which is told of every packet: which arrive, which are lost, of which size."""
+class _ObservedReno(RenoCongestionControl):
+    """Reno congestion control that also tracks overdue acks and feeds path MTU discovery."""
 
     def __init__(self, path: PathSize) -> None:
         super().__init__(max_datagram_size=path.size)
@@ -120,13 +119,13 @@ class _Observed(RenoCongestionControl):
         self._path.lost(min((packet.sent_bytes for packet in lost), default=0))
 
     def resize(self, size: int) -> None:
-        """Datagrams are of another size from here on (RFC 9002 §7.2)."""
+        """Change the maximum datagram size (RFC 9002 §7.2)."""
         self._max_datagram_size = size
         self.congestion_window = max(self.congestion_window, 2 * size)
 
 
 class _LanPacer(QuicPacketPacer):
-    """aioquic's pacing with bursts worth a wait, and a little faster than the window (RFC 9002 §7.7)."""
+    """A pacer with larger bursts and a rate slightly above one window per round trip (RFC 9002 §7.7)."""
 
     def update_rate(self, congestion_window: int, smoothed_rtt: float) -> None:
         super().update_rate(congestion_window, smoothed_rtt / _PACE)
@@ -135,7 +134,7 @@ class _LanPacer(QuicPacketPacer):
 
 
 class MutualConnection(QuicConnection):
-    """A connection that demands a certificate of either side and bounds what it keeps for its peer."""
+    """A QUIC connection with mutual TLS and bounded receive buffers."""
 
     def __init__(
         self,
@@ -155,10 +154,10 @@ class MutualConnection(QuicConnection):
         for limit in (self._local_max_streams_bidi, self._local_max_streams_uni):
             limit.value = limit.sent = PEER_STREAMS
         self._path_size = PathSize(datagram_sizes)
-        self._measured: NetworkAddress | None = None  # the address that this is about
-        self._control = self._loss._cc = _Observed(self._path_size)
+        self._measured: NetworkAddress | None = None  # the peer address that `_path_size` applies to
+        self._control = self._loss._cc = _ObservedReno(self._path_size)
         self._loss._pacer = _LanPacer(max_datagram_size=self._path_size.size)
-        self._unacked = 0  # packets that the peer waits for an acknowledgement of
+        self._unacked = 0  # received packets not yet acknowledged
 
     def _initialize(self, peer_cid: bytes) -> None:
         super()._initialize(peer_cid)
@@ -167,69 +166,69 @@ class MutualConnection(QuicConnection):
 
     @property
     def decrypted_something(self) -> bool:
-        """False while every packet was noise: such a connection is nobody's."""
+        """Whether any packet has been decrypted. If not, there may be no real peer."""
         return self._state != QuicConnectionState.FIRSTFLIGHT
 
     @property
     def confirmed(self) -> bool:
-        """The handshake is complete at both ends, so that an application close is readable to the peer."""
+        """Whether both sides completed the handshake, so that the peer can read an application close code."""
         return self._handshake_confirmed
 
     @property
     def peer_certificates(self) -> list[x509.Certificate]:
-        """What the peer presented; its possession of the first one's key is proven, nothing else is."""
+        """The peer's certificates. TLS proves only that it holds the first one's private key."""
         if self.tls._peer_certificate is None:
             return []
         return [self.tls._peer_certificate, *self.tls._peer_certificate_chain]
 
     @property
     def ending(self) -> ConnectionTerminated | None:
-        """How the connection ends or has ended, as soon as that is known."""
+        """The close event, available as soon as closing starts."""
         return self._close_event
 
     @property
     def closing_locally(self) -> bool:
-        """This side ended it: a close is due, was sent, or the peer fell silent."""
+        """Whether this side closed the connection, explicitly or by idle timeout."""
         return self._close_event is not None and self._state != QuicConnectionState.DRAINING
 
     @property
     def kept_handshake_bytes(self) -> int:
-        """Bytes of an unfinished TLS message, which a peer may announce as 16 MiB."""
+        """The buffered bytes of an incomplete TLS message, whose declared length may be up to 16 MiB."""
         return len(self.tls._receive_buffer)
 
     @property
     def kept_packets(self) -> int:
-        """Packets remembered until the peer acknowledges them, which it may never do."""
+        """The number of sent packets awaiting acknowledgement, which a peer may withhold."""
         return sum(len(space.sent_packets) for space in self._spaces.values())
 
     def has_stream(self, stream_id: int) -> bool:
-        """The stream was opened by either side."""
+        """Return whether either side has opened the stream."""
         return stream_id in self._streams
 
     def unacknowledged(self, stream_id: int) -> int:
-        """Bytes written to a stream that the peer has not acknowledged."""
+        """Return the number of unacknowledged bytes on a stream."""
         stream = self._streams.get(stream_id)
         return 0 if stream is None else len(stream.sender._buffer)
 
     def reorder_bytes(self) -> int:
-        """Bytes kept of streams with gaps; the receive window bounds them."""
+        """Return the number of bytes buffered out of order. The receive window bounds it."""
         return sum(len(stream.receiver._buffer) for stream in self._streams.values())
 
     @property
     def unanswered_since(self) -> float | None:
-        """When the peer was last known to be there, while it owes an acknowledgement; None while it owes none."""
+        """The time since which an acknowledgement has been outstanding, or None."""
         return self._control.unanswered_since
 
     @property
     def proven_address(self) -> NetworkAddress | None:
-        """Where the peer is, as far as it has shown that it receives there (RFC 9000 §8.2)."""
+        """The peer's current address, or None until the path is validated (RFC 9000 §8.2)."""
         path = self._network_paths[0] if self._network_paths else None
         return path.addr if path is not None and path.is_validated else None
 
     # --- Acknowledgements.
 
     def receive_datagram(self, data: bytes, addr: NetworkAddress, now: float) -> None:
-        """As in aioquic; what came is acknowledged once there is enough of it, or with what is sent anyway."""
+        """Receive a datagram, delaying its ack until enough packets arrive or outgoing data can carry it."""
         space = self._spaces[Epoch.ONE_RTT] if self._handshake_confirmed else None
         before = -1 if space is None else space.largest_received_packet
         if space is not None:
@@ -240,55 +239,53 @@ class MutualConnection(QuicConnection):
             return
         self._unacked += 1
         in_order = space.largest_received_packet == before + 1
-        if self._unacked >= _ACK_PACKETS or not in_order:  # a gap is told at once (RFC 9000 §13.2.1)
+        if self._unacked >= _ACK_PACKETS or not in_order:  # report gaps immediately (RFC 9000 §13.2.1)
             space.ack_at = min(space.ack_at, now - _TICK_S)
 
-    # --- The size of datagrams.
+    # --- Path MTU.
 
     @property
     def datagram_bytes(self) -> int:
-        """How large datagrams may be on the path in use."""
+        """The maximum datagram size on the current path."""
         return self._max_datagram_size
 
     def refused(self, size: int, now: float) -> None:
-        """A datagram of that size did not leave: the interface takes none so large."""
+        """Record that the interface rejected a datagram as too large."""
         self._path_size.refused(size, now)
 
     def rerouted(self, now: float) -> None:
-        """Our own network changed, so datagrams take another path from now on."""
+        """Restart path MTU discovery after a local network change."""
         self._path_size.moved(now)
 
     def datagrams_to_send(self, now: float) -> list[tuple[bytes, NetworkAddress]]:
-        """As in aioquic, each as large as the path is known to carry, and a probe of its size where one is due."""
+        """Return the pending datagrams, sized for the path, and an MTU probe if one is due."""
         if self._network_paths[0].addr != self._measured:
             self._measured = self._network_paths[0].addr
             self._path_size.moved(now)
-        patience_s = max(_PROBE_S, _PROBE_TIMEOUTS * self._loss.get_probe_timeout())
-        probe = self._path_size.probe(now, patience_s) if self._can_probe else None
+        timeout_s = max(_PROBE_S, _PROBE_TIMEOUTS * self._loss.get_probe_timeout())
+        probe = self._path_size.probe(now, timeout_s) if self._can_probe else None
         self._resize(self._path_size.size)
         space = self._spaces[Epoch.ONE_RTT] if self._handshake_confirmed else None
-        if space is not None and space.ack_at is not None and self._has_words:
-            space.ack_at = min(space.ack_at, now - _TICK_S)  # it costs no datagram of its own
+        if space is not None and space.ack_at is not None and self._has_pending_data:
+            space.ack_at = min(space.ack_at, now - _TICK_S)  # piggyback the ack
         flight = super().datagrams_to_send(now)
         if space is not None and space.ack_at is None:
             self._unacked = 0
-        if probe is not None and self._can_probe:  # it may have been told to close
+        if probe is not None and self._can_probe:  # the connection may have just closed
             flight += self._size_probe(probe, now)
         return flight
 
     def get_timer(self) -> float | None:
-        """As in aioquic, and not later than something is due about the size of datagrams."""
+        """Return the earlier of aioquic's timer and the MTU probe timer."""
         at, probe_at = super().get_timer(), self._path_size.next_at() if self._can_probe else None
         return at if probe_at is None or at is None else min(at, probe_at)
 
     @property
-    def _has_words(self) -> bool:
-        """Something of a stream, or a PING, wants to be sent."""
+    def _has_pending_data(self) -> bool:
         return bool(self._ping_pending) or any(not each.sender.buffer_is_empty for each in self._streams.values())
 
     @property
     def _can_probe(self) -> bool:
-        """The handshake is confirmed, and the path is one that the peer proved to be at."""
         return (
             self._handshake_confirmed
             and self._state is QuicConnectionState.CONNECTED
@@ -301,9 +298,9 @@ class MutualConnection(QuicConnection):
             self._control.resize(size)
 
     def _size_probe(self, probe: Probe, now: float) -> list[tuple[bytes, NetworkAddress]]:
-        """One datagram with a PING and padding up to the size (RFC 9000 §14.4).
+        """Build a datagram with a PING padded to the probe size (RFC 9000 §14.4).
 
-        It is not counted as in flight: its loss says nothing about congestion, nor its silence about the peer.
+        It does not count as in flight, because its loss indicates neither congestion nor an unresponsive peer.
         """
         builder = QuicPacketBuilder(
             host_cid=self.host_cid,

@@ -1,8 +1,7 @@
-"""From a finished handshake to a link: authentication, admission, and what is told to those refused (profile §7).
+"""Authenticate and admit peers after the TLS handshake, turning connections into links (profile §7.2).
 
-Connections of strangers (in handshake, not yet introduced, in a pairing ceremony) are counted apart from live links.
-When they are too many the oldest of those that share an address with most gives way: a peer with a real handshake is
-through in a few round trips.
+Unadmitted connections (handshaking, awaiting an introduction, or pairing) are limited separately from live links. At
+the limit, the oldest one from the busiest address is dropped, since a genuine handshake takes only a few round trips.
 """
 
 from __future__ import annotations
@@ -49,7 +48,7 @@ class _Proven:
 
 
 class Authenticator:
-    """Turns handshaken connections into links, or ends them with the code that says why not."""
+    """Creates a link for each accepted connection and closes the others with the appropriate code."""
 
     def __init__(
         self,
@@ -67,7 +66,7 @@ class Authenticator:
         self._notices = notices
         self._admit = admit
         self._on_link = on_link
-        self._strangers: dict[Connection, None] = {}
+        self._unadmitted: dict[Connection, None] = {}
         self._dials: dict[Connection, _Dial] = {}
         self._proven: dict[Connection, _Proven] = {}
         self._links: dict[Connection, Link] = {}
@@ -75,48 +74,48 @@ class Authenticator:
 
     @property
     def handshaking(self) -> int:
-        """Connections of strangers."""
-        return len(self._strangers)
+        """The number of unadmitted connections."""
+        return len(self._unadmitted)
 
     def needs_retry(self, address: Address) -> bool:
-        """As many strangers as may be answered a Retry from that IP address, and none of them is through.
+        """Return whether this IP address has reached its limit of unadmitted connections.
 
-        Others do not count, since anybody can send in the name of that address and so keep its owner out.
+        Only connections validated by a Retry count. Otherwise spoofed packets could lock the address's owner out.
         """
         most = self._config.handshakes_per_address
-        return len(self._strangers) >= most and self._crowds()[address[0]] >= most
+        return len(self._unadmitted) >= most and self._counts_by_host()[address[0]] >= most
 
-    def _crowds(self) -> Counter[str]:
-        return Counter(stranger.address[0] for stranger in self._strangers if stranger.address_proven)
+    def _counts_by_host(self) -> Counter[str]:
+        return Counter(pending.address[0] for pending in self._unadmitted if pending.address_proven)
 
     def stop(self) -> None:
-        """The endpoint closes."""
+        """Stop activating links."""
         self.links.stop()
 
     def expect(self, connection: Connection) -> None:
-        """A stranger begins a handshake."""
-        if len(self._strangers) >= self._config.handshakes:
+        """Track an incoming handshake, dropping another one if the limit is reached."""
+        if len(self._unadmitted) >= self._config.handshakes:
             self._notices.post("handshakes", "", f"more than {self._config.handshakes} strangers at once")
-            crowds = self._crowds()
-            oldest = max(self._strangers, key=lambda stranger: crowds[stranger.address[0]])
+            by_host = self._counts_by_host()
+            oldest = max(self._unadmitted, key=lambda pending: by_host[pending.address[0]])
             if oldest.usable:
                 oldest.close(CloseCode.LIMIT, "too many strangers")
-                del self._strangers[oldest]
+                del self._unadmitted[oldest]
             else:
                 oldest.abandon("made room for another")
-        self._strangers[connection] = None
+        self._unadmitted[connection] = None
         connection.abandon_after(self._config.handshake_s, "the handshake took too long")
 
     def expect_site(
         self, connection: Connection, site: bytes | None, on_proven: Callable[[], None] | None
     ) -> asyncio.Future[Link]:
-        """A dialed connection, the site that has to answer, and who wants to know when it has."""
+        """Track a dial to `site` and return its future link. `on_proven` is called once the peer is authenticated."""
         opened: asyncio.Future[Link] = asyncio.get_running_loop().create_future()
         self._dials[connection] = _Dial(site, opened, on_proven)
         return opened
 
     def receive_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Authenticate; an incoming link is accepted at once, an outgoing one when the peer confirms."""
+        """Authenticate the peer. Accept an incoming connection now, and an outgoing one when the peer confirms it."""
         try:
             peer = authenticate_untrusted(certificates, self._identity.mesh_id)
         except TransportError as error:
@@ -128,7 +127,7 @@ class Authenticator:
         elif peer.site == self._identity.key.site:
             self._refuse_self(connection, peer)
         else:
-            admission = self._judge(peer.site, peer.public_key, alpn, connection.opened_by_us)
+            admission = self._classify(peer.site, peer.public_key, alpn, connection.opened_by_us)
             if admission is Admission.RETIRED and (alpn in PAIRING_ALPNS or connection.opened_by_us):
                 self._refuse(connection, peer, CloseCode.RETIRED, _RETIRED)
             elif admission is Admission.REFUSED:
@@ -139,28 +138,28 @@ class Authenticator:
                 self._accept(connection, _Proven(peer, alpn, admission))
 
     def confirmed(self, connection: Connection) -> None:
-        """The peer of an outgoing connection let us in."""
+        """Create the link for an outgoing connection that the peer has accepted."""
         proven = self._proven.pop(connection, None)
         if proven is not None:
             self._accept(connection, proven)
 
     def keep(self, link: Link) -> None:
-        """Its ceremony came so far that it makes no room for strangers any more; its deadline stands."""
-        self._strangers.pop(link.connection, None)
+        """Protect a pairing link from eviction by new handshakes. Its deadline still applies."""
+        self._unadmitted.pop(link.connection, None)
 
     def recheck(self) -> None:
-        """Membership changed."""
+        """Close the links of sites that are no longer active members."""
         for link in self.links.live():
-            admission = self._judge(link.site, link.public_key, link.alpn, link.opened_by_us)
+            admission = self._classify(link.site, link.public_key, link.alpn, link.opened_by_us)
             if admission is Admission.RETIRED:
                 link.close(CloseCode.RETIRED, _RETIRED)
             elif admission is not Admission.MEMBER:
                 link.close(CloseCode.NOT_A_MEMBER, "no member any more")
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """Forget the connection; whoever dialed it learns how it ended."""
-        stranger = connection in self._strangers
-        self._strangers.pop(connection, None)
+        """Forget a closed connection and fail its pending dial, if any."""
+        pending = connection in self._unadmitted
+        self._unadmitted.pop(connection, None)
         self._proven.pop(connection, None)
         link = self._links.pop(connection, None)
         dial = self._dials.pop(connection, None)
@@ -179,12 +178,12 @@ class Authenticator:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
                 self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is no member")
             self.links.ended(link)
-        elif stranger and ending.code is None and not ending.abandoned and connection.quic.decrypted_something:
+        elif pending and ending.code is None and not ending.abandoned and connection.quic.decrypted_something:
             where = host_of(connection.address)
             self._notices.post("handshake-failed", where, f"{where}: {ending.reason}")
 
-    def _judge(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
-        """A joiner has no keyring to ask; its invite names the site, and the ceremony proves the rest (profile §10)."""
+    def _classify(self, site: bytes, public_key: bytes, alpn: str, opened_by_us: bool) -> Admission:
+        """Classify a site. A joiner has no keyring, so it relies on the invite and pairing handshake (profile §10)."""
         if alpn in PAIRING_ALPNS and opened_by_us:
             return Admission.UNKNOWN
         try:
@@ -214,7 +213,7 @@ class Authenticator:
         elif link.alpn in PAIRING_ALPNS:
             connection.close_after(self._config.pairing_s, CloseCode.NOT_AUTHENTICATED, "the ceremony took too long")
             self._hand_over(link)
-        elif proven.admission is Admission.RETIRED:  # the node tells it why before it closes
+        elif proven.admission is Admission.RETIRED:  # the node sends the retirement records before closing
             connection.close_after(self._config.introduce_s, CloseCode.RETIRED, _RETIRED)
             self._post_refused(connection, proven.peer, CloseCode.RETIRED, _RETIRED)
             self._hand_over(link)
@@ -224,7 +223,7 @@ class Authenticator:
 
     def _admitted(self, link: Link) -> None:
         link.connection.cancel_deadline()
-        self._strangers.pop(link.connection, None)
+        self._unadmitted.pop(link.connection, None)
         self.links.enter(link)
 
     def _hand_over(self, link: Link) -> None:
@@ -242,7 +241,7 @@ class Authenticator:
             dial.opened.set_result(link)
 
     def _refuse_self(self, connection: Connection, peer: AuthenticatedPeer) -> None:
-        """Our own site answers: this very process, or a copy of it that runs elsewhere (profile §8, twin)."""
+        """Refuse a peer with this node's site id: either this process or a twin (profile §8.8)."""
         if peer.spki == self._identity.spki:
             connection.close(CloseCode.DUPLICATE, "this node dialed itself")
             self._fail(connection, CloseCode.DUPLICATE, "that address is this node itself", peer.site)

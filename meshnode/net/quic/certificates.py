@@ -1,7 +1,7 @@
-"""The TLS identity of one start of a node, and what a peer's must look like (profile §7).
+"""Create this node's TLS certificate and verify those of peers (profile §7.1, §7.2).
 
-The certificate proves possession of a TLS key; the transport binding inside it ties that key to a site of this mesh.
-No certificate authority and no date is looked at: nothing expires, retirement is what ends a site.
+A certificate proves possession of a TLS key, and the transport binding inside it ties that key to a site in this mesh.
+Certificate authorities and dates are ignored: only retirement ends a site's access.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from meshnode.model.record import open_binding_untrusted, seal_binding
 from meshnode.model.site import SiteKey
 
 BINDING_OID = x509.ObjectIdentifier("2.25.288181926021832004010977585273114422337")
-_NAME = x509.Name([])  # says nothing: whoever listens on the LAN reads it
+_NAME = x509.Name([])  # empty, because any host on the LAN can obtain the certificate
 _FROM = datetime(2000, 1, 1, tzinfo=UTC)
 _UNTIL = datetime(9999, 12, 31, 23, 59, 59, tzinfo=UTC)
 
@@ -30,7 +30,7 @@ TlsKey = ed25519.Ed25519PrivateKey | ec.EllipticCurvePrivateKey
 
 @dataclass(frozen=True, slots=True)
 class EndpointIdentity:
-    """What this node shows of itself; the TLS key lives in memory only and is made afresh at every start."""
+    """This node's TLS identity. The TLS key is generated at each start and never stored."""
 
     mesh_id: bytes
     key: SiteKey
@@ -40,7 +40,7 @@ class EndpointIdentity:
 
     @classmethod
     def create(cls, mesh_id: bytes, key: SiteKey, now_ms: int) -> EndpointIdentity:
-        """Make a TLS key and bind it to the site; `now_ms` is written down and never compared."""
+        """Generate a TLS key and bind it to the site. `now_ms` is recorded but never checked."""
         tls_key = ed25519.Ed25519PrivateKey.generate()
         spki = spki_digest(tls_key.public_key())
         binding = seal_binding(key, mesh_id, spki, now_ms)
@@ -49,7 +49,7 @@ class EndpointIdentity:
 
 @dataclass(frozen=True, slots=True)
 class AuthenticatedPeer:
-    """A site of this mesh, proven by its TLS key and binding; whether it is a member is another question."""
+    """A site that proved its identity with a TLS key and binding. It is not necessarily a member."""
 
     site: bytes
     public_key: bytes
@@ -57,12 +57,12 @@ class AuthenticatedPeer:
 
 
 def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey) -> bytes:
-    """The digest that a binding carries."""
+    """Return the public key digest used in a transport binding."""
     return blake3_256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
 
 
 def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = None) -> x509.Certificate:
-    """A certificate by `tls_key` for itself, with the binding as a non-critical extension."""
+    """Return a self-signed certificate with the binding as a non-critical extension."""
     builder = (
         x509.CertificateBuilder()
         .subject_name(_NAME)
@@ -79,7 +79,7 @@ def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = 
 
 
 def authenticate_untrusted(certificates: list[x509.Certificate], mesh_id: bytes) -> AuthenticatedPeer:
-    """The site that presented `certificates`; TransportError with `not-authenticated` and the reason otherwise."""
+    """Return the site that presented `certificates`, or raise TransportError with code `not-authenticated`."""
     if len(certificates) != 1:
         raise _refusal("no certificate" if not certificates else f"{len(certificates)} certificates instead of one")
     spki, binding = _read_untrusted(certificates[0])
@@ -88,7 +88,7 @@ def authenticate_untrusted(certificates: list[x509.Certificate], mesh_id: bytes)
     try:
         bound, site = open_binding_untrusted(binding, mesh_id)
     except EnvelopeError as error:
-        if isinstance(error, BadSignatureError):  # the mesh id is signed along, so this is what another mesh's is like
+        if isinstance(error, BadSignatureError):  # the signature covers the mesh id
             raise _refusal(f"a device of another mesh answered, or one that forges ({error.reason})") from error
         raise _refusal(f"transport binding that is damaged ({error.reason})") from error
     if bound.spki != spki:
@@ -97,7 +97,7 @@ def authenticate_untrusted(certificates: list[x509.Certificate], mesh_id: bytes)
 
 
 def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
-    """SPKI digest and binding bytes. A parser of hostile DER raises what it likes, so all of it is one refusal."""
+    """Return the SPKI digest and binding. Hostile DER can raise any exception, so all become a refusal."""
     try:
         public_key = certificate.public_key()
         extension = certificate.extensions.get_extension_for_oid(BINDING_OID).value

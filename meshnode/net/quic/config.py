@@ -1,4 +1,4 @@
-"""What an endpoint is told once: its bounds, which tests tighten, and how the node judges sites (profile §7, §12)."""
+"""Endpoint limits, ALPN values and admission types (profile §7, §12)."""
 
 from __future__ import annotations
 
@@ -10,34 +10,32 @@ from meshnode import limits
 
 ALPN_SYNC = "ssp/1"
 ALPN_PAIRING = "ssp-pair/1"
-ALPN_NEARBY = "ssp-near/1"  # only where an endpoint was made for it (profile §10)
+ALPN_NEARBY = "ssp-near/1"  # only on a dedicated endpoint (profile §10.4)
 PAIRING_ALPNS = frozenset({ALPN_PAIRING, ALPN_NEARBY})
 
 
 class Admission(Enum):
-    """What the node says of a site that proved who it is."""
+    """The node's decision about an authenticated site."""
 
     MEMBER = "member"  # in the keyring with that key and not retired
-    UNKNOWN = "unknown"  # may introduce itself (ssp/1), may go through a ceremony (ssp-pair/1, ssp-near/1)
+    UNKNOWN = "unknown"  # may introduce itself (ssp/1) or pair (ssp-pair/1, ssp-near/1)
     RETIRED = "retired"
     REFUSED = "refused"  # no invite is open (ssp-pair/1), or its key is not the one in the keyring
 
 
-# (site, public key, ALPN of a link that the peer opened or that we did) -> Admission
+# (site, public key, ALPN) -> Admission, for incoming and outgoing connections
 Admit = Callable[[bytes, bytes, str], Admission]
-# (kind, site or None where none was proven, text)
+# (kind, site or None if unauthenticated, text)
 OnNotice = Callable[[str, bytes | None, str], None]
 
 
 @dataclass(frozen=True, slots=True)
 class EndpointConfig:
-    """Bounds and times of one endpoint; the defaults are the profile's."""
+    """An endpoint's limits and timeouts. The defaults follow the protocol; tests tighten them."""
 
-    alpns: tuple[str, ...] = (ALPN_SYNC, ALPN_PAIRING)  # what others may dial it for
+    alpns: tuple[str, ...] = (ALPN_SYNC, ALPN_PAIRING)  # accepted on incoming connections
     live_links: int = limits.LIVE_CONNECTIONS
-    yields: bool = (
-        False  # when full, a link gives way to a nearer neighbour's (net/quic/topology.py), and that is no notice
-    )
+    yields: bool = False  # when full, evict a link for a nearer neighbour (see `topology`) and post no notice
     handshakes: int = limits.HANDSHAKE_CONNECTIONS
     handshakes_per_address: int = limits.HANDSHAKES_PER_ADDRESS
     retry_from: int = limits.RETRY_THRESHOLD
@@ -52,9 +50,9 @@ class EndpointConfig:
     control_bytes: int = limits.CONTROL_UNACKNOWLEDGED_BYTES
     kept_packets: int = limits.KEPT_PACKETS
     notice_interval_s: float = limits.NOTICE_INTERVAL_S
-    datagram_sizes: tuple[int, ...] = limits.DATAGRAM_SIZES  # tried on every path beyond what all carry
+    datagram_sizes: tuple[int, ...] = limits.DATAGRAM_SIZES  # sizes for path MTU discovery to probe
 
     @property
     def idle_s(self) -> float:
-        """QUIC's idle timeout starts again with the first keep-alive after the last sign of life, so both add up."""
+        """QUIC's idle timeout. The first unanswered keep-alive restarts it, so the two add up to `silence_s`."""
         return self.silence_s - self.keep_alive_s

@@ -1,7 +1,7 @@
-"""One connection: its handshake, its three streams and its end, as the endpoint and the link see them (profile §7).
+"""One QUIC connection: its handshake, three streams and shutdown (profile §7).
 
-Whatever a peer sends becomes bytes for its link, a close code, or nothing. Once per wake-up `settle` works through the
-events of all datagrams that arrived, then transmits once.
+Peer input is delivered to the link, closes the connection, or is ignored. On each wake-up, `settle` processes the
+events of all received datagrams and then transmits once.
 """
 
 from __future__ import annotations
@@ -23,11 +23,11 @@ from meshnode.net.udp.source_address import Address
 
 _CONTROL = 0  # the first bidirectional stream of the QUIC client
 _CLIENT_EVENTS, _SERVER_EVENTS = 2, 3  # the first unidirectional stream of either side
-_CONFIRM_S = 1.0  # seconds a refusing dialer gives its handshake flight to arrive before it closes
+_CONFIRM_S = 1.0  # how long a refusing dialer waits for handshake confirmation before closing
 
 
 class Connection:
-    """A connection of either direction, from its first datagram until its ids are forgotten."""
+    """An incoming or outgoing connection, from its first datagram until its ids are released."""
 
     def __init__(
         self, quic: MutualConnection, owner: Owner, config: EndpointConfig, address: Address, *, opened_by_us: bool
@@ -38,7 +38,7 @@ class Connection:
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
         self.connection_ids: set[bytes] = set()
-        self.usable = False  # authenticated, and the peer knows it too
+        self.usable = False  # mutually authenticated
         self.address_proven = False  # by a Retry, before the handshake
         self._own_events, self._peer_events = (
             (_CLIENT_EVENTS, _SERVER_EVENTS) if opened_by_us else (_SERVER_EVENTS, _CLIENT_EVENTS)
@@ -50,23 +50,23 @@ class Connection:
         self.pulse = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
         self._deadline: asyncio.TimerHandle | None = None
-        self._moves_from = 0.0  # when its address may be said to be another one
+        self._moves_from = 0.0  # earliest time to report another address change
         self._early_bytes = 0
         self._asked_for_ack = False
         self._handshaken = False
         self._refusal: tuple[CloseCode, str] | None = None
         self._chunks: dict[int, list[bytes]] = {}
-        self._control_backlog = bytearray()  # ours, until the client has opened the control stream
+        self._control_backlog = bytearray()  # outgoing bytes, held until the client opens the control stream
 
     @property
     def address(self) -> Address:
-        """Where the peer is: its datagrams may come from another address by and by (RFC 9000 §9)."""
+        """The peer's address, which can change through migration (RFC 9000 §9)."""
         return self._address
 
-    # --- What the endpoint calls.
+    # --- Called by the endpoint.
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
-        """Take in one datagram; `settle` has to follow."""
+        """Receive one datagram. The caller must call `settle` afterwards."""
         self.pulse.heard()
         if not self._handshaken:
             self._early_bytes += len(data)
@@ -76,8 +76,8 @@ class Connection:
         self._driver.receive_untrusted(data, address)
 
     def settle(self) -> None:
-        """Work through what arrived, then transmit."""
-        self._work_off_untrusted()
+        """Process pending events, then transmit."""
+        self._process_events_untrusted()
         self._check_bounds()
         if self.ending is None and self.quic.ending is not None:
             self._finish(self.quic.ending)
@@ -86,61 +86,61 @@ class Connection:
             self._write(_CONTROL, backlog)
         if self.ending is None and self.sink is not None:
             self.sink.progressed()
-        self._follow()
+        self._check_migration()
         self._driver.transmit()
 
     def rerouted(self) -> None:
-        """Our own addresses changed, and with them the path."""
+        """Handle a change of local addresses."""
         self.quic.rerouted(self._loop.time())
         self._wake()
 
     def abandon_after(self, seconds: float, reason: str) -> None:
-        """Forget the connection unless it is usable by then."""
+        """Abandon the connection unless it becomes usable within `seconds`."""
         self._set_deadline(seconds, lambda: self.abandon(reason))
 
     def close_after(self, seconds: float, code: CloseCode, reason: str) -> None:
-        """Close the connection unless it may `stay`."""
+        """Close the connection after `seconds` unless `cancel_deadline` is called."""
         self._set_deadline(seconds, lambda: self.close(code, reason))
 
     def cancel_deadline(self) -> None:
-        """No deadline any more."""
+        """Cancel a pending `abandon_after` or `close_after`."""
         if self._deadline is not None:
             self._deadline.cancel()
             self._deadline = None
 
     def abandon(self, reason: str) -> None:
-        """Forget the connection without another datagram: who is behind it is unproven, or gone."""
+        """Drop the connection without sending anything, because the peer is unauthenticated or gone."""
         self._end(CloseInfo(None, reason, local=True))
         self._gone()
 
     def use(self, sink: Sink) -> None:
-        """The peer is authenticated and knows it: streams lead to `sink` from now on."""
+        """Mark the connection as mutually authenticated and deliver its streams to `sink`."""
         self.sink = sink
         self.usable = True
         self.cancel_deadline()
         self.pulse.start()
 
     def close_now(self, code: CloseCode, reason: str) -> None:
-        """As `close`, for an endpoint that is about to give up its socket."""
+        """Close and transmit immediately, for when the socket is about to close."""
         self.close(code, reason)
         self._close_refused()
         self.settle()
         self._gone()
 
-    # --- What the link calls.
+    # --- Called by the link.
 
     @property
     def closing(self) -> bool:
-        """This side has had enough: nothing more is read or sent."""
+        """Whether this side has stopped reading and sending."""
         return self.ending is not None or self._refusal is not None or self.quic.closing_locally
 
     def close(self, code: CloseCode, reason: str) -> None:
-        """End with an application close code that the peer can read, after what is already queued."""
+        """Transmit queued data, then close with an application close code."""
         if self.ending is not None or self._refusal is not None or self.quic.ending is not None:
             return
         reason = reason.encode()[:LABEL_BYTES].decode(errors="ignore")
         if self.opened_by_us and not self.quic.confirmed:
-            # Before the handshake is confirmed the code would arrive as a bare "application error": wait a moment.
+            # Wait for handshake confirmation. Before it, the peer would see only a generic application error.
             self._refusal = (code, reason)
             self._set_deadline(_CONFIRM_S, self._close_refused)
         else:
@@ -149,7 +149,7 @@ class Connection:
         self._wake()
 
     def send_control(self, data: bytes) -> None:
-        """Write to the control stream; a server's words wait until the client opened it."""
+        """Write to the control stream. A server buffers the data until the client opens the stream."""
         if self._control_backlog or not (self.opened_by_us or self.quic.has_stream(_CONTROL)):
             self._control_backlog += data
         else:
@@ -162,7 +162,7 @@ class Connection:
         self._write(self._own_events, data)
 
     def consumed(self, size: int) -> None:
-        """Let the peer send that much more."""
+        """Return `size` bytes of flow-control credit to the peer."""
         if self.quic.receive_window.consume(size):
             self._wake()
 
@@ -176,9 +176,9 @@ class Connection:
         """Bytes of event frames that the peer has not acknowledged."""
         return self.quic.unacknowledged(self._own_events)
 
-    # --- The events of a wake-up.
+    # --- Event processing.
 
-    def _work_off_untrusted(self) -> None:
+    def _process_events_untrusted(self) -> None:
         while (event := self.quic.next_event()) is not None:
             self._handle_untrusted(event)
         if not self.opened_by_us and not self.quic.decrypted_something:
@@ -188,7 +188,7 @@ class Connection:
             if self.quic.confirmed:
                 self._close_refused()
             return
-        # A dialer learns that it was let in by the confirmation, or by the peer's first words where that was lost.
+        # Stream data also shows that the peer accepted us, in case the confirmation was lost.
         if self._handshaken and not self.usable and (self.quic.confirmed or self._chunks):
             self._owner.confirmed(self)
         if self._chunks and self.sink is not None:
@@ -227,8 +227,8 @@ class Connection:
         elif event.data:
             self._chunks.setdefault(event.stream_id, []).append(event.data)
 
-    def _follow(self) -> None:
-        """The peer moved: said once that is proven, and not more often than the node can take."""
+    def _check_migration(self) -> None:
+        """Report a validated change of peer address, at most once per LINK_MOVE_S."""
         address = self.quic.proven_address
         if address is not None and address != self._address and self._loop.time() >= self._moves_from:
             self._address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
@@ -245,7 +245,7 @@ class Connection:
             self.close(CloseCode.LIMIT, "nothing that was sent is acknowledged")
         elif kept <= self._config.kept_packets // 4:
             self._asked_for_ack = False
-        elif not self._asked_for_ack:  # bare acknowledgements are not acknowledged, unless a PING goes with them
+        elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
             self._asked_for_ack = True
             self.pulse.send_keepalive()
 
@@ -254,14 +254,14 @@ class Connection:
             return
         try:
             self.quic.send_stream_data(stream_id, data)
-        except (ValueError, RuntimeError):  # the peer stopped the stream in this very wake-up
+        except (ValueError, RuntimeError):  # the peer stopped the stream during this wake-up
             self.close(CloseCode.PROTOCOL_ERROR, "a stream that the protocol needs was ended")
         self._wake()
 
     def _wake(self) -> None:
         self._owner.touch(self)
 
-    # --- The way out.
+    # --- Shutdown.
 
     def _close_refused(self) -> None:
         if self._refusal is not None and self.quic.ending is None:

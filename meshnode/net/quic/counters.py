@@ -1,4 +1,4 @@
-"""What one node's socket carried, and how handshakes ended (profile §7): numbers for whoever watches."""
+"""Traffic and handshake counters for metrics (profile §7)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from meshnode.model.counters import Counts
 
 
 class EndpointCounts:
-    """One per node, kept over its endpoints; counted on the event loop."""
+    """A node's counters, kept across endpoint restarts and updated only on the event loop."""
 
     __slots__ = ("bytes_received", "bytes_sent", "datagrams_received", "datagrams_sent", "handshakes")
 
@@ -17,10 +17,10 @@ class EndpointCounts:
         self.handshakes = Counts()
 
     def handshake(self, outcome: str, *, opened_by_us: bool) -> None:
-        """One ended: `accepted`, or why not."""
+        """Count a finished handshake as `accepted` or by its failure reason."""
         self.handshakes.add("outgoing" if opened_by_us else "incoming", outcome)
 
 
 def outcome_of(code: CloseCode | None) -> str:
-    """Why a handshake led to no link: a close code, or `gone` where nobody proved anything."""
+    """Return the label for a failed handshake: its close code, or `gone` if there was none."""
     return "gone" if code is None else code.name.lower().replace("_", "-")

@@ -1,4 +1,4 @@
-"""Drives one QuicConnection: guarded input, one transmission per wake-up, a lazy timer, repeated closes (§7)."""
+"""Feed datagrams and timers to one QuicConnection and transmit its output (profile §7)."""
 
 from __future__ import annotations
 
@@ -14,13 +14,13 @@ from meshnode.net.udp.source_address import Address
 from meshnode.util.log_events import LogEvent, log_event
 
 _TIMER_SLACK_S = 0.0005  # a loop's timer may fire that much early
-_CLOSE_ECHOES = 2**8  # datagrams after our close beyond which it is not repeated any more
+_CLOSE_ECHOES = 2**8  # stop repeating our close after this many incoming datagrams
 
 logger = logging.getLogger("meshnode.net")
 
 
 class Driver:
-    """The time and the datagrams of one connection; `wake` asks for a settling, `broken` says that none will help."""
+    """One connection's I/O. `wake` schedules event processing, and `broken` reports an unrecoverable error."""
 
     def __init__(
         self,
@@ -41,14 +41,14 @@ class Driver:
         self._stopped = False
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
-        """Take in one datagram; whatever a parser raises ends this connection and nothing else."""
+        """Receive one datagram. A parser exception closes only this connection."""
         if self._close_flight:
             self._repeat_close()
             return
         try:
             self._quic.receive_datagram(data, address, now=self._loop.time())
         except Exception:
-            # What a parser below QUIC raises on bytes it does not expect (a certificate of X.509 version 4, say).
+            # aioquic lets some parser errors escape, for example on an X.509 version 4 certificate.
             log_event(logger, logging.DEBUG, LogEvent.DATAGRAM_UNREADABLE, trace=True)
             self._quic.close(
                 error_code=QuicErrorCode.PROTOCOL_VIOLATION,
@@ -73,7 +73,7 @@ class Driver:
         self._arm()
 
     def stop(self) -> None:
-        """No more datagrams, no more timers."""
+        """Stop transmitting and cancel the timer."""
         self._stopped = True
         self._close_flight = []
         if self._timer is not None:
@@ -81,13 +81,13 @@ class Driver:
             self._timer = None
 
     def _repeat_close(self) -> None:
-        """A peer that goes on sending has not read the close; an ever rarer repeat ends that (RFC 9000 §10.2.1)."""
+        """Resend the close, with exponential backoff, to a peer that keeps sending (RFC 9000 §10.2.1)."""
         self._after_close += 1
         if self._after_close <= _CLOSE_ECHOES and self._after_close & (self._after_close - 1) == 0:
             self._send(self._close_flight)
 
     def _arm(self) -> None:
-        """Keep an earlier timer: firing in vain costs less than moving it at every wake-up."""
+        """Set the timer unless an earlier one exists. A spurious firing is cheaper than rescheduling every time."""
         at = self._quic.get_timer()
         if self._timer is not None:
             if at is not None and self._timer.when() <= at:

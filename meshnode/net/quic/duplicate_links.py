@@ -1,4 +1,4 @@
-"""Which of two links to one site stays: the duplicate-link rule as a pure decision (profile §7)."""
+"""Decide which of two links to the same site to keep. No I/O (profile §7.5)."""
 
 from __future__ import annotations
 
@@ -6,10 +6,10 @@ from enum import Enum
 
 
 class Keep(Enum):
-    """What to do with an older, live link and a newer, just authenticated one."""
+    """The choice between an older live link and a newly authenticated one."""
 
     NEWER = "newer"  # one end dialed both: the older one is dead or about to be
-    AS_ACCEPTED = "as-accepted"  # we dialed both at once: which is the newer is for the end to say that saw them arrive
+    AS_ACCEPTED = "as-accepted"  # we dialed both concurrently, so the acceptor decides which is newer
     OLDER_IF_ALIVE = "older-if-alive"  # crossed, and the older was dialed by the smaller site
     NEWER_IF_ALIVE = "newer-if-alive"  # crossed, and the newer was dialed by the smaller site
 
@@ -17,10 +17,10 @@ class Keep(Enum):
 def decide(
     own_site: bytes, peer_site: bytes, *, older_opened_by_us: bool, newer_opened_by_us: bool, overlapping: bool
 ) -> Keep:
-    """Both ends come to one answer, whichever link each of them saw first.
+    """Choose a link, such that both sides agree regardless of which link each saw first.
 
-    `overlapping`: the newer was dialed before the peer had confirmed the older, so they may have arrived the other way
-    round there.
+    `overlapping` means that the newer link was dialed before the older was confirmed, so the peer may have seen them in
+    the opposite order.
     """
     if older_opened_by_us == newer_opened_by_us:
         return Keep.AS_ACCEPTED if newer_opened_by_us and overlapping else Keep.NEWER

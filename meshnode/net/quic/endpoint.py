@@ -1,7 +1,7 @@
-"""The endpoint: one UDP socket that dials and accepts, with many connections behind it (profile §7).
+"""A QUIC endpoint that dials and accepts many connections on one UDP socket (profile §7).
 
-Datagrams find their connection by connection id. A connection becomes a link when the peer is authenticated, and only
-then does anything that came over its streams reach the node.
+Datagrams are routed by connection id. A connection becomes a link once its peer is authenticated, and no stream data
+reaches the node before then.
 """
 
 from __future__ import annotations
@@ -75,8 +75,8 @@ class Endpoint:
         self._socket: DatagramSocket
         self._closed = False
         self._notices = NoticeThrottle(on_notice, self._loop.time, config.notice_interval_s)
-        self._names = HostResolver()
-        self._door = HandshakeAdmission(self.send, self._loop.time, config.retry_from)
+        self._resolver = HostResolver()
+        self._admission = HandshakeAdmission(self.send, self._loop.time, config.retry_from)
         self.reception = Authenticator(
             identity, config, self._notices, admit=admit, on_link=on_link, counts=self.counts
         )
@@ -95,7 +95,7 @@ class Endpoint:
         config: EndpointConfig | None = None,
         counts: EndpointCounts | None = None,
     ) -> Endpoint:
-        """Bind (`host` empty: every interface, both families; `port` 0: any) and begin to listen."""
+        """Bind and start listening. An empty `host` means all interfaces, and `port` 0 means any free port."""
         endpoint = cls(
             identity, config or EndpointConfig(), admit=admit, on_link=on_link, on_notice=on_notice, counts=counts
         )
@@ -114,29 +114,29 @@ class Endpoint:
         return self._socket.port
 
     def links(self) -> list[Link]:
-        """The live links, one per site."""
+        """Return the live links, one per site."""
         return self.reception.links.live()
 
     def link_to(self, site: bytes) -> Link | None:
-        """The live link to a site, if there is one."""
+        """Return the live link to a site, or None."""
         return self.reception.links.link_to(site)
 
     def allow_links(self, most: int) -> None:
-        """So many live links from now on; the farthest ones beyond that end."""
+        """Set the limit on live links, closing the most distant ones above it."""
         self.reception.links.allow(most)
 
     def keep(self, link: Link) -> None:
-        """This ceremony is one that people take part in: strangers that come do not push it out."""
+        """Protect an interactive pairing link from eviction by new handshakes."""
         self.reception.keep(link)
 
     def rerouted(self) -> None:
-        """This machine's own addresses changed: datagrams leave from others, and on other paths, from now on."""
+        """Reset source addresses and path state after the local addresses changed."""
         self._socket.rerouted()
         for connection in self._connections:
             connection.rerouted()
 
     def recheck(self) -> None:
-        """Membership changed: end the links of sites that were retired or are no members any more."""
+        """Close the links of sites that are no longer active members."""
         self.reception.recheck()
 
     async def dial(
@@ -149,12 +149,12 @@ class Endpoint:
         timeout: float | None = None,  # noqa: ASYNC109 - the addresses of one host share it
         on_proven: Callable[[], None] | None = None,
     ) -> Link:
-        """A link that the peer accepted; TransportError says who refused, with the close code where one was given.
+        """Connect and return the accepted link. Raises TransportError, with the close code if there was one.
 
-        `on_proven` is called when the peer authenticated: whether an older link gives way to this one takes longer.
+        `on_proven` is called once the peer is authenticated, before any duplicate link is resolved.
         """
         seconds = timeout or self._config.handshake_s
-        addresses = await resolve(self._socket.raw, host, port, self._names, seconds)
+        addresses = await resolve(self._socket.raw, host, port, self._resolver, seconds)
 
         def dial_one(address: Address, left_s: float, prove: Callable[[], None]) -> Awaitable[Link]:
             return self._dial_one(address, alpn, expect_site, left_s, prove)
@@ -162,7 +162,7 @@ class Endpoint:
         return await first_link(addresses, dial_one, seconds, on_proven)
 
     async def close(self, code: CloseCode = CloseCode.SHUTTING_DOWN, reason: str = "shutting down") -> None:
-        """End every link with `code` and give the port back."""
+        """Close every link with `code` and release the port."""
         if self._closed:
             return
         self.reception.stop()
@@ -173,50 +173,42 @@ class Endpoint:
             self._turn_due.cancel()
         self._socket.close()
 
-    # --- What connections ask of their owner.
+    # --- The `Owner` protocol, called by connections.
 
     def send(self, data: bytes, address: Address) -> bool:
-        """One datagram; False where it is larger than the interface takes."""
+        """Send one datagram. Return False if it is too large for the interface."""
         self.counts.datagrams_sent += 1
         self.counts.bytes_sent += len(data)
         return self._socket.send(data, address)
 
     def send_all(self, flight: Sequence[Datagram]) -> list[int]:
-        """Many; the sizes of those that are larger than the interface takes."""
         self.counts.datagrams_sent += len(flight)
         self.counts.bytes_sent += sum(len(data) for data, _ in flight)
         return self._socket.send_all(flight)
 
     def touch(self, connection: Connection) -> None:
-        """Settle the connection before this turn of the event loop ends."""
         self._touched[connection] = None
         if self._turn_due is None and not self._in_turn:
             self._turn_due = self._loop.call_soon(self._turn)
 
     def learn(self, connection: Connection, connection_id: bytes) -> None:
-        """Datagrams with that id are for this connection."""
         connection.connection_ids.add(connection_id)
         self._by_id[connection_id] = connection
 
     def forget(self, connection: Connection, connection_id: bytes) -> None:
-        """They are not any more."""
         connection.connection_ids.discard(connection_id)
         self._by_id.pop(connection_id, None)
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """Authenticate the peer, then accept or refuse it."""
         self.reception.receive_untrusted(connection, certificates, alpn)
 
     def confirmed(self, connection: Connection) -> None:
-        """The peer of an outgoing connection let us in."""
         self.reception.confirmed(connection)
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """The connection is of no more use, though its ids still are."""
         self.reception.ended(connection, ending)
 
     def gone(self, connection: Connection) -> None:
-        """Nothing of the connection is needed any more."""
         for connection_id in list(connection.connection_ids):
             self.forget(connection, connection_id)
         self._connections.pop(connection, None)
@@ -235,7 +227,7 @@ class Endpoint:
         self._settle()
 
     def _settle(self) -> None:
-        """Once per wake-up: what arrived is worked off and answered, connection by connection."""
+        """Process and transmit for each connection that had activity in this wake-up."""
         self._in_turn = True
         try:
             while self._touched:
@@ -248,7 +240,7 @@ class Endpoint:
     def _settle_one(self, connection: Connection) -> None:
         try:
             connection.settle()
-        except Exception:  # a defect, ours or the node's, costs one connection and never the listener
+        except Exception:  # a bug must close only this connection, never the listener
             log_event(
                 logger,
                 logging.ERROR,
@@ -275,8 +267,8 @@ class Endpoint:
         if known is not None or self._closed:
             return known
         if self.reception.needs_retry(address):
-            return None  # it comes again if it means it
-        entry = self._door.admit_untrusted(header, len(data), address, self.reception.handshaking)
+            return None  # a genuine client retransmits
+        entry = self._admission.admit_untrusted(header, len(data), address, self.reception.handshaking)
         if entry is None:
             return None
         quic = MutualConnection(

@@ -1,12 +1,12 @@
-"""Errors of QUIC and TLS in words: what happened, and what to do (RFC 9000 §20, RFC 9001 §4.8, RFC 8446 §6)."""
+"""User-facing descriptions of QUIC and TLS errors (RFC 9000 §20, RFC 9001 §4.8, RFC 8446 §6)."""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import Final
 
-APPLICATION_ERROR: Final = 0xC  # how an application's own close arrives before the handshake is through
-_TLS: Final = 0x100  # and the alert
+APPLICATION_ERROR: Final = 0xC  # replaces an application close code during the handshake
+_TLS: Final = 0x100  # added to a TLS alert number
 
 _SAME_RELEASE: Final = "bring both devices to the same release of meshnode"
 _ERRORS: Final[Mapping[int, str]] = {
@@ -32,7 +32,7 @@ _ALERTS: Final[Mapping[int, str]] = {
 
 
 def describe_quic_error(error: int) -> str:
-    """The error by its number, for people; what has no words is named with its number."""
+    """Describe a QUIC error code, always including its number."""
     known = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
     kind = f"TLS alert {error - _TLS}" if _TLS <= error < 2 * _TLS else f"QUIC error {error:#x}"
     return f"{known} ({kind})" if known else f"it broke off ({kind}): if it is a device of yours, {_SAME_RELEASE}"

@@ -1,4 +1,4 @@
-"""Races the addresses of one host name: a stale one among them costs a moment, not its whole timeout (RFC 8305)."""
+"""Race the addresses of one host, so that a stale address does not cost a full timeout (RFC 8305)."""
 
 from __future__ import annotations
 
@@ -9,16 +9,16 @@ from meshnode.errors import TransportError
 from meshnode.net.quic.link import Link
 from meshnode.net.udp.source_address import Address
 
-STAGGER_S = 0.25  # between the starts of two addresses of one race (RFC 8305 §5): the first usually wins alone
+STAGGER_S = 0.25  # delay between attempts (RFC 8305 §5); the first usually succeeds within it
 
-# Dials an address for so many seconds, and calls the third argument once the peer authenticated.
+# (address, timeout in seconds, callback for when the peer is authenticated) -> link
 DialOne = Callable[[Address, float, Callable[[], None]], Awaitable[Link]]
 
 
 async def first_link(
     addresses: Sequence[Address], dial: DialOne, seconds: float, on_proven: Callable[[], None] | None
 ) -> Link:
-    """The first link that comes up. Whoever refuses with a code has said no for all; else the last error is raised."""
+    """Return the first link established, or raise the last error. A refusal with a close code ends the race."""
     stagger_s = min(STAGGER_S, seconds / 2 / len(addresses))
     waiting = list(addresses)
     running: dict[asyncio.Future[Link], Address] = {}
@@ -35,7 +35,7 @@ async def first_link(
 
     try:
         while waiting or running:
-            starts = waiting and proven.isdisjoint(running.values())  # else they would be further links to one site
+            starts = waiting and proven.isdisjoint(running.values())  # avoid duplicate links to an authenticated peer
             if starts:
                 start(waiting.pop(0), seconds - stagger_s * (len(addresses) - len(waiting) - 1))
             limit = stagger_s if waiting and starts else None

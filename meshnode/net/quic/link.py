@@ -1,8 +1,8 @@
-"""A link: one authenticated peer, its control stream and the two event streams (profile §7).
+"""A link: an authenticated peer connection with one control stream and two event streams (profile §7.3).
 
-Bytes come through callbacks that the node sets when it is handed the link; a callback that raises ends the link and
-nothing else. In-flight data is bounded both ways: what the peer may send by a window that opens as bytes are consumed
-(`pause` keeps it shut), what it leaves unacknowledged by `buffered`, which the node looks at before it sends more.
+The node sets callbacks when it is handed the link. An exception in a callback closes only that link. Incoming data is
+bounded by a window that advances as bytes are consumed, and `pause` stops it from advancing. The node bounds outgoing
+data by checking `buffered` before sending.
 """
 
 from __future__ import annotations
@@ -31,9 +31,10 @@ logger = logging.getLogger("meshnode.net")
 
 
 class Link:
-    """One peer, proven to be `site`.
+    """A connection to a peer authenticated as `site`.
 
-    `admitted`: it is known to be a member. `live`: it is the one link to that site; only then may a session run on it.
+    `admitted` means that the peer is a member. `live` means that this is the site's one active link, which a session
+    requires.
     """
 
     def __init__(
@@ -59,9 +60,9 @@ class Link:
         self.on_live: Callable[[], None] = lambda: None
         self.on_moved: Callable[[], None] = lambda: None
         self.ending: CloseInfo | None = None
-        self.begun = asyncio.get_running_loop().time()  # both ends have authenticated each other
+        self.begun = asyncio.get_running_loop().time()  # time of mutual authentication
         self.live = False
-        self.bytes_sent = 0  # on both streams, as they were queued
+        self.bytes_sent = 0  # queued on both streams
         self.bytes_received = 0
         self._connection = connection
         self._on_admitted = on_admitted
@@ -77,21 +78,21 @@ class Link:
         direction = "to" if self.opened_by_us else "from"
         return f"<Link {direction} {self.site.hex()[:8]} {self.remote_address} {self.alpn}>"
 
-    # --- What the node asks.
+    # --- State.
 
     @property
     def opened_by_us(self) -> bool:
-        """This node dialed."""
+        """Whether this node dialed."""
         return self._connection.opened_by_us
 
     @property
     def remote_address(self) -> str:
-        """Where the peer's datagrams come from, as `host:port`."""
+        """The peer's address as `host:port`."""
         return address_text(self._connection.address)
 
     @property
     def closed(self) -> bool:
-        """Nothing can be sent any more."""
+        """Whether the link has ended."""
         return self.ending is not None
 
     @property
@@ -101,12 +102,12 @@ class Link:
 
     @property
     def control_backlog(self) -> int:
-        """Of them, those of the control stream."""
+        """Unacknowledged bytes on the control stream."""
         return self._connection.control_unacknowledged
 
     @property
     def boot(self) -> bytes | None:
-        """The peer's boot id, once the node read it in the peer's hello (profile §8)."""
+        """The peer's boot id, once the node has read its hello (profile §8.2)."""
         return self._boot
 
     @boot.setter
@@ -116,25 +117,25 @@ class Link:
 
     @property
     def reported_boot(self) -> bytes | None:
-        """The same, also from a hello that waits for the node to take the link."""
+        """The peer's boot id, even if its hello is still buffered awaiting handover."""
         return self._boot or (boot_in_untrusted(bytes(self._held[0])) if self._held is not None else None)
 
-    # --- What the node does.
+    # --- Called by the node.
 
     def send_control(self, data: bytes) -> None:
-        """Queue bytes for the control stream; on a closed link they go nowhere."""
+        """Queue bytes on the control stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
             self._connection.send_control(data)
 
     def send_events(self, data: bytes) -> None:
-        """Queue bytes for our event stream; on a closed link they go nowhere."""
+        """Queue bytes on the outgoing event stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
             self._connection.send_events(data)
 
     async def drained(self, below: int = LOW_WATER_BYTES) -> None:
-        """Wait until at most `below` bytes are unacknowledged; TransportError if the link ends first."""
+        """Wait until at most `below` bytes are unacknowledged. Raises TransportError if the link ends first."""
         while self.buffered > below or self.ending is not None:
             if self.ending is not None:
                 raise TransportError(f"the link has ended: {self.ending.reason}", self.ending.code)
@@ -146,49 +147,49 @@ class Link:
                 self._waiting.pop(waiter, None)
 
     async def ping(self, seconds: float) -> bool:
-        """Whether the peer answers a QUIC PING within that time."""
+        """Return whether the peer acknowledges a QUIC PING within `seconds`."""
         return self.ending is None and await self._connection.pulse.ping(seconds)
 
     @property
     def unanswered_s(self) -> float:
-        """For how long the peer has acknowledged nothing though it was to."""
+        """Seconds without an acknowledgement while one was outstanding."""
         return self._connection.pulse.unanswered_s
 
     def pause(self) -> None:
-        """Let the peer send no more than its window still allows."""
+        """Stop granting flow-control credit to the peer."""
         self._paused = True
 
     def resume(self) -> None:
-        """Count what came meanwhile as consumed."""
+        """Resume granting credit, including for bytes received while paused."""
         self._paused = False
         size, self._withheld = self._withheld, 0
         if size and self.ending is None:
             self._connection.consumed(size)
 
     def admit(self) -> None:
-        """The peer's introduction made it a member (profile §7); `on_live` follows, unless another is preferred."""
+        """Admit the peer after its introduction (profile §7.2). `on_live` follows unless another link is preferred."""
         if not self.admitted and self.ending is None:
             self.admitted = True
             self._on_admitted(self)
 
     def close(self, code: CloseCode = CloseCode.DONE, reason: str = "") -> None:
-        """End the link, after what is queued had its chance to leave; `on_closed` follows with `local` true."""
+        """Try to transmit queued data, then close. `on_closed` follows with `local` set."""
         self._connection.close(code, reason)
 
-    # --- What the endpoint does.
+    # --- Called by the endpoint.
 
     @property
     def connection(self) -> Connection:
-        """The connection that carries this link; the endpoint's business."""
+        """The underlying connection."""
         return self._connection
 
     @property
     def handed_over(self) -> bool:
-        """The node has it."""
+        """Whether the node has received this link."""
         return self._held is None
 
     def hand_over(self) -> None:
-        """The callbacks are set: deliver what came so far, and everything from now on."""
+        """Deliver buffered bytes, and later ones as they arrive. The callbacks must already be set."""
         if self._held is None:
             return
         (control, events), self._held = self._held, None
@@ -196,7 +197,7 @@ class Link:
             self.received_untrusted(bytes(control), bytes(events))
 
     def received_untrusted(self, control: bytes, events: bytes) -> None:
-        """Bytes in stream order; while the peer is not admitted, no more of them than an introduction takes."""
+        """Deliver ordered stream bytes. An unadmitted peer may send only enough for an introduction."""
         if self.ending is not None or not self._within_bounds(control, events):
             return
         if self._held is not None:  # counted once it is handed over
@@ -214,7 +215,7 @@ class Link:
             self._connection.consumed(len(control) + len(events))
 
     def progressed(self) -> None:
-        """Wake whoever waits for acknowledgements."""
+        """Wake the `drained` callers whose threshold is reached."""
         if self._waiting:
             buffered = self.buffered
             for waiter, below in self._waiting.items():
@@ -222,14 +223,14 @@ class Link:
                     waiter.set_result(None)
 
     def moved(self) -> None:
-        """Its datagrams come from another address, which `remote_address` says from now on."""
+        """Notify the node that `remote_address` changed."""
         try:
             self.on_moved()
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the move of {self!r}")
 
     def ended(self, ending: CloseInfo) -> None:
-        """Tell the node once; a link that was never handed over ends without its knowledge."""
+        """Mark the link as closed, and notify the node once if it was handed over."""
         if self.ending is not None:
             return
         self.ending = ending

@@ -1,11 +1,12 @@
-"""The links of an endpoint: who is let in, how many, and which of two to one site stays (profile §7, §8).
+"""Keep one live link per member, enforce the link limit and detect twins (profile §7.5, §8.8).
 
-A link becomes *live* when its peer is a member; there is one live link per site. Further ones are decided upon at once,
-or stand by: crossed ones until a PING is answered, a second one of our own dialing until the acceptor closed one of the
-two, since handshakes can finish in another order at each end and both would close the other's choice. None stands by
-for longer than it takes to see that the older one is dead: how long it acknowledged nothing before counts. A
-replaced link is over for the node at once, but its connection stays for the moment it takes to see whether two
-processes answer for one site (a twin).
+A duplicate link either replaces the live one immediately or waits on standby. If each side dialed one, it waits for a
+PING result. If this node dialed both, it waits for the acceptor to close one: handshakes can finish in a different
+order on each side, so each side could otherwise close the other's choice. Standby lasts no longer than it takes to
+detect a dead older link, including the time for which its acks were already overdue.
+
+The node sees a replaced link end immediately, but its connection stays open briefly to detect a twin: a second process
+that uses the same site key.
 """
 
 from __future__ import annotations
@@ -24,18 +25,18 @@ from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo
 from meshnode.net.quic.topology import excess_links, link_to_evict
 
 _REPLACED = "replaced by another link to the same site"
-_LEAST_S = 0.25  # seconds an older link always gets: its answers may wait here, where this process stood still
+_MIN_PING_S = 0.25  # minimum PING timeout, since acks may be queued locally after this process stalled
 
 
 class LinkRegistry:
-    """Live links by site, links that wait for a decision, and replaced ones that are still listened to."""
+    """Live, standby and recently replaced links, by site."""
 
     def __init__(
         self, own_site: bytes, config: EndpointConfig, notices: NoticeThrottle, hand_over: Callable[[Link], None]
     ) -> None:
         self._own_site = own_site
         self._config = config
-        self._most = config.live_links
+        self._limit = config.live_links
         self._notices = notices
         self._hand_over = hand_over
         self._live: dict[bytes, Link] = {}
@@ -46,27 +47,27 @@ class LinkRegistry:
         self._stopped = False
 
     def live(self) -> list[Link]:
-        """Every live link."""
+        """Return all live links."""
         return list(self._live.values())
 
     def link_to(self, site: bytes) -> Link | None:
-        """The live link to a site."""
+        """Return the live link to a site, or None."""
         return self._live.get(site)
 
     def allow(self, most: int) -> None:
-        """So many live links from now on."""
-        self._most = most
+        """Set the limit on live links and close those above it."""
+        self._limit = most
         for site in excess_links(self._own_site, self._live, most):
-            self._give_way(site, "this node has fewer links now")
+            self._evict(site, "this node has fewer links now")
 
     def stop(self) -> None:
-        """No more decisions, and no more live links."""
+        """Cancel pending decisions and stop activating standby links."""
         self._stopped = True
         for task in self._tasks:
             task.cancel()
 
     def enter(self, link: Link) -> None:
-        """A member's link wants to be live."""
+        """Make a member's link live, or put it on standby until the duplicate is resolved."""
         older = self._live.get(link.site)
         if older is None:
             self._make_live(link)
@@ -85,13 +86,13 @@ class LinkRegistry:
         self._spawn(self._decide(older, link, keep))
 
     def boot_known(self, link: Link) -> None:
-        """The node read the boot id of a link."""
+        """Wake the twin check that is waiting for this link's boot id."""
         event = self._boots.get(link)
         if event is not None:
             event.set()
 
     def ended(self, link: Link) -> None:
-        """A link is over, for whatever reason."""
+        """Remove a closed link and reconsider the site's standby links."""
         waiting = self._standby.get(link.site, [])
         if link in waiting:
             waiting.remove(link)
@@ -100,52 +101,52 @@ class LinkRegistry:
             self._enter_again(link.site)
 
     def _enter_again(self, site: bytes) -> None:
-        """The live link is another or gone: ask anew about those that stand by."""
+        """Reconsider a site's standby links after its live link changed."""
         for waiting in self._standby.pop(site, []):
             if not self._stopped and not waiting.closed:
                 self.enter(waiting)
 
     def _make_live(self, link: Link) -> None:
-        if not self._has_place(link):
+        if not self._make_room(link):
             return
         self._live[link.site] = link
         link.live = True
         self._hand_over(link)
 
-    def _has_place(self, link: Link) -> bool:
-        """Whether a link may be live beside the others, one of which may have to go for it."""
-        most = self._most
-        goes = link_to_evict(self._own_site, self._live, link.site, most)
-        if goes is None:
+    def _make_room(self, link: Link) -> bool:
+        """Return whether the link fits the limit, evicting another if needed. If not, close it."""
+        most = self._limit
+        evicted = link_to_evict(self._own_site, self._live, link.site, most)
+        if evicted is None:
             return True
-        if not self._config.yields or goes == link.site:
+        if not self._config.yields or evicted == link.site:
             if not self._config.yields:
                 self._notices.post("too-many-peers", link.site, f"{most} links are live; one more was refused")
             link.close(CloseCode.LIMIT, TOO_MANY_PEERS)
             return False
-        self._give_way(goes, "nearer members need the place")
+        self._evict(evicted, "nearer members need the place")
         return True
 
-    def _give_way(self, site: bytes, why: str) -> None:
+    def _evict(self, site: bytes, why: str) -> None:
         farther = self._live.pop(site)
         farther.live = False
         farther.close(CloseCode.LIMIT, why)
 
     async def _decide(self, older: Link, newer: Link, keep: Keep) -> None:
-        """A dead older link gives way whatever the rule says, which is about living ones that are no twins' (§7)."""
+        """Resolve a duplicate. `keep` applies only if the older link is alive and is not a twin's (profile §7.5)."""
         loop, ping_s = asyncio.get_running_loop(), self._config.duplicate_ping_s
         due = loop.time() + ping_s
-        one_start = older.spki == newer.spki  # a start has one TLS key
-        if keep is Keep.NEWER_IF_ALIVE and one_start:
+        same_process = older.spki == newer.spki  # the TLS key changes at each start
+        if keep is Keep.NEWER_IF_ALIVE and same_process:
             alive = await newer.ping(ping_s)
             self._settle(newer if alive else older, older if alive else newer)
             return
-        if not await older.ping(max(min(_LEAST_S, ping_s), ping_s - older.unanswered_s)):
+        if not await older.ping(max(min(_MIN_PING_S, ping_s), ping_s - older.unanswered_s)):
             self._settle(newer, older)
             return
-        if keep is not Keep.OLDER_IF_ALIVE or not one_start:
-            await asyncio.sleep(due - loop.time())  # for the acceptor of both to close one, for the boot ids of two
-        if not one_start and await self._are_twins(older, newer):
+        if keep is not Keep.OLDER_IF_ALIVE or not same_process:
+            await asyncio.sleep(due - loop.time())  # allow time for the acceptor's choice, or for both boot ids
+        if not same_process and await self._are_twins(older, newer):
             return
         if keep is Keep.OLDER_IF_ALIVE:
             self._settle(older, newer)
@@ -153,7 +154,7 @@ class LinkRegistry:
             self._settle(newer, older)
 
     async def _are_twins(self, one: Link, other: Link) -> bool:
-        """Two boot ids of one site on links that both answer after a while: both processes are told (profile §8)."""
+        """Close both links and return True if their boot ids differ and both answer (profile §8.8)."""
         boots = {one.reported_boot, other.reported_boot}
         if None in boots or len(boots) == 1:
             return False
@@ -166,7 +167,7 @@ class LinkRegistry:
         return True
 
     def _settle(self, kept: Link, ended: Link) -> None:
-        """Keep one of two links, unless one of them is over or the question was asked anew about others."""
+        """Keep one of two links, unless either has since closed or been replaced."""
         live, waiting = self._live.get(kept.site), self._standby.get(kept.site, [])
         if live is ended and kept in waiting:
             waiting.remove(kept)
@@ -176,7 +177,7 @@ class LinkRegistry:
             ended.close(CloseCode.DUPLICATE, _REPLACED)
 
     def _replace(self, older: Link, newer: Link) -> None:
-        """The node has done with `older` now; its connection ends when the twin question is answered."""
+        """Activate `newer` and end `older`, keeping its connection open until the twin check finishes."""
         connection = older.connection
         previous = self._replaced.pop(older.site, None)
         if previous is not None:
@@ -194,7 +195,7 @@ class LinkRegistry:
         self._enter_again(newer.site)
 
     async def _look_for_twin(self, connection: Connection, boot: bytes, newer: Link) -> None:
-        """Two boot ids of one site, and the older still answers a PING 2 s after the newer came: twins (profile §8)."""
+        """Report a twin if the boot ids differ and the old connection still answers after 2 s (profile §8.8)."""
         known = self._boots[newer] = asyncio.Event()
         loop = asyncio.get_running_loop()
         due = loop.time() + self._config.duplicate_ping_s

@@ -1,4 +1,4 @@
-"""Notices about strangers and peers, one in a while however often it happens (profile §6, §7)."""
+"""Rate-limit the endpoint's notices (profile §6.3, §7)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ class _Seen:
 
 
 class NoticeThrottle:
-    """Passes the first notice of a kind and subject on, counts the rest, and says so with the next."""
+    """Forwards one notice per kind and subject in each interval, and adds the suppressed count to the next one."""
 
     def __init__(self, on_notice: OnNotice, now: Callable[[], float], interval_s: float) -> None:
         self._on_notice = on_notice
@@ -31,7 +31,7 @@ class NoticeThrottle:
         self._seen: dict[tuple[str, bytes | str], _Seen] = {}
 
     def post(self, kind: str, subject: bytes | str, text: str) -> None:
-        """`subject` is the site where one is proven, else the host that the datagrams came from."""
+        """Post a notice. `subject` is the site if it is authenticated, otherwise the source host."""
         now = self._now()
         key: tuple[str, bytes | str] = (kind, subject)
         seen = self._seen.get(key)

@@ -1,4 +1,4 @@
-"""What the parts of an endpoint are to one another: the owner below a connection, the sink above it (profile §7)."""
+"""Close information, and a connection's interfaces to its endpoint (`Owner`) and link (`Sink`) (profile §7)."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class CloseInfo:
-    """How a connection ended; `code` is None where no application close code was given (silence, QUIC itself)."""
+    """How a connection ended. `code` is None after a timeout or a QUIC-level error."""
 
     code: CloseCode | None
     reason: str
     local: bool
-    abandoned: bool = False  # by the peer that dialed, before the handshake was through
+    abandoned: bool = False  # the dialing peer gave up during the handshake
 
 
 TOO_MANY_PEERS = "too many peers"
@@ -30,7 +30,7 @@ FULL_HERE = "this node has as many links as it may (max_links)"
 
 
 def describe_close(ending: CloseInfo) -> str:
-    """Why a connection ended, for people."""
+    """Describe to the user why a connection ended."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
         return FULL_HERE if ending.local else PEER_FULL
     who = "given up" if ending.local else "refused"
@@ -39,7 +39,7 @@ def describe_close(ending: CloseInfo) -> str:
 
 
 def close_code_of(number: int) -> CloseCode | None:
-    """The close code of that number, where the profile has one."""
+    """Return the close code with this number, or None if it is unknown."""
     try:
         return CloseCode(number)
     except ValueError:
@@ -50,41 +50,41 @@ class Sink(Protocol):
     """The link on top of an authenticated connection."""
 
     def received_untrusted(self, control: bytes, events: bytes) -> None:
-        """In-order bytes of the two streams; either may be empty."""
+        """Receive ordered bytes from the two streams. Either may be empty."""
 
     def progressed(self) -> None:
-        """The peer may have acknowledged something."""
+        """Check for newly acknowledged data."""
 
     def moved(self) -> None:
-        """The peer is at another address."""
+        """Handle a change of peer address."""
 
     def ended(self, ending: CloseInfo) -> None:
-        """Nothing comes after this."""
+        """Handle the close. No calls follow."""
 
 
 class Owner(Protocol):
     """The endpoint that a connection belongs to."""
 
     def send_all(self, flight: list[tuple[bytes, Address]]) -> list[int]:
-        """Datagrams, in order; the sizes of those that are larger than the interface takes."""
+        """Send datagrams in order. Return the sizes of those too large for the interface."""
 
     def touch(self, connection: Connection) -> None:
-        """Settle the connection before this wake-up ends."""
+        """Schedule the connection's `settle` for this wake-up."""
 
     def learn(self, connection: Connection, connection_id: bytes) -> None:
-        """The peer may use this id for us."""
+        """Route datagrams with this id to the connection."""
 
     def forget(self, connection: Connection, connection_id: bytes) -> None:
-        """The peer does not use this id any more."""
+        """Stop routing this id."""
 
     def on_handshake_untrusted(self, connection: Connection, certificates: list[x509.Certificate], alpn: str) -> None:
-        """TLS is through: authenticate, then accept or refuse."""
+        """Authenticate the peer after the TLS handshake, then accept or refuse it."""
 
     def confirmed(self, connection: Connection) -> None:
-        """The peer let us in."""
+        """Handle the peer's acceptance of an outgoing connection."""
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
-        """The connection is of no more use, though its ids still are."""
+        """Handle the close. The connection's ids stay routed until `gone`."""
 
     def gone(self, connection: Connection) -> None:
         """Forget the connection."""

@@ -1,8 +1,8 @@
-"""Which links a node keeps where it may not have one to everybody: pure decisions (profile §7, limits of §12).
+"""Choose which links to keep when there are more members than allowed links. No I/O (profile §7.5, §12).
 
-Sites stand on a ring in the order of their ids. A node always wants the nearest on either side that it can reach, and
-gives a link to somebody farther up for one of them. Each node decides by itself; together the links to neighbours close
-the ring, so whatever some members write reaches all, as long as they can reach each other and may have two links.
+Sites form a ring ordered by id. Each node prefers its nearest reachable neighbour in each direction, and evicts a more
+distant link to make room for one. These local decisions close the ring, so every write reaches every member, provided
+that members can reach each other and allow at least two links.
 """
 
 from __future__ import annotations
@@ -11,7 +11,7 @@ from collections.abc import Collection, Iterable
 
 
 def ring_neighbours(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
-    """The nearest of these sites on either side of `own`: two, one where there is one, none where there is none."""
+    """Return the nearest site in each direction from `own`: at most two sites."""
     others = sorted(site for site in set(sites) if site != own)
     if not others:
         return frozenset()
@@ -21,7 +21,7 @@ def ring_neighbours(own: bytes, sites: Iterable[bytes]) -> frozenset[bytes]:
 
 
 def link_to_evict(own: bytes, linked: Collection[bytes], new: bytes, most: int) -> bytes | None:
-    """Whose link has to go for one to `new` to come up: nobody's, that of the farthest other, or the new one itself."""
+    """Return the site to drop when `new` connects: None if there is room, else the most distant site or `new`."""
     if len(linked) < most:
         return None
     kept = ring_neighbours(own, (*linked, new))
@@ -33,19 +33,19 @@ def link_to_evict(own: bytes, linked: Collection[bytes], new: bytes, most: int) 
 
 
 def excess_links(own: bytes, linked: Collection[bytes], most: int) -> list[bytes]:
-    """Whose links have to go where only so many may stay: the farthest ones, the nearest on either side last."""
+    """Return the sites to disconnect so that `most` remain, keeping ring neighbours and then the nearest."""
     near, ring = ring_neighbours(own, linked), sorted({own, *linked})
     return sorted(linked, key=lambda site: (site not in near, distance(ring, own, site), site))[most:]
 
 
 def distance(ring: list[bytes], one: bytes, other: bytes) -> int:
-    """How many steps apart two sites stand on a ring."""
+    """Return the number of steps between two sites on a ring."""
     steps = abs(ring.index(one) - ring.index(other))
     return min(steps, len(ring) - steps)
 
 
 def distances(own: bytes, sites: Iterable[bytes]) -> dict[bytes, int]:
-    """The same from `own` to each of many sites, on the ring of them all."""
+    """Return the ring distance from `own` to each site."""
     ring = sorted({own, *sites})
     at = ring.index(own)
     return {site: min(abs(at - place), len(ring) - abs(at - place)) for place, site in enumerate(ring)}

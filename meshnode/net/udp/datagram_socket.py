@@ -1,10 +1,7 @@
-"""One UDP socket for both directions: dual stack where the platform has it, drained once per wake-up (profile §7).
+"""The node's UDP socket: dual-stack where possible, with batched reads and writes (profile §7).
 
-Whatever leaves together goes down in as few calls as the platform allows (`endpoint_segments`).
-
-Datagrams arrive whole or not at all, which is how the size that a path carries is found (RFC 9000 §14; profile §7).
-
-Only Linux is tested. The numbers are those of the platforms' headers; the socket module does not name them.
+Fragmentation is disabled, as path MTU discovery requires (RFC 9000 §14; profile §7.6). The option numbers come from
+each platform's headers, because the socket module lacks them. Only Linux is tested.
 """
 
 from __future__ import annotations
@@ -23,22 +20,22 @@ from meshnode.net.host.resolver import HostResolver, named_host
 from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
 from meshnode.net.udp.source_address import Address, SourceAddresses
 
-# On Linux "probe" rather than "do": the kernel's own idea of the path, which anybody can spoof to it, is not asked.
+# IP_PMTUDISC_PROBE rather than IP_PMTUDISC_DO, to ignore the kernel's path MTU estimate, which can be spoofed.
 _PROBE = 3
 _LINUX = ((socket.IPPROTO_IP, 10, _PROBE), (socket.IPPROTO_IPV6, 23, _PROBE))  # IP_MTU_DISCOVER, IPV6_MTU_DISCOVER
 _DARWIN = ((socket.IPPROTO_IP, 28, 1), (socket.IPPROTO_IPV6, 62, 1))  # IP_DONTFRAG, IPV6_DONTFRAG
 _WINDOWS = ((socket.IPPROTO_IP, 14, 1), (socket.IPPROTO_IPV6, 14, 1))  # IP_DONTFRAGMENT, IPV6_DONTFRAG
 
-DRAIN_DATAGRAMS = 64  # datagrams read before their connections get to answer and the loop gets to run
+DRAIN_DATAGRAMS = 64  # datagrams to read before replying and yielding to the event loop
 _DATAGRAM_BYTES = 65_535
-_ANCILLARY_BYTES = 128  # packet information of either family, and the size of what came together
-_BUFFER_BYTES = 4 * 1024 * 1024  # asked for; the kernel grants what it allows
+_ANCILLARY_BYTES = 128  # room for IPv4 or IPv6 packet info and the GRO segment size
+_BUFFER_BYTES = 4 * 1024 * 1024  # requested; the kernel may grant less
 _MAPPED = "::ffff:"
 _ANY = ("", "::", "0.0.0.0")  # noqa: S104
 
 
 def forbid_fragments(sock: socket.socket) -> bool:
-    """Whether the platform promised it for every peer of this socket, IPv4 ones of a dual-stack socket included."""
+    """Disable fragmentation. Return whether that succeeded for every address family that the socket serves."""
     options = {"linux": _LINUX, "darwin": _DARWIN, "win32": _WINDOWS}.get(sys.platform, ())
     dual = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     try:
@@ -79,7 +76,7 @@ def _bind(family: socket.AddressFamily, host: str, port: int) -> socket.socket:
 async def resolve(
     sock: socket.socket, host: str, port: int, names: HostResolver | None = None, seconds: float = HANDSHAKE_S
 ) -> list[Address]:
-    """The addresses of `host` in the form in which this socket reports its datagrams."""
+    """Resolve `host` to addresses in the format that this socket reports for incoming datagrams."""
     found = await (names or HostResolver()).resolve(host, port, seconds)
     dual = sock.family == socket.AF_INET6 and not sock.getsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY)
     addresses: list[Address] = []
@@ -88,7 +85,7 @@ async def resolve(
         if family == sock.family == socket.AF_INET:
             addresses.append((ip, ip_port))
         elif family == sock.family and len(sockaddr) == 4:
-            # aioquic compares whole tuples, and the flow label that a resolver leaves is not the one that arrives.
+            # Zero the flow label to match incoming datagrams, because aioquic compares whole tuples.
             addresses.append((ip, ip_port, 0, int(sockaddr[3])))
         elif family == socket.AF_INET and dual:
             addresses.append((_MAPPED + ip, ip_port, 0, 0))
@@ -98,7 +95,7 @@ async def resolve(
 
 
 def address_text(address: Address) -> str:
-    """`host:port` or `[v6%scope]:port`, an IPv4 peer of a dual-stack socket in its own form."""
+    """Format as `host:port` or `[v6%scope]:port`, showing IPv4-mapped addresses as IPv4."""
     host = address[0].removeprefix(_MAPPED)
     if ":" not in host:
         return f"{host}:{address[1]}"
@@ -107,7 +104,7 @@ def address_text(address: Address) -> str:
 
 
 def host_of(address: Address) -> str:
-    """The host alone, as a name for notices: an IPv6 one by its /64, which is what one machine may have of it."""
+    """Return the host for use in notices. IPv6 is reduced to its /64, since one machine may own the whole prefix."""
     host = address[0].removeprefix(_MAPPED).partition("%")[0]
     with contextlib.suppress(ValueError):
         if ":" in host:
@@ -116,7 +113,7 @@ def host_of(address: Address) -> str:
 
 
 class DatagramSocket:
-    """Reads in batches and hands them up; sends without ever waiting, since QUIC repeats what was lost."""
+    """Reads datagrams in batches. Sending never blocks, since QUIC retransmits lost data."""
 
     def __init__(self, sock: socket.socket, on_datagrams: Callable[[list[Datagram]], None]) -> None:
         self._sock = sock
@@ -129,7 +126,7 @@ class DatagramSocket:
         self._closed = False
 
     async def start(self, *, readiness: bool = True) -> None:
-        """Begin to read; event loops without readiness callbacks read through asyncio, one datagram at a time."""
+        """Start reading. Event loops without `add_reader` fall back to one datagram at a time."""
         with contextlib.suppress(NotImplementedError):
             if readiness:
                 with contextlib.suppress(OSError, AttributeError):
@@ -147,18 +144,18 @@ class DatagramSocket:
 
     @property
     def raw(self) -> socket.socket:
-        """The socket itself, for what its family decides."""
+        """The underlying socket."""
         return self._sock
 
     @property
     def unfragmented(self) -> bool:
-        """A datagram that is too large for its path is lost, never cut into fragments."""
+        """Whether oversized datagrams are dropped rather than fragmented."""
         return self._unfragmented
 
     def send(self, data: bytes, address: Address) -> bool:
-        """One datagram; a full buffer or an unreachable host is a loss like any other on the way.
+        """Send one datagram. Return False only if it is too large for the interface.
 
-        False where it is larger than the interface takes, which only another size makes better.
+        A full buffer or an unreachable host is treated as ordinary packet loss.
         """
         if self._closed:
             return True
@@ -175,7 +172,7 @@ class DatagramSocket:
         return True
 
     def send_all(self, flight: Sequence[Datagram]) -> list[int]:
-        """As `send`, many at a time; the sizes of those that are larger than the interface takes."""
+        """Send datagrams in as few system calls as possible. Return the sizes of those that were too large."""
         refused = []
         for burst in bursts(flight):
             if len(burst) == 1 or not self._send_burst(burst):
@@ -183,7 +180,7 @@ class DatagramSocket:
         return refused
 
     def _send_burst(self, burst: Sequence[Datagram]) -> bool:
-        """Whether they all left in one call; none did where they did not."""
+        """Send a burst in one system call. Return False if nothing was sent."""
         if not self._segmentation.sends or self._closed or self._fallback is not None:
             return False
         address = burst[0][1]
@@ -199,13 +196,13 @@ class DatagramSocket:
         return True
 
     def rerouted(self) -> None:
-        """Our own addresses changed."""
+        """Reset segmentation and source addresses after the local addresses changed."""
         self._segmentation.rerouted()
         if self._sources is not None:
             self._sources.forget()
 
     def close(self) -> None:
-        """Stop reading and give the port back."""
+        """Stop reading and release the port."""
         if self._closed:
             return
         self._closed = True
@@ -216,7 +213,7 @@ class DatagramSocket:
         self._sock.close()
 
     def received(self, batch: list[Datagram]) -> None:
-        """Hand up what was read."""
+        """Deliver a batch to the endpoint."""
         if batch and not self._closed:
             self._on_datagrams(batch)
 
@@ -230,7 +227,7 @@ class DatagramSocket:
                 break
             except OSError:  # an ICMP error of an earlier datagram; there may be more to read
                 continue
-            if len(batch) >= DRAIN_DATAGRAMS:  # one read may bring many
+            if len(batch) >= DRAIN_DATAGRAMS:  # with GRO, one read can return many
                 break
         self.received(batch)
 
@@ -252,4 +249,4 @@ class _Single(asyncio.DatagramProtocol):
         self._owner.received([(data, address)])
 
     def error_received(self, error: Exception) -> None:
-        """As in `_drain`: a loss."""
+        """Ignore socket errors, which count as packet loss."""

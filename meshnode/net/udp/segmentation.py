@@ -1,8 +1,8 @@
-"""Many datagrams in one call, where Linux has that: UDP segmentation out, reassembly in (`udp(7)`, GSO and GRO; §7).
+"""Send and receive many datagrams per system call with Linux GSO and GRO (`udp(7)`; profile §7).
 
-Segmentation: buffers of one size, the last one perhaps smaller, leave by one `sendmsg` and travel as one packet as far
-down as the network card. A card or a kernel that cannot says so (EIO, ENOPROTOOPT), and then they leave one by one.
-Reassembly: the kernel hands up datagrams of one sender that follow each other as one, with their size beside it.
+GSO sends equal-sized buffers, optionally ending with a smaller one, in one `sendmsg`. If the card or kernel lacks
+support (EIO, ENOPROTOOPT), they are sent individually. GRO returns consecutive datagrams from one sender as a single
+buffer, with the segment size as ancillary data.
 """
 
 from __future__ import annotations
@@ -18,17 +18,17 @@ from meshnode.net.udp.source_address import Address
 Datagram = tuple[bytes, Address]
 Ancillary = tuple[int, int, bytes]
 
-# Numbers of <linux/udp.h>; the socket module names none of them.
+# From <linux/udp.h>; the socket module lacks them.
 _SOL_UDP, _UDP_SEGMENT, _UDP_GRO = 17, 103, 104
-SEGMENTS = 64  # UDP_MAX_SEGMENTS of all kernels that have it
-SEGMENTED_BYTES = 65_000  # in one call: what a UDP datagram may have, less the headers of either family
-_NEVER = frozenset({errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP})  # no card, or no kernel, will do it
-_FAILURES = 8  # of any other kind in a row, from which it is not tried any more
-_LOST_TAIL = getattr(socket, "MSG_TRUNC", 0x20) | getattr(socket, "MSG_CTRUNC", 0x08)
+SEGMENTS = 64  # the lowest UDP_MAX_SEGMENTS of any kernel
+SEGMENTED_BYTES = 65_000  # per call: the maximum UDP size, less IPv4 or IPv6 headers
+_UNSUPPORTED = frozenset({errno.EIO, errno.ENOPROTOOPT, errno.EOPNOTSUPP})  # unsupported by the card or kernel
+_FAILURES = 8  # consecutive other errors after which GSO is disabled
+_TRUNCATED = getattr(socket, "MSG_TRUNC", 0x20) | getattr(socket, "MSG_CTRUNC", 0x08)
 
 
 class Segmentation:
-    """Whether datagrams of one socket leave, and come, many at a time."""
+    """Tracks whether GSO (`sends`) and GRO (`receives`) are enabled on a socket."""
 
     def __init__(self, sock: socket.socket) -> None:
         self.sends = self._has_segments = _is_known(sock, _UDP_SEGMENT)
@@ -36,7 +36,7 @@ class Segmentation:
         self._failures = 0
 
     def listen(self, sock: socket.socket) -> None:
-        """Let datagrams come together, for a reader that takes them apart; where the kernel will not, they come so."""
+        """Enable GRO if the kernel supports it. The reader must then split coalesced datagrams."""
         if sys.platform == "linux":
             try:
                 sock.setsockopt(_SOL_UDP, _UDP_GRO, 1)
@@ -45,22 +45,22 @@ class Segmentation:
             self.receives = True
 
     def sent(self) -> None:
-        """A call with segments worked."""
+        """Record a successful segmented send."""
         self._failures = 0
 
     def failed(self, number: int | None) -> None:
-        """One did not, with this errno: the datagrams go one by one, and perhaps all from now on."""
+        """Record a failed segmented send by errno, and disable GSO if the error is permanent or repeated."""
         self._failures += 1
-        if number in _NEVER or self._failures >= _FAILURES:
+        if number in _UNSUPPORTED or self._failures >= _FAILURES:
             self.sends = False
 
     def rerouted(self) -> None:
-        """Another card may take what the one before did not."""
+        """Enable GSO again, since the new route may use a different card."""
         self.sends, self._failures = self._has_segments, 0
 
 
 def _is_known(sock: socket.socket, option: int) -> bool:
-    """Whether the kernel knows the option; asking changes nothing."""
+    """Return whether the kernel supports a UDP socket option."""
     if sys.platform != "linux":
         return False
     try:
@@ -71,7 +71,7 @@ def _is_known(sock: socket.socket, option: int) -> bool:
 
 
 def bursts(flight: Sequence[Datagram]) -> Iterator[Sequence[Datagram]]:
-    """The flight in order, cut into what may leave together: to one address, of one size but for a smaller last one."""
+    """Split datagrams into ordered GSO bursts: same address and same size, except for a smaller last one."""
     begin = total = 0
     for index, (data, address) in enumerate(flight):
         first_data, first_address = flight[begin]
@@ -91,13 +91,13 @@ def bursts(flight: Sequence[Datagram]) -> Iterator[Sequence[Datagram]]:
 
 
 def segment_size(burst: Sequence[Datagram]) -> Ancillary:
-    """What tells the kernel where one datagram of a burst ends and the next one begins."""
+    """Return the ancillary data that sets a burst's segment size."""
     return (_SOL_UDP, _UDP_SEGMENT, struct.pack("=H", len(burst[0][0])))
 
 
 def split_datagrams_untrusted(data: bytes, ancillary: Iterable[Ancillary], flags: int) -> Iterator[bytes]:
-    """The datagrams of one read. None where its ancillary data came cut off: where they end is not known then."""
-    if flags & _LOST_TAIL:
+    """Yield the datagrams of one read, or nothing if it was truncated and their boundaries are unknown."""
+    if flags & _TRUNCATED:
         return
     size = next((_number(value) for level, kind, value in ancillary if (level, kind) == (_SOL_UDP, _UDP_GRO)), 0)
     if not 0 < size < len(data):

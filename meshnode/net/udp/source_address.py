@@ -1,7 +1,7 @@
-"""Answers leave from the local address that was spoken to (profile §7): a peer drops those that come from another.
+"""Reply from the local address that the peer dialed, since it drops replies from any other (profile §7.5).
 
-A host has many addresses: IPv6 privacy addresses beside the stable one, bridges, tunnels. On a socket that is bound to
-all of them the kernel picks the source by its routes, which is often not the address that the peer dialed.
+A host can have many addresses: stable and temporary IPv6 ones, bridges and tunnels. On a wildcard socket the kernel
+chooses the source by route, which often differs from the dialed address.
 """
 
 from __future__ import annotations
@@ -13,17 +13,17 @@ from collections.abc import Iterable
 
 from meshnode.limits import ANSWERED_ADDRESSES
 
-# What the socket module gives for a peer: (host, port) or (host, port, flow, scope).
+# A socket address: (host, port) or (host, port, flow, scope).
 Address = tuple[str, int] | tuple[str, int, int, int]
 
 _IP_PKTINFO = getattr(socket, "IP_PKTINFO", 8)  # Linux's number; the socket module names it from Python 3.12 on
 
 
 class SourceAddresses:
-    """Sends on a socket bound to every address, remembering which of ours each peer uses."""
+    """Remembers which local address each peer uses on a wildcard socket."""
 
     def __init__(self, sock: socket.socket) -> None:
-        """OSError or AttributeError where the platform does not tell."""
+        """Enable packet info. Raises OSError or AttributeError if the platform lacks it."""
         if sys.platform == "win32" or (sock.family == socket.AF_INET and not sys.platform.startswith("linux")):
             raise OSError("no packet information here")
         self._sock = sock
@@ -36,18 +36,18 @@ class SourceAddresses:
             sock.setsockopt(socket.IPPROTO_IP, _IP_PKTINFO, 1)
 
     def note(self, address: Address, ancillary: Iterable[tuple[int, int, bytes]]) -> None:
-        """A datagram came from there, with this beside it."""
+        """Record the local address on which a peer's datagram arrived."""
         for level, kind, info in ancillary:
             if level == self._level and kind == self._kind:
                 self._remember(address, info)
 
     def pin(self, address: Address) -> list[tuple[int, int, bytes]]:
-        """What `sendmsg` takes to leave from where that peer's datagrams came to."""
+        """Return the `sendmsg` ancillary data that selects the source address for a peer."""
         pin = self._pins.get(address)
         return [] if pin is None else [(self._level, self._kind, pin)]
 
     def send(self, data: bytes, address: Address) -> None:
-        """One datagram, as `sendto`; where our address is gone, from whichever there is."""
+        """Send from the remembered source address, or let the kernel choose if that address is gone."""
         pin = self._pins.get(address)
         if pin is not None:
             try:
@@ -60,7 +60,7 @@ class SourceAddresses:
         self._sock.sendto(data, address)
 
     def forget(self) -> None:
-        """Our own addresses changed: the kernel says again which is for whom."""
+        """Forget all source addresses after the local addresses changed."""
         self._pins.clear()
 
     def _remember(self, address: Address, info: bytes) -> None:
@@ -74,7 +74,7 @@ class SourceAddresses:
 
 
 def _pin_of(info: bytes) -> bytes:
-    """The packet information that sends from where a datagram came to; the interface only where it is part of that."""
+    """Convert received packet info for sending. The interface is kept only for link-local addresses."""
     if len(info) == 20:  # struct in6_pktinfo: address, interface
         link_local = info[0] == 0xFE and info[1] & 0xC0 == 0x80
         return info if link_local else info[:16] + bytes(4)
