@@ -1,4 +1,4 @@
-"""The homes that every scenario starts from: making them is paid once per module."""
+"""Node homes for the LAN scenarios, created once per module."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""An avahi-daemon on the same host: it lists our service, and neither it nor what it publishes disturbs us (§11)."""
+"""An avahi-daemon on the same host lists the node's service and does not interfere with it (profile §11)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def instance_name(home: Home, name: str) -> str:
     return f"{name}-{short_text(home.site_key().site)}"
 
 
-async def test_avahi_beside_us_in_both_starting_orders(homes: list[Path], tmp_path: Path) -> None:
+async def test_discovery_coexists_with_avahi_in_either_start_order(homes: list[Path], tmp_path: Path) -> None:
     keepers = [Home.load(home) for home in homes[:2]]
     label = instance_name(keepers[FIRST], "n0")
     with Lan(2) as lan:

@@ -1,4 +1,4 @@
-"""Where multicast DNS cannot work the node says so and why, does everything else, and heals by itself (profile §11)."""
+"""When mDNS is blocked, a node reports the reason, keeps working and recovers automatically (profile §11)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ async def noticed(node: Process, words: str) -> None:
     await eventually(holds)
 
 
-async def test_a_taken_port_and_swallowed_multicast(homes: list[Path], tmp_path: Path) -> None:
+async def test_discovery_recovers_from_a_busy_port_and_blocked_multicast(homes: list[Path], tmp_path: Path) -> None:
     with Lan(3) as lan:
         holder = hold_port(lan, TAKEN)
         lan.block_mdns(BLOCKED)

@@ -1,4 +1,4 @@
-"""Cables, interfaces, addresses and whole machines that go and come back: sync goes on right after (profile §11)."""
+"""Sync resumes promptly after cable, interface and address changes, and after sleep (profile §11)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ UP = (
 )
 
 
-async def test_a_cable_an_interface_and_a_machine_that_sleeps(homes: list[Path], tmp_path: Path) -> None:
+async def test_sync_resumes_after_unplugging_interface_restart_and_sleep(homes: list[Path], tmp_path: Path) -> None:
     """Three nodes go at once, each in its own way, and come back: what was written meanwhile is there soon."""
     with Lan(4) as lan:
         async with LanMesh(lan, homes, tmp_path).running(0, 1, 2, 3, limits=IMPATIENT) as (here, *others):
@@ -70,7 +70,7 @@ class Writing:
             await asyncio.sleep(PAUSE_S)
 
 
-async def test_addresses_that_change_while_rows_are_written(homes: list[Path], tmp_path: Path) -> None:
+async def test_sync_survives_address_changes_during_writes(homes: list[Path], tmp_path: Path) -> None:
     """The old address is gone at once, there is no other one, and nobody is told but by mDNS."""
     with Lan(2) as lan:
         for host in (WRITER, READER):

@@ -1,4 +1,4 @@
-"""A thousand invented announcements a second: a bounded share of one core, and nobody is dialed (profile §11)."""
+"""A thousand fake announcements per second use bounded CPU and cause no dials (profile §11)."""
 
 from __future__ import annotations
 
@@ -56,9 +56,7 @@ def resident_mb(node: Process) -> float:
     return pages * os.sysconf("SC_PAGE_SIZE") / 1e6
 
 
-async def test_a_flood_costs_little_and_a_member_that_comes_meanwhile_is_linked(
-    homes: list[Path], tmp_path: Path
-) -> None:
+async def test_a_flood_uses_little_cpu_and_members_still_connect(homes: list[Path], tmp_path: Path) -> None:
     with Lan(3) as lan:
         mesh = LanMesh(lan, homes[:2], tmp_path)
         hostile = await asyncio.to_thread(spoofer, lan, Home.load(homes[MEMBER]))

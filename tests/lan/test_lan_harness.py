@@ -1,4 +1,4 @@
-"""The LAN of namespaces itself: hosts reach each other, cables can be pulled, and nothing is left behind."""
+"""The network namespace harness: connectivity, unplugging and cleanup."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def test_hosts_reach_each_other_until_a_cable_is_pulled() -> None:
         assert refused(lan, 0, lan.address(1))
 
 
-def test_programs_and_namespaces_end_with_the_block_whatever_happens_in_it() -> None:
+def test_processes_and_namespaces_are_always_cleaned_up() -> None:
     lan = Lan(2)
     started: list[subprocess.Popen[bytes]] = []
 
@@ -49,7 +49,7 @@ def test_programs_and_namespaces_end_with_the_block_whatever_happens_in_it() -> 
     lan.close()
 
 
-def test_namespaces_of_a_killed_run_are_removed_and_those_of_a_living_one_are_not() -> None:
+def test_only_namespaces_of_dead_runs_are_removed() -> None:
     gone = subprocess.Popen(["true"])
     gone.wait()
     orphan = f"{PREFIX}-{gone.pid}-abc-0"

@@ -1,4 +1,4 @@
-"""Two networks and a node on both: everybody gets everything, whatever addresses mean elsewhere (profile §11)."""
+"""A node on two networks relays between them, even if their addresses overlap (profile §11)."""
 
 from __future__ import annotations
 

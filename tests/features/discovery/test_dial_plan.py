@@ -1,4 +1,4 @@
-"""The dialing plan as pure decisions: whom, where and when, without a storm and without giving up (profile §11)."""
+"""The dial plan's choice of targets, address order and backoff (profile §11)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def fail(plan: DialPlan, now: float, code: CloseCode | None = None) -> float:
     return due - now
 
 
-def test_a_sighting_of_a_larger_site_is_dialed_at_once_and_of_a_smaller_one_a_little_later() -> None:
+def test_the_smaller_site_dials_immediately_and_the_larger_one_waits() -> None:
     plan = plan_of(SMALL, LARGE)
     plan.seen(LARGE, b"boot", [HERE], 5.0)
     plan.seen(SMALL, b"boot", [THERE], 5.0)
@@ -44,7 +44,7 @@ def test_a_sighting_of_a_larger_site_is_dialed_at_once_and_of_a_smaller_one_a_li
     assert plan.due(5.0 + POLICY.yield_s) == [Attempt(SMALL, SMALL, (THERE,))]
 
 
-def test_nobody_is_dialed_who_is_no_member_or_is_ourself_or_has_no_address() -> None:
+def test_non_members_own_site_and_sites_without_addresses_are_not_dialed() -> None:
     plan = plan_of(LARGE)
     plan.seen(SMALL, b"", [HERE], 0.0)
     plan.seen(OWN, b"", [HERE], 0.0)
@@ -63,7 +63,7 @@ def test_a_site_that_is_linked_or_being_dialed_is_left_alone() -> None:
     assert plan.next_due() is None
 
 
-def test_a_link_that_does_not_answer_is_dialed_beside_and_left_alone_once_it_does() -> None:
+def test_an_unresponsive_site_is_redialed_until_its_link_answers() -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
     plan.mark_unresponsive(LARGE, 0.0)  # without a link there is nothing to doubt
@@ -79,7 +79,7 @@ def test_a_link_that_does_not_answer_is_dialed_beside_and_left_alone_once_it_doe
 
 
 @pytest.mark.parametrize("became", ["linked", "unlinked"])
-def test_a_doubt_is_about_one_link(became: str) -> None:
+def test_unresponsive_state_does_not_carry_over_to_the_next_link(became: str) -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
     plan.linked(LARGE, 0.0)
@@ -93,7 +93,7 @@ def test_a_doubt_is_about_one_link(became: str) -> None:
 
 
 @pytest.mark.parametrize("news", ["doubt", "network", "address"])
-def test_news_does_not_wait_for_an_attempt_where_nobody_is(news: str) -> None:
+def test_a_new_address_does_not_wait_for_a_stalled_attempt(news: str) -> None:
     plan = plan_of(LARGE, draw=0.0)
     plan.remembered(LARGE, [HERE], 0.0)
     (old,) = plan.due(0.0)
@@ -141,7 +141,7 @@ def test_a_static_address_is_not_dialed_a_second_time_where_the_member_was_diale
     assert plan.due(1000.0) == []
 
 
-def test_an_address_that_is_not_given_any_more_is_forgotten_whatever_becomes_of_its_attempt() -> None:
+def test_a_removed_static_address_is_forgotten_during_an_attempt() -> None:
     plan = plan_of(LARGE)
     plan.static([HERE, THERE], 0.0)
     attempts = plan.due(0.0)
@@ -169,7 +169,7 @@ def test_a_link_that_was_gone_before_anyone_noticed_is_dialed_again() -> None:
 
 @pytest.mark.parametrize("static", [False, True])
 @pytest.mark.parametrize("linked", [False, True])
-def test_a_link_that_is_to_be_made_again_is_so_whatever_is_told_of_it_later(linked: bool, static: bool) -> None:
+def test_a_requested_redial_survives_late_attempt_results(linked: bool, static: bool) -> None:
     plan = plan_of(LARGE)
     if static:
         plan.static([HERE], 0.0)
@@ -199,7 +199,7 @@ def test_a_refusal_right_after_the_handshake_keeps_its_long_pause() -> None:
     assert plan.next_due() == 1.1 + POLICY.lasting_s
 
 
-def test_pauses_double_up_to_the_cap_and_the_draw_spreads_them() -> None:
+def test_backoff_doubles_up_to_the_cap_with_jitter() -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
     waits, now = [], 0.0
@@ -234,7 +234,7 @@ def test_a_hundred_peers_that_lost_their_switch_do_not_come_back_at_once() -> No
 
 
 @pytest.mark.parametrize("code", sorted(PERSISTENT_FAILURES))
-def test_a_refusal_that_lasts_waits_long_and_never_at_once(code: CloseCode) -> None:
+def test_a_persistent_refusal_always_backs_off_for_long(code: CloseCode) -> None:
     plan = plan_of(LARGE, draw=0.0)
     plan.remembered(LARGE, [HERE], 0.0)
     wait = fail(plan, 0.0, code)
@@ -245,7 +245,7 @@ def test_a_refusal_that_lasts_waits_long_and_never_at_once(code: CloseCode) -> N
 
 
 @pytest.mark.parametrize("news", ["boot", "address", "network"])
-def test_news_ends_a_long_pause(news: str) -> None:
+def test_new_information_resets_the_backoff(news: str) -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"one", [HERE], 0.0)
     for now in (0.0, 1000.0, 2000.0, 3000.0):
@@ -263,7 +263,7 @@ def test_news_ends_a_long_pause(news: str) -> None:
     assert plan.next_due() is None
 
 
-def test_a_stream_of_news_does_not_make_a_stream_of_attempts() -> None:
+def test_frequent_announcements_do_not_cause_frequent_attempts() -> None:
     plan = plan_of(LARGE)
     attempts = 0
     for step in range(1000):
@@ -294,7 +294,7 @@ def test_a_link_that_keeps_ending_early_is_dialed_less_and_less() -> None:
     assert plan.next_due() == now + POLICY.settled_s + 1 + POLICY.base_s
 
 
-def test_a_duplicate_counts_as_no_failure() -> None:
+def test_a_duplicate_is_not_a_failure() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE], 0.0)
     assert [fail(plan, now, CloseCode.DUPLICATE) for now in (0.0, 10.0, 20.0, 30.0)] == [1.0] * 4
@@ -333,7 +333,7 @@ def test_addresses_that_worked_come_first_and_all_kinds_are_tried_within_the_bou
     assert not set(attempt.addresses) & set(seen[4:])
 
 
-def test_what_mdns_says_of_a_leaver_ends_no_link_and_leaves_what_worked() -> None:
+def test_an_mdns_goodbye_keeps_the_link_and_working_addresses() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE, THERE], 0.0)
     (attempt,) = plan.due(0.0)
@@ -345,7 +345,7 @@ def test_what_mdns_says_of_a_leaver_ends_no_link_and_leaves_what_worked() -> Non
     assert [attempt.addresses for attempt in plan.due(1001.0)] == [(HERE,)]
 
 
-def test_attempts_under_way_are_bounded_and_the_longest_waiting_go_first() -> None:
+def test_concurrent_attempts_are_bounded_and_the_longest_waiting_go_first() -> None:
     plan = DialPlan(OWN, lambda: 1.0)
     sites = [b"\xff" + n.to_bytes(15, "big") for n in range(50)]
     plan.members(sites, 0.0)
@@ -359,7 +359,7 @@ def test_attempts_under_way_are_bounded_and_the_longest_waiting_go_first() -> No
     assert len(plan.due(100.0)) == 1
 
 
-def test_a_site_that_is_no_member_any_more_is_forgotten() -> None:
+def test_a_former_member_is_forgotten() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
@@ -373,7 +373,7 @@ def test_a_site_that_is_no_member_any_more_is_forgotten() -> None:
         st.tuples(st.sampled_from(["seen", "fail", "link", "unlink", "gone", "net"]), st.floats(0, 30)), max_size=60
     )
 )
-def test_whatever_happens_an_unlinked_member_with_an_address_is_dialed_again(steps: list[tuple[str, float]]) -> None:
+def test_a_disconnected_member_with_an_address_is_always_redialed(steps: list[tuple[str, float]]) -> None:
     plan = plan_of(LARGE, draw=0.7)
     plan.remembered(LARGE, [HERE], 0.0)
     now = 0.0
@@ -396,7 +396,7 @@ def test_whatever_happens_an_unlinked_member_with_an_address_is_dialed_again(ste
     assert plan.due(now + POLICY.lasting_cap_s) != []
 
 
-def test_where_a_peer_dialed_from_it_can_be_dialed_too() -> None:
+def test_an_inbound_address_becomes_a_dial_address() -> None:
     plan = plan_of(LARGE)
     assert plan.next_due() is None
     plan.linked(LARGE, 0.0)
@@ -410,7 +410,7 @@ def test_where_a_peer_dialed_from_it_can_be_dialed_too() -> None:
 
 
 @pytest.mark.parametrize("sign", ["announced", "linked", "named"])
-def test_members_that_are_away_keep_nobody_waiting_of_whom_there_is_a_sign(sign: str) -> None:
+def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
     """Each of them is dialed for 10 s in vain; with 40 that is half a minute until the turn of the last one."""
     away = [bytes([number]) * 16 for number in range(10, 50)]
     plan = plan_of(LARGE, *away, draw=0.0)
@@ -433,7 +433,7 @@ def test_members_that_are_away_keep_nobody_waiting_of_whom_there_is_a_sign(sign:
     assert plan.explain(away[-1], 2.0).state is DialState.QUEUED
 
 
-def test_what_is_due_of_a_whole_mesh_is_found_in_few_steps() -> None:
+def test_scheduling_a_full_mesh_takes_few_steps() -> None:
     """It is asked at all news, an announcement's too: steps with the square of the members would stop the loop."""
     sites = [bytes([number]) * 16 for number in range(256)]
     plan = DialPlan(sites[128], lambda: 0.5, max_links=64)

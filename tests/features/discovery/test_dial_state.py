@@ -1,4 +1,4 @@
-"""The dialing plan explains itself: of every target why it is dialed at the moment, or is not (profile §11)."""
+"""The dial plan explains why each target is or is not being dialed (profile §11)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def begin(plan: DialPlan, now: float) -> Attempt:
     return attempt
 
 
-def test_without_an_address_that_is_the_reason() -> None:
+def test_a_missing_address_is_reported() -> None:
     plan = plan_of(LARGE)
     assert plan.explain(LARGE, 0.0).state is DialState.NO_ADDRESS
     plan.seen(LARGE, b"", [HERE], 0.0)
@@ -47,7 +47,7 @@ def test_the_larger_site_yields_to_the_smaller_and_says_so() -> None:
     assert plan.explain(SMALL, 20.0).state is DialState.WAITING
 
 
-def test_a_failure_is_told_with_how_often_when_next_and_the_last_error() -> None:
+def test_a_failure_reports_its_count_retry_time_and_error() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, why="first")
@@ -59,7 +59,7 @@ def test_a_failure_is_told_with_how_often_when_next_and_the_last_error() -> None
     assert plan.explain(LARGE, 1000.0) == DialReason(DialState.QUEUED, 0.0, 2, "refused: not a member", (HERE,))
 
 
-def test_a_link_is_the_reason_whoever_made_it_and_its_end_is_told() -> None:
+def test_a_link_and_its_close_reason_are_reported() -> None:
     plan = plan_of(LARGE)
     plan.linked(LARGE, 0.0)
     assert plan.explain(LARGE, 0.0).state is DialState.LINKED
@@ -69,7 +69,7 @@ def test_a_link_is_the_reason_whoever_made_it_and_its_end_is_told() -> None:
     assert (told.state, told.failures, told.error) == (DialState.WAITING, 1, "the last link ended: too many peers")
 
 
-def test_an_address_where_another_site_answered_is_told_until_it_is_the_right_one_again() -> None:
+def test_a_wrong_identity_is_reported_until_the_right_site_answers() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE, THERE], 0.0)
     attempt = begin(plan, 0.0)
@@ -81,7 +81,7 @@ def test_an_address_where_another_site_answered_is_told_until_it_is_the_right_on
     assert plan.explain(LARGE, 100.0).elsewhere == ()
 
 
-def test_addresses_that_are_tried_no_more_are_not_kept() -> None:
+def test_wrong_identities_at_unused_addresses_are_dropped() -> None:
     target = Target()
     for turn in range(40):
         target.seen = tuple(Address(f"10.{turn}.0.{each}", 1) for each in range(ADDRESSES_PER_SITE))
@@ -90,14 +90,14 @@ def test_addresses_that_are_tried_no_more_are_not_kept() -> None:
         assert target.elsewhere == dict.fromkeys(target.seen, OTHER)
 
 
-def test_who_is_no_member_is_no_target_and_may_still_be_linked() -> None:
+def test_a_non_member_is_not_a_target_but_may_be_linked() -> None:
     plan = plan_of(LARGE)
     assert plan.explain(OTHER, 0.0).state is DialState.NO_TARGET
     plan.linked(OTHER, 0.0)
     assert plan.explain(OTHER, 0.0).state is DialState.LINKED
 
 
-def test_as_many_attempts_as_are_made_at_once_leave_the_others_in_a_queue() -> None:
+def test_targets_over_the_concurrency_limit_are_queued() -> None:
     sites = [b"\xff" + number.to_bytes(15, "big") for number in range(POLICY.at_once + 1)]
     plan = plan_of(*sites)
     for order, site in enumerate(sites):
@@ -107,7 +107,7 @@ def test_as_many_attempts_as_are_made_at_once_leave_the_others_in_a_queue() -> N
     assert plan.explain(sites[-1], 100.0).state is DialState.QUEUED
 
 
-def test_where_links_are_scarce_a_farther_member_is_told_why() -> None:
+def test_a_distant_member_reports_the_link_limit() -> None:
     sites = [bytes([2, number]) + bytes(14) for number in range(1, 7)]
     plan = plan_of(*sites, max_links=2)
     for site in sites:
@@ -134,7 +134,7 @@ def test_an_address_given_by_the_operator_is_explained_too() -> None:
     assert plan.explain(HERE, 1.0).state is DialState.LINKED
 
 
-def test_an_address_of_this_very_node_is_dialed_no_more_until_the_network_or_the_settings_change() -> None:
+def test_own_address_is_skipped_until_the_network_or_settings_change() -> None:
     plan = plan_of()
     plan.static([HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, CloseCode.DUPLICATE, OWN, "that address is this node itself")
@@ -146,14 +146,14 @@ def test_an_address_of_this_very_node_is_dialed_no_more_until_the_network_or_the
     assert {attempt.target for attempt in plan.due(41.0)} == {HERE, THERE}
 
 
-def test_a_twin_of_this_node_is_not_this_very_node() -> None:
+def test_a_twin_is_not_mistaken_for_own_address() -> None:
     plan = plan_of()
     plan.static([HERE], 0.0)
     plan.failed(begin(plan, 0.0), 0.0, CloseCode.TWIN, OWN)
     assert plan.explain(HERE, 1.0).state is DialState.WAITING
 
 
-def test_a_single_link_gives_way_to_nobody_so_that_nobody_is_dialed_beside_it() -> None:
+def test_no_other_site_is_dialed_while_the_only_allowed_link_is_up() -> None:
     plan = plan_of(SMALL, LARGE, max_links=1)
     plan.linked(SMALL, 0.0)
     plan.remembered(LARGE, [HERE], 0.0)
@@ -164,7 +164,7 @@ def test_a_single_link_gives_way_to_nobody_so_that_nobody_is_dialed_beside_it() 
     assert plan.due(61.0)
 
 
-def test_our_own_limit_is_no_failure_and_that_of_another_is_one() -> None:
+def test_only_the_remote_link_limit_counts_as_a_failure() -> None:
     plan = plan_of(SMALL, LARGE, max_links=1)
     plan.seen(LARGE, b"", [HERE], 0.0)
     plan.failed(begin(plan, 0.0), 1.0, CloseCode.LIMIT, LARGE, "full", ours=True)

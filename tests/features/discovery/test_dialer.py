@@ -110,7 +110,7 @@ async def test_a_refused_address_does_not_wait_for_the_stagger() -> None:
         assert await rig.worked.get() == (PEER, LIVE)
 
 
-async def test_when_all_fail_the_site_s_own_answer_is_reported_and_it_is_tried_again() -> None:
+async def test_a_refusal_is_reported_in_preference_to_other_errors_and_retried() -> None:
     network = Network()
     network.answers = {DEAD: OSError(111, "refused"), LIVE: TransportError("shutting down", CloseCode.SHUTTING_DOWN)}
     async with running(network) as rig:
@@ -132,7 +132,7 @@ async def test_an_error_that_names_its_address_names_it_once() -> None:
         assert text == f"{LIVE.text()}: refused: too many peers"
 
 
-async def test_a_site_that_refuses_lastingly_is_not_hammered() -> None:
+async def test_a_persistent_refusal_backs_off() -> None:
     network = Network()
     network.answers = {LIVE: TransportError("not a member", CloseCode.NOT_A_MEMBER)}
     async with running(network) as rig:
@@ -143,7 +143,7 @@ async def test_a_site_that_refuses_lastingly_is_not_hammered() -> None:
         assert due - rig.now() > 10.0
 
 
-async def test_an_address_of_somebody_else_is_passed_over_and_told_and_makes_no_long_pause() -> None:
+async def test_a_wrong_identity_is_skipped_and_reported_without_long_backoff() -> None:
     other = b"\x03" * 16
     answer = TransportError("another site answers at that address", CloseCode.NOT_AUTHENTICATED, other)
     network = Network()
@@ -171,7 +171,7 @@ async def test_all_sixteen_addresses_are_tried_and_the_last_one_wins_over_fiftee
     assert network.cancelled == silent
 
 
-async def test_stopping_cancels_what_is_under_way() -> None:
+async def test_stopping_cancels_running_attempts() -> None:
     network = Network()
     async with running(network) as rig:
         rig.see(SLOW)
@@ -179,7 +179,7 @@ async def test_stopping_cancels_what_is_under_way() -> None:
     assert network.cancelled == [SLOW]
 
 
-async def test_a_dial_that_was_cancelled_under_us_is_a_failure_like_any_other() -> None:
+async def test_an_externally_cancelled_dial_is_an_ordinary_failure() -> None:
     network = Network()
     gave_up = asyncio.Event()
 
@@ -195,7 +195,7 @@ async def test_a_dial_that_was_cancelled_under_us_is_a_failure_like_any_other() 
         assert LIVE.text() in text
 
 
-async def test_where_the_site_itself_answered_no_other_address_is_dialed_meanwhile() -> None:
+async def test_no_more_addresses_are_dialed_after_the_site_authenticates() -> None:
     """It waits for an old link to be looked at; further links would have to be decided between."""
     network = Network()
     decided = asyncio.Event()
@@ -219,7 +219,7 @@ async def test_where_the_site_itself_answered_no_other_address_is_dialed_meanwhi
         assert await rig.worked.get() == (PEER, LIVE)
 
 
-async def test_a_defect_in_a_dial_costs_that_dial_alone() -> None:
+async def test_an_unexpected_exception_fails_only_that_dial() -> None:
     network = Network()
     network.answers = {DEAD: RuntimeError("what nobody thought of"), LIVE: PEER}
     async with running(network) as rig:

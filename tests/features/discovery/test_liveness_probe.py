@@ -1,4 +1,4 @@
-"""Links are asked whether they answer when something suggests another path, and by nothing else (profile §7, §11)."""
+"""Links are probed only when their path may have changed (profile §7.5, §11)."""
 
 from __future__ import annotations
 
@@ -43,13 +43,13 @@ LOOK = NetworkSnapshot(100.0, 5000.0, NETWORK)
     ],
     ids=["the-same", "another-start", "one-more-address", "another-address"],
 )
-def test_what_an_announcement_says_of_a_link(boot: bytes, addresses: list[Address], is_elsewhere: bool) -> None:
+def test_announcements_that_indicate_a_new_path(boot: bytes, addresses: list[Address], is_elsewhere: bool) -> None:
     assert announces_new_path(b"boot-one", "10.0.0.1:4747", boot, addresses) is is_elsewhere
     assert announces_new_path(None, "10.0.0.1:4747", boot, addresses) is (addresses != [HERE])
     assert not announces_new_path(b"boot-one", "[fe80::1%3]:4747", b"boot-one", [THERE])
 
 
-def test_what_is_a_change_of_the_network() -> None:
+def test_network_change_detection() -> None:
     later = replace(LOOK, monotonic_s=100.0 + POLL_S, wall_s=5000.0 + POLL_S)
     assert not changed(LOOK, later)
     assert not changed(LOOK, replace(later, monotonic_s=100.0 + POLL_S + SLEPT_S / 2))
@@ -59,7 +59,7 @@ def test_what_is_a_change_of_the_network() -> None:
     assert changed(LOOK, replace(later, monotonic_s=100.0 + POLL_S + SLEPT_S)), "this process stood still"
 
 
-def test_interfaces_are_looked_at_again_only_where_they_may_be_others() -> None:
+def test_interfaces_are_rescanned_only_when_they_may_have_changed() -> None:
     looks: list[int] = []
     now = 0.0
 
@@ -79,7 +79,7 @@ def test_interfaces_are_looked_at_again_only_where_they_may_be_others() -> None:
     assert seen.look() == 5
 
 
-def test_a_look_that_fails_is_remembered_by_nobody() -> None:
+def test_a_failed_scan_is_not_cached() -> None:
     answers: list[Exception | str] = [OSError("no file is free"), "eth0"]
 
     def look() -> str:
@@ -125,7 +125,7 @@ class Asked:
         return asyncio.get_running_loop().time()
 
 
-def test_a_link_that_answers_is_asked_once_a_second_however_much_is_announced() -> None:
+def test_a_responsive_link_is_probed_at_most_once_a_second() -> None:
     async def run() -> None:
         link = FakeLink(answers=True)
         asked = Asked(link)
@@ -139,7 +139,7 @@ def test_a_link_that_answers_is_asked_once_a_second_however_much_is_announced() 
     run_virtually(run())
 
 
-def test_silence_is_told_once_and_so_is_that_it_ended() -> None:
+def test_silence_and_recovery_are_each_reported_once() -> None:
     async def run() -> None:
         link = FakeLink(answers=False)
         asked = Asked(link)
@@ -154,7 +154,7 @@ def test_silence_is_told_once_and_so_is_that_it_ended() -> None:
 
 
 @pytest.mark.parametrize("then", ["closed", "replaced", "gone"])
-def test_a_link_that_is_no_more_is_asked_nothing(then: str) -> None:
+def test_a_closed_link_is_not_probed(then: str) -> None:
     async def run() -> None:
         link = FakeLink(answers=False)
         asked = Asked(link)
@@ -171,7 +171,7 @@ def test_a_link_that_is_no_more_is_asked_nothing(then: str) -> None:
 
 
 @pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
-async def test_the_kernel_says_that_an_address_changed() -> None:
+async def test_netlink_reports_an_address_change() -> None:
     with Lan(1) as lan:
         stirred = asyncio.Event()
         with lan.inside(0):

@@ -1,4 +1,4 @@
-"""A node that is to show itself on trusted Wi-Fi alone, as the network hears it: quiet, announced, quiet (NEOTH)."""
+"""A node restricted to trusted Wi-Fi starts and stops announcing as its network changes (NEOTH)."""
 
 from __future__ import annotations
 
@@ -68,9 +68,7 @@ class Cafe:
         )
 
 
-async def test_a_node_is_quiet_wherever_its_owner_does_not_trust_the_network(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_node_does_not_announce_on_untrusted_networks(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)

@@ -1,4 +1,4 @@
-"""News of another path to a linked member, or of another network here, and what the finder does (profile §11)."""
+"""Peer discovery's response to new peer addresses and local network changes (profile §11)."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
 
 
 @pytest.mark.parametrize("news", ["start", "address", "network", "silence"])
-async def test_a_dead_link_is_dialed_beside_after_the_news(news: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_dead_link_is_redialed_after_a_path_change(news: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_discovery, "POLL_S", 0.01)
     async with running(answers=False) as rig:
         await asyncio.sleep(0)  # the watch took its first look
@@ -108,7 +108,7 @@ async def test_a_dead_link_is_dialed_beside_after_the_news(news: str, monkeypatc
         assert rig.reroutings == (news == "network")
 
 
-async def test_a_link_that_answers_is_let_be() -> None:
+async def test_a_responsive_link_is_not_redialed() -> None:
     async with running(answers=True) as rig:
         rig.sight(b"boot-one", OLD)
         await asyncio.sleep(0)
@@ -119,7 +119,7 @@ async def test_a_link_that_answers_is_let_be() -> None:
         assert rig.dialed.empty()
 
 
-async def test_a_machine_that_does_not_tell_of_its_interfaces_is_looked_at_again(
+async def test_a_failed_interface_scan_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     """As where no file is free for a moment: whatever changed meanwhile shows afterwards."""

@@ -63,7 +63,7 @@ def test_hosts_without_ipv4_meet_over_link_local_addresses(lan: Lan) -> None:
     assert first.ever(event("linked"))["address"].startswith("[fe80::")
 
 
-def test_a_cut_host_is_missed_and_linked_again(lan: Lan) -> None:
+def test_an_unplugged_host_disconnects_and_reconnects(lan: Lan) -> None:
     lines = [launch(lan, host, host + 1) for host in range(3)]
     for own, line in enumerate(lines, 1):
         wait_linked(line, *(who for who in EVERYBODY if who != own))
@@ -93,7 +93,7 @@ def test_a_node_that_moves_to_another_port_is_followed(lan: Lan) -> None:
     first.until(event("linked", site=site(2)))
 
 
-def test_a_goodbye_ends_no_link_and_forgets_no_address_that_worked(lan: Lan) -> None:
+def test_a_goodbye_keeps_links_and_working_addresses(lan: Lan) -> None:
     """Whether a peer lives is QUIC's to say: a service that vanishes from mDNS says nothing about it."""
     first, second = launch(lan, 0, 1), launch(lan, 1, 2)
     wait_linked(first, 2)
@@ -107,7 +107,7 @@ def test_a_goodbye_ends_no_link_and_forgets_no_address_that_worked(lan: Lan) -> 
     first.until(event("linked", site=site(2), ours=True))
 
 
-def test_of_twenty_addresses_sixteen_are_tried_and_the_dead_ones_stop_nobody(lan: Lan) -> None:
+def test_sixteen_of_twenty_addresses_are_tried_despite_dead_ones(lan: Lan) -> None:
     dead = [f"10.47.0.{100 + number}" for number in range(15)]
     far = [f"172.30.{number}.1" for number in range(4)]
     first = launch(lan, 0, 1)
@@ -126,7 +126,7 @@ def test_three_nodes_on_one_machine_without_a_network_meet() -> None:
             wait_linked(line, *(who for who in EVERYBODY if who != own))
 
 
-def test_a_stranger_is_neither_dialed_nor_let_in(lan: Lan) -> None:
+def test_a_non_member_is_neither_dialed_nor_admitted(lan: Lan) -> None:
     first = launch(lan, 0, 1, members=[1, 2])
     stranger = launch(lan, 2, 3)
     launch(lan, 1, 2, members=[1, 2])

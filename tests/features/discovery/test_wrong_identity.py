@@ -1,4 +1,4 @@
-"""An address at which another identity answers is passed over for the next, with real endpoints (profile §7, §11)."""
+"""Real endpoints skip an address at which a different site answers (profile §7, §11)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ def address_of(there: Station) -> Address:
 
 
 @pytest.mark.parametrize("remembered", [False, True])
-async def test_others_at_the_addresses_of_a_member_are_passed_over(remembered: bool) -> None:
+async def test_addresses_with_the_wrong_identity_are_skipped(remembered: bool) -> None:
     """First another member, then a node of another mesh, then a stranger, then who was meant."""
     worked: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
     plan = DialPlan(CAROL.site, lambda: 0.0)

@@ -1,4 +1,4 @@
-"""Nodes go on syncing within 5 s where an address changes under load, whoever dialed, and on every MTU (profile §7)."""
+"""Sync resumes within 5 s of an address change under load, and works with a small MTU (profile §7)."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ async def has(node: Node, key: int) -> bool:
     [("dialer", True), ("acceptor", True), ("acceptor", False)],
     ids=["dialer", "acceptor-smaller-dialed", "acceptor-larger-dialed"],
 )
-async def test_an_address_that_changes_under_load(
+async def test_sync_survives_an_address_change_under_load(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, moves: str, smaller_dials: bool
 ) -> None:
     with Lan(2) as lan:
@@ -103,7 +103,7 @@ async def test_an_address_that_changes_under_load(
             await until(still, partial(shown, still, f"10.47.0.77:{PORT}"))
 
 
-async def test_a_path_that_carries_1280_bytes_and_no_more(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """A tunnel comes into the way under load; the interfaces would take more."""
     with Lan(2) as lan:
         async with pair(lan, tmp_path, True, monkeypatch) as nodes, AsyncExitStack() as stack:

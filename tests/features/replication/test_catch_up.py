@@ -1,6 +1,6 @@
-"""Two processes, one catching up: what is written meanwhile does not wait for that, and neither needs much memory.
+"""Live writes overtake a catch-up between two processes, and memory stays bounded.
 
-`MESHNODE_CASES=10` lets it be 100,000 events. Figures: `tests/bench/catching_up.py`.
+`MESHNODE_CASES=10` raises the size to 100,000 events. For figures, run `tests/bench/catching_up.py`.
 """
 
 from __future__ import annotations

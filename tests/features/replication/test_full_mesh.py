@@ -1,4 +1,4 @@
-"""Whole nodes that are all linked: events wait to be offered, and whoever waits for them does not (profile §14)."""
+"""In a fully connected mesh, delayed offers do not delay `wait` (profile §14.5)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.quic_mesh import counted, full_mesh
 from meshnode.limits import OFFER_WAIT_MS
 
 
-async def test_wait_ends_as_soon_as_everybody_has_everything(tmp_path: Path) -> None:
+async def test_wait_returns_as_soon_as_all_members_are_in_sync(tmp_path: Path) -> None:
     async with full_mesh(tmp_path, 3) as nodes:
         for node in nodes:
             assert (await node.wait(timeout_s=PATIENCE_S)).complete
@@ -26,7 +26,7 @@ async def test_wait_ends_as_soon_as_everybody_has_everything(tmp_path: Path) -> 
         assert len({view.digest for node in nodes for view in await node.digest()}) == 1
 
 
-async def test_what_waits_to_be_offered_is_told_apart_from_what_a_peer_lacks(tmp_path: Path) -> None:
+async def test_delayed_offers_are_counted_separately_from_missing_events(tmp_path: Path) -> None:
     async with full_mesh(tmp_path, 3) as nodes:
         for node in nodes:
             assert (await node.wait(timeout_s=PATIENCE_S)).complete

@@ -1,4 +1,4 @@
-"""How far behind whom: fail-closed, both ways, the largest gaps first and a count of the rest (SSP/1 §14.2)."""
+"""Lag is computed in both directions, fails closed and lists the largest gaps first (SSP/1 §14.2)."""
 
 from __future__ import annotations
 
@@ -37,11 +37,11 @@ def compare(applied: Mapping[GroupName, Hlc], told: Mapping[GroupName, PeerWater
     return peer_groups(applied, told, everything, everything, NAMES.__getitem__)
 
 
-def test_equal_watermarks_are_no_difference() -> None:
+def test_equal_watermarks_have_no_lag() -> None:
     assert compare({group(): Hlc(5, 1)}, {group(): PeerWatermark(Hlc(5, 1), 9)}) == PeerGroups(told_ms=9)
 
 
-def test_both_sides_are_told_apart_with_both_clocks_and_the_gap() -> None:
+def test_lag_shows_the_direction_both_watermarks_and_the_gap() -> None:
     applied = {group(): Hlc(5_000, 1), group("more"): Hlc(1_000, 0), group("same ms"): Hlc(7, 8)}
     told = {
         group(): PeerWatermark(Hlc(2_000, 7), 9),
@@ -84,26 +84,26 @@ def test_both_sides_are_told_apart_with_both_clocks_and_the_gap() -> None:
     )
 
 
-def test_what_was_never_told_is_never_up_to_date() -> None:
+def test_an_unreported_group_is_never_up_to_date() -> None:
     found = compare({group(): Hlc(5, 0), group("x"): Hlc(9_000, 0)}, {group("x"): PeerWatermark(Hlc(1, 0), 3)})
     first = found.shown[0]
     assert (found.behind, first.table, first.told, first.gap_ms, first.told_ms) == (2, "notes", None, None, None)
     assert compare({group(): Hlc(5, 0)}, {}).behind == 1
 
 
-def test_what_is_not_applied_here_is_ahead_by_no_known_length() -> None:
+def test_a_group_missing_locally_has_an_unknown_gap() -> None:
     found = compare({}, {group(): PeerWatermark(Hlc(5, 0), 3)})
     assert [(each.side, each.applied, each.told, each.gap_ms) for each in found.shown] == [(AHEAD, None, (5, 0), None)]
 
 
-def test_what_a_peer_does_not_want_it_is_not_behind_in() -> None:
+def test_a_peer_is_not_behind_in_tables_outside_its_scope() -> None:
     applied = {group(): Hlc(5, 0), group("t"): Hlc(5, 0)}
     found = peer_groups(applied, {}, lambda _schema, table: table != "notes", everything, NAMES.__getitem__)
     assert [each.table for each in found.shown] == ["t"]
     assert found.behind == 1
 
 
-def test_in_what_this_node_does_not_take_whole_it_lags_behind_nobody() -> None:
+def test_a_node_is_not_behind_in_partially_replicated_tables() -> None:
     def takes(_schema: str, table: str) -> bool:
         return table != "notes"
 
@@ -117,7 +117,7 @@ def test_in_what_this_node_does_not_take_whole_it_lags_behind_nobody() -> None:
     assert [(each.table, each.reason) for each in waiting] == [("notes", HELD)]
 
 
-def test_so_many_groups_are_listed_and_all_are_counted() -> None:
+def test_the_group_list_is_truncated_but_the_count_is_complete() -> None:
     applied = {group(f"t{number}"): Hlc(10_000 + number, 0) for number in range(500)}
     told = {name: PeerWatermark(Hlc(10_000, 0), 1) for name in applied}
     told |= {group(f"u{number}"): PeerWatermark(Hlc(1, 0), 1) for number in range(3)}
@@ -135,7 +135,7 @@ def lagging_of(
     return lagging_views(here, applied, told, everything, NAMES.__getitem__)
 
 
-def test_this_node_is_behind_in_what_stopped_and_in_what_peers_told() -> None:
+def test_local_lag_includes_stalled_and_peer_reported_groups() -> None:
     stopped = StalledGroup(group("late"), Hlc(0, 0), Hlc(9, 0), HELD, 4)
     hole = StalledGroup(group("hole"), Hlc(100, 0), Hlc(300, 0), HOLE)
     applied = {group(): Hlc(5, 0), group("hole"): Hlc(100, 0)}
@@ -157,5 +157,5 @@ def test_this_node_is_behind_in_what_stopped_and_in_what_peers_told() -> None:
     assert [(each.applied, each.known) for each in found][2:] == [((5, 0), (1_005, 0)), ((100, 0), (300, 0))]
 
 
-def test_a_node_that_has_applied_all_that_it_knows_of_lags_in_nothing() -> None:
+def test_an_up_to_date_node_has_no_lag() -> None:
     assert lagging_of(applied={group(): Hlc(5, 0)}, told={LAP: {group(): PeerWatermark(Hlc(5, 0), 1)}, DESK: {}}) == []

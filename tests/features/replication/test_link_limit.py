@@ -1,4 +1,4 @@
-"""Fewer links than members: six nodes with two or three each still become equal (profile §12; `max_links`)."""
+"""Six nodes converge with `max_links` set to two or three (profile §12)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def links(node: Node) -> int:
 
 @pytest.mark.parametrize(("most", "by_address"), [(2, False), (3, False), (2, True)])
 @pytest.mark.usefixtures("soon_again")
-async def test_six_nodes_with_few_links_each_become_equal(tmp_path: Path, most: int, by_address: bool) -> None:
+async def test_six_nodes_with_few_links_converge(tmp_path: Path, most: int, by_address: bool) -> None:
     """Whether they know who is at which address, or were only told all addresses."""
     ports = [free_port() for _ in range(MEMBERS)]
     homes = await homes_of(tmp_path, ports)

@@ -1,4 +1,4 @@
-"""Two nodes with a bad path between them: losses, delays, a NAT that forgets (profile §7)."""
+"""Two nodes sync despite packet loss, delay and NAT rebinding (profile §7)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def has(node: Node, key: str) -> bool:
     return await node.get(TABLE, {"id": key}) is not None
 
 
-async def test_a_path_that_loses_5_percent_and_delays_50_ms_each_way(tmp_path: Path) -> None:
+async def test_sync_survives_5_percent_loss_and_50_ms_delay(tmp_path: Path) -> None:
     async with through_relay(tmp_path, Weather(loss=0.05, delay_s=0.05, carries=1472)) as (dialer, acceptor, between):
         links = [next(iter(node._network._endpoint.links())) for node in (dialer, acceptor)]  # type: ignore[union-attr]
         begun = time.monotonic()
@@ -61,7 +61,7 @@ async def test_a_path_that_loses_5_percent_and_delays_50_ms_each_way(tmp_path: P
         assert all(link.live and not link.closed for link in links), "no link died of it"
 
 
-async def test_a_nat_that_forgets_its_mapping_costs_a_moment(tmp_path: Path) -> None:
+async def test_sync_recovers_quickly_from_nat_rebinding(tmp_path: Path) -> None:
     async with through_relay(tmp_path, Weather(delay_s=0.005)) as (dialer, acceptor, between):
         (link,) = acceptor._network._endpoint.links()  # type: ignore[union-attr]
         assert link.remote_address == f"127.0.0.1:{between.back_port}"

@@ -79,7 +79,7 @@ async def test_a_class_changes_under_a_live_link(tmp_path: Path) -> None:
             await a.classify("nothing", "raw")
 
 
-async def test_raw_tables_cross_from_the_moment_both_ends_say_so(tmp_path: Path) -> None:
+async def test_raw_tables_replicate_once_both_sides_opt_in(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
         for node in (a, b):
             await node.add_table(TABLE, KEY, COLUMNS, table_class="raw")
@@ -100,7 +100,7 @@ async def test_raw_tables_cross_from_the_moment_both_ends_say_so(tmp_path: Path)
             await a.set_policy("replay_budget_days", 91)
 
 
-async def test_a_scope_that_changes_takes_a_new_link_by_itself(tmp_path: Path) -> None:
+async def test_a_scope_change_reconnects_automatically(tmp_path: Path) -> None:
     async with two_nodes(tmp_path, scope=["*.*", f"!main.{TABLE}"]) as (a, b):
         await a.put(TABLE, {"id": "1"}, {"title": "out of scope"})
         await complete(a, b)
@@ -117,7 +117,7 @@ async def test_a_scope_that_changes_takes_a_new_link_by_itself(tmp_path: Path) -
     assert stored.scope == ["main.other"]
 
 
-async def test_a_policy_that_was_set_while_no_node_ran_is_in_force_from_the_start(tmp_path: Path) -> None:
+async def test_a_policy_set_offline_applies_at_startup(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     async with Node(homes[1], config=loopback(ports[0], port=ports[1])) as b:
@@ -132,7 +132,7 @@ async def test_a_policy_that_was_set_while_no_node_ran_is_in_force_from_the_star
         assert await titles(a) == []
 
 
-async def test_a_hangup_reads_the_settings_again(tmp_path: Path) -> None:
+async def test_sighup_reloads_the_settings(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     async with Process.on_loopback(homes[0], ports[0]) as process:
@@ -149,7 +149,7 @@ async def test_a_hangup_reads_the_settings_again(tmp_path: Path) -> None:
         await process.stop()
 
 
-async def test_what_a_node_was_started_with_stands_until_its_setting_changes(tmp_path: Path) -> None:
+async def test_a_startup_override_lasts_until_its_setting_changes(tmp_path: Path) -> None:
     started = msgspec.structs.replace(loopback(), replay_budget_days=5)
     async with Node(tmp_path / "n", config=started) as node:
         assert (await node.policy()).replay_budget_days == 5

@@ -1,4 +1,4 @@
-"""Watermarks between whole nodes: at rest nobody is behind, and of an absent peer it is known how far it was."""
+"""Watermarks between real nodes, both connected and offline."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ async def level(*nodes: Node) -> None:
         await until(node, holds)
 
 
-async def test_at_rest_nobody_is_behind_and_an_absent_peer_is_by_what_it_missed(tmp_path: Path) -> None:
+async def test_synced_peers_have_no_lag_and_an_offline_peer_lags_by_missed_events(tmp_path: Path) -> None:
     port = free_port()
     async with Node(tmp_path / "a", config=loopback(port=port, name="desk")) as a:
         await add_notes(a)

@@ -1,4 +1,4 @@
-"""A node whose database is an older copy: who it let in since comes in again without an invite (profile §7)."""
+"""A node restored from an older database recovers its members and history (profile §7.2, §8.8)."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ async def equal(one: Node, other: Node) -> bool:
 
 
 @pytest.mark.usefixtures("soon_again")
-async def test_who_was_let_in_after_the_copy_was_made_is_a_member_again(tmp_path: Path) -> None:
+async def test_a_member_admitted_after_the_backup_reconnects_without_an_invite(tmp_path: Path) -> None:
     ports, homes = (free_port(), free_port()), (tmp_path / "a", tmp_path / "b")
     async with Node(homes[0], config=loopback(port=ports[0], name="a")) as a:
         await add_notes(a)
@@ -39,7 +39,7 @@ async def test_who_was_let_in_after_the_copy_was_made_is_a_member_again(tmp_path
         assert len(await a.peers()) == 1
 
 
-async def test_a_bundle_that_answers_ends_the_wait_for_its_own_history_as_a_link_does(tmp_path: Path) -> None:
+async def test_an_answer_in_a_bundle_ends_history_recovery(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback()) as a:
         await add_notes(a)
         await join(tmp_path / "b", (await a.invite()).invite, name="b")

@@ -1,4 +1,4 @@
-"""What running nodes show of their delivery, and that asking again brings what is missing, at once."""
+"""Sync state and sync requests on running nodes."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def sql(node: Node, *statements: str) -> None:
             connection.execute(statement)
 
 
-async def test_everybody_is_shown_what_is_behind_and_what_is_not(tmp_path: Path) -> None:
+async def test_sync_state_shows_the_backlog_of_each_peer(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
 
         async def settled() -> bool:
@@ -110,7 +110,7 @@ async def test_a_peer_is_named_by_site_or_name(tmp_path: Path) -> None:
             await a.request_sync(table=TABLE)
 
 
-async def test_what_is_missing_is_asked_for_and_comes_at_once(tmp_path: Path) -> None:
+async def test_a_sync_request_fetches_missing_events_immediately(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
 
         def lose(engine: Engine) -> None:
@@ -136,7 +136,7 @@ async def test_what_is_missing_is_asked_for_and_comes_at_once(tmp_path: Path) ->
         assert (await b.sync_state())[0].asked == []
 
 
-async def test_a_stream_that_stands_still_is_named_and_goes_on_when_it_is_repaired(tmp_path: Path) -> None:
+async def test_a_stalled_stream_is_reported_and_resumes_after_repair(tmp_path: Path) -> None:
     async with two_nodes(tmp_path) as (a, b):
         newest = "position = (SELECT max(position) FROM meshnode_log)"
         await b.set_online(False)

@@ -1,4 +1,4 @@
-"""A mesh of three on loopback: who joined through one member syncs with another while the first is away."""
+"""Three nodes on loopback: a new member syncs with another while its inviter is offline."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def _meet_without(a: Node, b: Node, home: Path, ports: tuple[int, int, int
         assert len({(await node.status()).events for node in (a, b, c)}) == 1
 
 
-async def test_what_was_paired_is_dialed_again_without_discovery_or_configured_peers(tmp_path: Path) -> None:
+async def test_paired_nodes_reconnect_without_discovery_or_configured_peers(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         invite = (await a.invite()).invite
         await join(tmp_path / "b", invite, name="b")
@@ -58,7 +58,7 @@ async def test_what_was_paired_is_dialed_again_without_discovery_or_configured_p
             assert (await a.peers())[0].role == "member"
 
 
-async def test_tables_of_other_schemas_and_deletions_travel(tmp_path: Path) -> None:
+async def test_tables_of_other_schemas_and_deletions_replicate(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         await join(tmp_path / "b", (await a.invite()).invite, name="b")
         async with Node(tmp_path / "b", config=loopback()) as b:

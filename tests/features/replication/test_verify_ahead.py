@@ -1,4 +1,4 @@
-"""Frames of a link are verified while they wait, and no more of them than wait."""
+"""Frames are verified while queued, and only while queued."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ class Pool:
         return future
 
 
-async def test_a_frame_is_verified_once_however_often_it_is_looked_at() -> None:
+async def test_a_queued_frame_is_verified_only_once() -> None:
     pool = Pool()
     ahead = VerifyAhead(pool.verify)
     ahead.begin([frame(1)])
@@ -41,14 +41,14 @@ async def test_a_frame_is_verified_once_however_often_it_is_looked_at() -> None:
     assert await verified(taken) == {1: [], 2: []}
 
 
-def test_what_nobody_looked_at_is_verified_when_it_is_taken() -> None:
+def test_an_unqueued_frame_is_verified_when_taken() -> None:
     pool = Pool()
     answered = ReceivedFrame(2, b"two", Answered(epoch=b"epoch..1", no=2, id=bytes(16)))
     assert VerifyAhead(pool.verify).take([frame(1), answered]).keys() == {1}
     assert [each.no for each, _ in pool.begun] == [1]
 
 
-def test_a_frame_of_an_epoch_that_was_replaced_is_given_up() -> None:
+def test_verification_is_cancelled_when_the_epoch_changes() -> None:
     """A peer that opens epoch after epoch makes nothing pile up."""
     pool = Pool()
     ahead = VerifyAhead(pool.verify)

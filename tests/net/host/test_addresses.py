@@ -1,4 +1,4 @@
-"""Addresses: what people and peers write, which of them can be dialed, in what order (profile §11)."""
+"""Parsing, filtering and ordering of addresses (profile §11)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ ALL = (ETH, WIFI, DOCKER, LO)
         ("[::1]:80", "::1", 80),
     ],
 )
-def test_addresses_that_are_understood(text: str, host: str, port: int) -> None:
+def test_valid_addresses_are_parsed(text: str, host: str, port: int) -> None:
     address = parse_address(text)
     assert address == Address(host, port)
     assert parse_address(address.text()) == address
@@ -60,7 +60,7 @@ def test_addresses_that_are_understood(text: str, host: str, port: int) -> None:
         "a" * 64 + ":1", "[fe80::1%a b]:1", "host\n:1", "host:00000000004747",
     ],
 )  # fmt: skip
-def test_anything_else_is_a_usage_error_that_says_why(text: str) -> None:
+def test_an_invalid_address_raises_a_usage_error(text: str) -> None:
     with pytest.raises(UsageError, match=r"."):
         parse_address(text)
 
@@ -80,7 +80,7 @@ def test_parsing_never_raises_anything_else(text: str) -> None:
     assert parse_address(address.text()) == address
 
 
-def test_announced_are_all_but_loopback_the_real_networks_first() -> None:
+def test_announced_addresses_omit_loopback_and_list_physical_networks_first() -> None:
     assert announced_addresses((LO, DOCKER, WIFI, ETH))[:3] == ("192.168.1.10", "fe80::1", "fd00::10")
     assert not {"127.0.0.1", "::1"} & set(announced_addresses(ALL))
     assert announced_addresses((LO,)) == ("127.0.0.1", "::1")
@@ -92,7 +92,7 @@ def test_announced_addresses_are_bounded() -> None:
     assert len(announced_addresses(many)) == ADDRESSES_PER_SITE
 
 
-def test_an_invite_carries_few_and_none_that_only_mean_something_here() -> None:
+def test_an_invite_has_few_addresses_and_no_link_local_ones() -> None:
     assert [one.text() for one in invite_addresses(ALL, 4747)] == [
         "192.168.1.10:4747",
         "[fd00::10]:4747",
@@ -104,7 +104,7 @@ def test_an_invite_carries_few_and_none_that_only_mean_something_here() -> None:
     assert [one.host for one in invite_addresses((LO,), 1)] == ["127.0.0.1", "::1"]
 
 
-def test_dialable_puts_near_networks_first_and_drops_what_is_no_host() -> None:
+def test_dialable_sorts_by_distance_and_drops_invalid_hosts() -> None:
     found = dialable_untrusted(
         ["127.0.0.1", "8.8.8.8", "172.17.0.9", "fe80::9%3", "10.0.0.9", "0.0.0.0", "::", "224.0.0.1", "ff02::1",
          "255.255.255.255", "no address", "", "fe80::9%3"],
@@ -113,14 +113,14 @@ def test_dialable_puts_near_networks_first_and_drops_what_is_no_host() -> None:
     assert found == ("10.0.0.9", "fe80::9%3", "172.17.0.9", "8.8.8.8", "127.0.0.1")
 
 
-def test_link_local_without_a_scope_of_ours_is_tried_on_every_link() -> None:
+def test_an_unscoped_link_local_address_is_tried_on_every_interface() -> None:
     assert dialable_untrusted(["fe80::9"], ALL) == ("fe80::9%2", "fe80::9%3", "fe80::9%4")
     assert dialable_untrusted(["fe80::9%77"], ALL) == ("fe80::9%2", "fe80::9%3", "fe80::9%4")
     assert dialable_untrusted(["fe80::9%wlan0"], ALL) == ("fe80::9%3",)
     assert dialable_untrusted(["fe80::9%2"], (LO,)) == ()
 
 
-def test_ipv4_in_the_notation_of_ipv6_is_judged_as_ipv4() -> None:
+def test_ipv4_mapped_addresses_are_treated_as_ipv4() -> None:
     """Else an announcement would have us dial a multicast group, or ourselves."""
     mapped = ["::ffff:224.0.0.251", "::ffff:255.255.255.255", "::ffff:0.0.0.0", "::ffff:10.0.0.9", "10.0.0.9"]
     assert dialable_untrusted(mapped, ALL) == ("10.0.0.9",)
@@ -133,7 +133,7 @@ def test_dialable_is_bounded() -> None:
     assert len(dialable_untrusted((f"10.1.{n >> 8}.{n & 255}" for n in range(5000)), ALL)) == ADDRESSES_PER_SITE
 
 
-def test_of_twenty_addresses_the_nearest_are_kept_wherever_they_stand() -> None:
+def test_the_nearest_addresses_are_kept_regardless_of_input_order() -> None:
     far = [f"172.30.{n}.1" for n in range(18)]
     found = dialable_untrusted([*far, "192.168.1.77", "10.0.0.77"], ALL)
     assert found == ("192.168.1.77", "10.0.0.77", *far[: ADDRESSES_PER_SITE - 2])
@@ -141,7 +141,7 @@ def test_of_twenty_addresses_the_nearest_are_kept_wherever_they_stand() -> None:
     assert "192.168.1.77" not in dialable_untrusted([*flood, "192.168.1.77"], ALL)
 
 
-def test_own_address_and_port_is_this_node_and_another_port_is_another() -> None:
+def test_own_address_requires_a_matching_port() -> None:
     assert is_own(Address("172.17.0.1", 4747), 4747, ALL)
     assert is_own(Address("fe80::1%2", 4747), 4747, ALL)
     assert is_own(Address("127.0.0.1", 4747), 4747, ALL)

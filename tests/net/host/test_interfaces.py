@@ -1,4 +1,4 @@
-"""Which interfaces are used for discovery, and what each of the others is told (profile §11)."""
+"""Interface selection for discovery, and the reasons given for skipped interfaces (profile §11)."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def test_real_interfaces_are_used_and_virtual_ones_are_skipped_with_the_reason()
     ],
     ids=lambda value: repr(value) if isinstance(value, Rules) else "",
 )
-def test_rules_say_which_and_deny_wins(rules: Rules, expected: list[str]) -> None:
+def test_rules_select_interfaces_and_deny_wins(rules: Rules, expected: list[str]) -> None:
     selected = select(ALL, rules)
     assert used(selected) == expected
     assert {one.name for one in ALL} == {*expected, *dict(selected.skipped), *(one.name for one in selected.spare)}
@@ -69,7 +69,7 @@ def test_reasons_name_the_setting() -> None:
     assert skipped["docker0"] == "allow_interfaces does not name it"
 
 
-def test_a_further_reason_stands_above_what_is_allowed() -> None:
+def test_an_extra_exclusion_overrides_allow() -> None:
     selected = select(ALL, Rules(allow=("wlan0",))).without({"wlan0": "its Wi-Fi is not trusted"})
     assert used(selected) == ["lo"]
     assert dict(selected.skipped)["wlan0"] == "its Wi-Fi is not trusted"
@@ -82,7 +82,7 @@ def test_loopback_is_used_only_where_nothing_else_is_left() -> None:
     assert select(()) == Selection(())
 
 
-def test_a_name_that_no_interface_has_is_told_with_those_there_are() -> None:
+def test_an_unmatched_pattern_is_reported_with_the_available_interfaces() -> None:
     selected = select(ALL, Rules(allow=("nosuch", "eth?"), deny=("wlan9",)))
     assert used(selected) == ["eth0"]
     there = "(there are: eth0, wlan0, docker0, wg0, lo)"
@@ -91,7 +91,7 @@ def test_a_name_that_no_interface_has_is_told_with_those_there_are() -> None:
     assert select(ALL, Rules(allow=("eth0",))).misnamed(ALLOW) == ""
 
 
-def test_a_card_that_is_down_is_told_although_it_has_no_address_left() -> None:
+def test_a_down_card_without_an_address_is_reported() -> None:
     bare = Interface("eth9", 9, (), CARD, up=False)
     assert (bare.loopback, used(select((LO, bare))), select((LO, bare)).skipped) == (False, ["lo"], ())
     assert select((LO, bare)).unplugged
@@ -100,7 +100,7 @@ def test_a_card_that_is_down_is_told_although_it_has_no_address_left() -> None:
     assert not select((LO,)).unplugged
 
 
-def test_of_interfaces_without_an_address_only_cards_that_are_down_are_there(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_only_down_cards_are_listed_without_an_address(monkeypatch: pytest.MonkeyPatch) -> None:
     devices = {"lan1": Device(up=False), "lan2": Device(up=True), "ifb0": Device(up=False), "x": Device(True, up=False)}
     monkeypatch.setattr(adapters.socket, "if_nameindex", lambda: list(enumerate(devices, 900)))
     assert {one.name for one in local_interfaces(lambda name, _: devices.get(name, UNKNOWN)) if not one.addresses} == {
@@ -109,13 +109,13 @@ def test_of_interfaces_without_an_address_only_cards_that_are_down_are_there(mon
     }
 
 
-def test_containers_that_come_and_go_are_no_other_network_and_a_vpn_is_one() -> None:
+def test_a_vpn_is_a_network_change_but_a_container_is_not() -> None:
     before = select((LO, ETH)).networks
     assert select((LO, ETH, interface("veth12", 9, "fe80::9/64"))).networks == before
     assert select((LO, ETH, WG)).networks != before
 
 
-def test_a_bridge_stays_the_same_interface_whatever_is_connected_to_it() -> None:
+def test_bridge_equality_ignores_its_ports() -> None:
     ports = (("eth0", CARD), ("tap1", TUNNEL))
     bridge = interface("br0", 6, "192.168.1.2/24", device=Device(bridge=True, ports=ports))
     assert bridge == interface("br0", 6, "192.168.1.2/24", device=Device(bridge=True, ports=ports[:1]))
@@ -144,7 +144,7 @@ def test_a_bridge_stays_the_same_interface_whatever_is_connected_to_it() -> None
     ],
     ids=str,
 )  # fmt: skip
-def test_what_is_virtual(name: str, device: Device, expected: str) -> None:
+def test_virtual_interface_detection(name: str, device: Device, expected: str) -> None:
     assert virtual(name, device) == expected
 
 
@@ -203,13 +203,13 @@ def test_a_card_is_found_behind_vlans_and_bonds_and_not_behind_a_vxlan(sysfs: Sy
     assert sysfs.look("flannel.1") == UNKNOWN
 
 
-def test_interfaces_that_lie_on_each_other_in_a_circle_end(sysfs: Sysfs) -> None:
+def test_cyclic_lower_devices_terminate(sysfs: Sysfs) -> None:
     sysfs.add("a", kind="vlan", below=("b",))
     sysfs.add("b", kind="vlan", below=("a",))
     assert sysfs.look("a") == UNKNOWN
 
 
-def test_without_sysfs_or_with_that_of_another_namespace_nothing_is_known(sysfs: Sysfs) -> None:
+def test_missing_or_foreign_sysfs_gives_an_unknown_device(sysfs: Sysfs) -> None:
     assert sysfs.look("eth0") == UNKNOWN
     sysfs.add("eth0", index=7, device="")
     assert sysfs.look("eth0", 2) == UNKNOWN
@@ -225,7 +225,7 @@ def test_this_machine_has_loopback_and_uses_it_last() -> None:
     assert loopback_selection().used
 
 
-def test_an_address_to_listen_on_names_its_interface_and_deny_still_wins(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_listen_address_allows_its_interface_unless_denied(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(adapters, "local_interfaces", lambda: ALL)
     assert used(selection_at("::")) == ["eth0", "wlan0"]
     (found,) = selection_at("10.8.0.2", Rules(allow=("eth0",))).used
@@ -244,9 +244,7 @@ def test_an_address_to_listen_on_names_its_interface_and_deny_still_wins(monkeyp
     ],
     ids=["no-file", "name", "netmask"],
 )
-def test_a_machine_that_does_not_tell_of_its_interfaces_is_a_reason(
-    fault: Exception, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_failure_to_list_interfaces_raises_transport_error(fault: Exception, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail() -> None:
         raise fault
 

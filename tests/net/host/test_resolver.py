@@ -1,4 +1,4 @@
-"""A resolver that does not answer holds nobody up but who asked for that name (profile §11)."""
+"""A hung name lookup delays only the callers that need that name (profile §11)."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def resolver() -> Iterator[Resolver]:
     made.answers.set()
 
 
-async def test_names_that_hang_keep_no_address_and_no_other_thread_waiting(resolver: Resolver) -> None:
+async def test_hung_lookups_do_not_block_ip_dials_or_other_threads(resolver: Resolver) -> None:
     async with station(ALICE) as alice, station(CAROL) as carol:
         alice.endpoint._names = HostResolver(resolver.look_up)
         hanging = [asyncio.ensure_future(alice.endpoint.dial(f"nas-{number}", 4747)) for number in range(THREADS)]
@@ -51,7 +51,7 @@ async def test_names_that_hang_keep_no_address_and_no_other_thread_waiting(resol
         await asyncio.gather(*hanging, return_exceptions=True)
 
 
-async def test_a_name_is_given_up_in_time_and_asked_for_once(resolver: Resolver) -> None:
+async def test_a_lookup_times_out_and_is_shared(resolver: Resolver) -> None:
     names = HostResolver(resolver.look_up)
     for _ in range(3):
         with pytest.raises(TransportError, match=r"nas:4747: the name was not resolved within 0\.01 s"):
@@ -62,7 +62,7 @@ async def test_a_name_is_given_up_in_time_and_asked_for_once(resolver: Resolver)
     assert names._under_way == {}
 
 
-async def test_a_dead_address_of_a_name_costs_a_moment() -> None:
+async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
     """As a stale AAAA record does, which comes first: one after the other it would have half of the time."""
 
     def two(host: str, port: int, **_: Any) -> list[Any]:
@@ -80,6 +80,6 @@ async def test_a_dead_address_of_a_name_costs_a_moment() -> None:
             await alice.endpoint.dial("nas", 9, timeout=0.05)
 
 
-async def test_what_is_no_name_is_a_reason() -> None:
+async def test_an_invalid_name_raises_transport_error() -> None:
     with pytest.raises(TransportError, match="there is no host of that name"):
         await HostResolver().resolve("a..b", 4747, 5)

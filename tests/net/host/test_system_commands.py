@@ -1,4 +1,4 @@
-"""A tool of the platform that hangs, floods, fails or is not there costs a bounded time and a sentence."""
+"""A system command that hangs, floods, fails or is missing gives a clear error in bounded time."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def nothing_left(stub: Path) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_its_answer_is_taken_as_it_is(stub: Path) -> None:
+async def test_stdout_is_returned_unchanged(stub: Path) -> None:
     assert await run_tool(["stub", "a b", "$HOME; exit 3"]) == b"C|a b|$HOME; exit 3|"
     write(stub, r"printf 'a\377\000b\n'")
     assert await run_tool(["stub"]) == b"a\xff\0b\n"
@@ -74,7 +74,7 @@ async def test_its_answer_is_taken_as_it_is(stub: Path) -> None:
         "closes and stays",
     ],
 )
-async def test_trouble_is_a_sentence(stub: Path, script: str, reason: str) -> None:
+async def test_failures_have_clear_messages(stub: Path, script: str, reason: str) -> None:
     write(stub, f"echo $$ >{stub}.pid; {script}")
     turns = 0
 
@@ -95,7 +95,7 @@ async def test_trouble_is_a_sentence(stub: Path, script: str, reason: str) -> No
     await nothing_left(stub)
 
 
-async def test_a_tool_that_is_not_there_or_cannot_be_run_is_told_apart(stub: Path) -> None:
+async def test_missing_and_unrunnable_commands_have_different_errors(stub: Path) -> None:
     with pytest.raises(TransportError, match="stub2 is not installed"):
         await run_tool(["stub2"])
     os.chmod(stub, 0o644)
@@ -104,7 +104,7 @@ async def test_a_tool_that_is_not_there_or_cannot_be_run_is_told_apart(stub: Pat
 
 
 @pytest.mark.parametrize("starting", [False, True])
-async def test_a_run_that_is_given_up_leaves_nothing(stub: Path, starting: bool) -> None:
+async def test_a_cancelled_run_leaves_no_process(stub: Path, starting: bool) -> None:
     pipe = f"{stub}.pipe"
     os.mkfifo(pipe)
     write(stub, f"echo $$ >{stub}.pid; echo ready >{pipe}; sleep 60")

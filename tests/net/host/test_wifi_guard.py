@@ -1,4 +1,4 @@
-"""When the platform is asked for the networks, and what is remembered of them (NEOTH)."""
+"""When the Wi-Fi guard queries the platform, and when it allows an mDNS goodbye (NEOTH)."""
 
 from __future__ import annotations
 
@@ -37,19 +37,19 @@ class Platform:
         return {name: Wired() if name == "eth0" else self.radio for name in self.asked[-1]}
 
 
-async def test_by_default_nobody_is_asked() -> None:
+async def test_the_default_policy_does_not_query_the_platform() -> None:
     platform = Platform(WifiPolicy())
     assert await platform.guard.look(ALL) == BlockedInterfaces()
     assert platform.asked == []
 
 
-async def test_a_cable_is_used_beside_wifi_that_is_not_trusted() -> None:
+async def test_a_wired_interface_is_used_while_wifi_is_untrusted() -> None:
     platform = Platform()
     assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
     assert platform.asked == [["eth0", "wlan0"]]
 
 
-async def test_the_platform_is_asked_again_when_an_interface_or_the_policy_changes_or_time_has_passed() -> None:
+async def test_the_cache_expires_on_timeout_or_interface_or_policy_change() -> None:
     platform = Platform()
     await platform.guard.look(ALL)
     platform.radio, platform.now = Wifi(b"Home"), WIFI_POLL_S - 0.1
@@ -66,7 +66,7 @@ async def test_the_platform_is_asked_again_when_an_interface_or_the_policy_chang
 
 
 @pytest.mark.parametrize("radio", [Wifi(b"Cafe"), Wifi(None, "no answer"), Unknown("no answer")], ids=str)
-async def test_only_a_network_that_was_spoken_on_is_one_to_say_goodbye_on(radio: Network) -> None:
+async def test_goodbye_is_sent_only_on_a_network_that_saw_the_announcement(radio: Network) -> None:
     platform = Platform()
     assert not (await platform.guard.look(ALL)).moved, "it was never spoken on"
     platform.radio, platform.now = Wifi(b"Home"), 100.0
@@ -76,7 +76,7 @@ async def test_only_a_network_that_was_spoken_on_is_one_to_say_goodbye_on(radio:
     assert not (await platform.guard.look(ALL)).moved, "that was said"
 
 
-async def test_trust_that_is_withdrawn_is_a_network_to_say_goodbye_on() -> None:
+async def test_withdrawing_trust_sends_a_goodbye() -> None:
     platform = Platform()
     platform.radio = Wifi(b"Home")
     await platform.guard.look(ALL)
@@ -87,7 +87,7 @@ async def test_trust_that_is_withdrawn_is_a_network_to_say_goodbye_on() -> None:
     assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
 
 
-async def test_each_platform_has_its_reader_and_another_one_tells_nothing() -> None:
+async def test_each_platform_has_a_reader_and_unsupported_ones_report_unknown() -> None:
     assert [platform_reader(name) for name in ("linux", "darwin", "win32")] == [read_linux, read_macos, read_windows]
     found = await platform_reader("freebsd14")(["em0"])
     assert isinstance(found["em0"], Unknown)

@@ -1,4 +1,4 @@
-"""Where a node keeps quiet: the decision, what each platform's tool says, and when it is asked (NEOTH)."""
+"""The Wi-Fi policy and the parsers for each platform's network commands (NEOTH)."""
 
 from __future__ import annotations
 
@@ -51,13 +51,13 @@ def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: 
     "ssid",
     [b"home wi-fi", b"Home Wi-Fi ", b" Home Wi-Fi", b"Home Wi-F", b"Home Wi-Fi\0", "Bu\u0308ro".encode(), b"B\xfcro"],
 )
-def test_a_name_is_trusted_byte_for_byte(ssid: bytes) -> None:
+def test_ssids_are_compared_byte_for_byte(ssid: bytes) -> None:
     assert blocked_reasons({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
         "a": f"joined to {shown(ssid)}, which is not in trusted_ssids"
     }
 
 
-def test_a_name_is_shown_without_doing_anything_to_a_terminal() -> None:
+def test_ssids_are_escaped_for_terminals() -> None:
     assert shown(b'a"b\\c\x1b[2J\xff' + "é\u202e".encode()) == '"a\\"b\\\\c\\U0000001b[2J\\xffé\\U0000202e"'
 
 
@@ -96,7 +96,7 @@ rubbish \xff\xfe
 """
 
 
-async def test_networkmanager_names_what_each_wifi_device_is_joined_to() -> None:
+async def test_networkmanager_reports_the_network_of_each_wifi_device() -> None:
     run, asked = answering(NMCLI)
     names = ["wlan0", "wlan1", "wlan2", "wlan3", "wlan4", "we:ird\\0", "wlan5", "wlan6", "eth0", "wlan9"]
     found = await wifi_linux.read_linux(names, run=run, is_wireless=lambda name: name.startswith("w"))
@@ -115,24 +115,24 @@ async def test_networkmanager_names_what_each_wifi_device_is_joined_to() -> None
     }
 
 
-async def test_without_networkmanager_wifi_is_without_a_name_and_a_cable_is_a_cable() -> None:
+async def test_without_networkmanager_wifi_is_unnamed_and_wired_is_detected() -> None:
     run, _ = answering(TransportError("nmcli is not installed"))
     found = await wifi_linux.read_linux(["wlan0", "eth0"], run=run, is_wireless=lambda name: name == "wlan0")
     assert found == {"wlan0": NAMELESS, "eth0": CABLE}
 
 
 @given(st.lists(st.text(st.characters(codec="ascii", exclude_characters="\n")), min_size=1))
-def test_escaped_fields_come_back(fields: list[str]) -> None:
+def test_escaped_fields_round_trip(fields: list[str]) -> None:
     line = ":".join(field.replace("\\", "\\\\").replace(":", "\\:") for field in fields)
     assert wifi_linux.terse_fields(line) == fields
 
 
-def test_a_lone_backslash_at_the_end_is_one() -> None:
+def test_a_trailing_backslash_is_literal() -> None:
     assert wifi_linux.terse_fields("a:b\\") == ["a", "b\\"]
 
 
 @given(st.binary(max_size=300))
-def test_whatever_nmcli_prints_is_read(output: bytes) -> None:
+def test_arbitrary_nmcli_output_is_parsed(output: bytes) -> None:
     assert all(
         isinstance(ssid, bytes) for names in wifi_linux.parse_joined_untrusted(output).values() for ssid in names
     )
@@ -166,14 +166,14 @@ SUMMARY = b"<dictionary> {\n  BSSID : <redacted>\n  InterfaceType : WiFi\n  SSID
     ],
     ids=["joined", "odd", "redacted", "not joined", "failed"],
 )
-async def test_a_mac_is_asked_for_the_name_on_its_wifi_port_alone(summary: bytes | Exception, network: Network) -> None:
+async def test_macos_queries_only_wifi_ports(summary: bytes | Exception, network: Network) -> None:
     run, asked = answering(PORTS, summary)
     found = await wifi_macos.read_macos(["en1", "en0", "awdl0"], run=run)
     assert found == {"en1": CABLE, "en0": network, "awdl0": Unknown(wifi_macos.NOT_LISTED)}
     assert asked == [wifi_macos.PORTS, (*wifi_macos.SUMMARY, "en0")]
 
 
-async def test_a_mac_that_lists_no_ports_tells_nothing() -> None:
+async def test_macos_reports_unknown_if_ports_cannot_be_listed() -> None:
     run, _ = answering(TransportError("networksetup ended with code 1"))
     assert await wifi_macos.read_macos(["en0"], run=run) == {"en0": Unknown("networksetup ended with code 1")}
 
@@ -203,7 +203,7 @@ NETSH = "\r\n".join(
 )
 
 
-async def test_windows_is_understood_in_another_language() -> None:
+async def test_localized_netsh_output_is_parsed() -> None:
     joined = wifi_windows.parse_joined_untrusted(NETSH.encode("cp850"), "cp850")
     assert joined == {
         "Intel(R) Wi-Fi 6 AX201 160MHz": Wifi("Büro".encode()),

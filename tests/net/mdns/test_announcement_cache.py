@@ -1,4 +1,4 @@
-"""What announcements amount to: proven or only seen, newest boot, bounds, forgeries (profile §11, §12)."""
+"""Verification, merging and limits of cached announcements (profile §11, §12)."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ def only(
     return news[0]
 
 
-def test_a_member_is_verified_and_told_once() -> None:
+def test_a_member_is_verified_and_reported_once() -> None:
     book, _ = book_of(1)
     sighting = only(book.saw(announce(1)))
     assert isinstance(sighting, DiscoveredSite)
@@ -77,7 +77,7 @@ def test_a_member_is_verified_and_told_once() -> None:
     assert book.sightings() == [sighting]
 
 
-def test_a_stranger_is_seen_and_becomes_a_member_with_the_keyring() -> None:
+def test_an_unknown_site_is_verified_after_a_keyring_change() -> None:
     book, keyring = book_of()
     seen = only(book.saw(announce(1)))
     assert isinstance(seen, DiscoveredSite)
@@ -89,7 +89,7 @@ def test_a_stranger_is_seen_and_becomes_a_member_with_the_keyring() -> None:
     assert member.verified
 
 
-def test_our_own_announcement_is_not_a_sighting() -> None:
+def test_own_announcement_is_not_reported_as_a_peer() -> None:
     book, _ = book_of()
     assert book.saw(announce(1, site=OWN)) == []
 
@@ -97,7 +97,7 @@ def test_our_own_announcement_is_not_a_sighting() -> None:
 @pytest.mark.parametrize(
     "lie", [{"attestation": b"forged"}, {"port": 4748, "attestation": announce(1).attestation}, {"site": site(2)}]
 )
-def test_an_attestation_that_does_not_hold_is_ignored(lie: dict[str, Any]) -> None:
+def test_an_invalid_attestation_is_ignored(lie: dict[str, Any]) -> None:
     book, _ = book_of(1, 2)
     assert isinstance(only(book.saw(announce(1, **lie))), IgnoredAnnouncement)
     assert book.sightings() == []
@@ -143,7 +143,7 @@ def test_copies_of_an_attestation_cannot_hide_the_true_addresses() -> None:
 
 
 @pytest.mark.parametrize("unproven", [False, True])
-def test_copies_of_what_a_site_once_announced_do_not_keep_its_new_start_out(unproven: bool) -> None:
+def test_replayed_announcements_cannot_hide_a_new_boot(unproven: bool) -> None:
     book, _ = book_of(1)
     for number in range(ANNOUNCEMENTS_PER_SITE):
         stranger = announce(2, instance=f"copy {number}").attestation
@@ -155,7 +155,7 @@ def test_copies_of_what_a_site_once_announced_do_not_keep_its_new_start_out(unpr
 
 
 @given(st.lists(st.tuples(st.integers(0, 4), st.integers(0, 6), st.integers(1, 3), st.sampled_from(["", "forged"]))))
-def test_what_would_be_kept_is_known_without_its_addresses(steps: list[tuple[int, int, int, str]]) -> None:
+def test_would_keep_needs_no_addresses(steps: list[tuple[int, int, int, str]]) -> None:
     book, keyring = book_of(1, 2)
     keyring.known.add(OWN)
     for number, instance, issued, forged in steps:
@@ -180,7 +180,7 @@ def test_a_proven_instance_beats_unproven_ones_of_its_site() -> None:
     assert book.sightings()[0].verified
 
 
-def test_goodbye_of_the_last_instance_is_gone() -> None:
+def test_a_site_is_lost_with_its_last_instance() -> None:
     book, _ = book_of(1)
     book.saw(announce(1, instance="a"))
     book.saw(announce(1, instance="b", issued=2))
@@ -189,7 +189,7 @@ def test_goodbye_of_the_last_instance_is_gone() -> None:
     assert book.lost("a") == []
 
 
-def test_strangers_are_bounded_and_members_always_fit() -> None:
+def test_non_members_are_bounded_and_members_always_fit() -> None:
     members = range(10_000, 10_010)
     book, _ = book_of(*members)
     for number in range(SEEN_SITES + 50):
@@ -225,7 +225,7 @@ STANDINGS: dict[str, tuple[dict[str, Any], AnnouncementStatus]] = {
 
 
 @pytest.mark.parametrize("case", STANDINGS)
-def test_each_announcement_is_shown_with_what_it_is_worth_until_it_goes(case: str) -> None:
+def test_each_announcement_is_listed_with_its_status_until_removed(case: str) -> None:
     changes, standing = STANDINGS[case]
     book = AnnouncementCache(OWN, Keyring({site(1), site(2)}).open, TAG)
     book.saw(announce(**{"number": 1, "instance": "x", **changes}))
@@ -242,7 +242,7 @@ def test_each_announcement_is_shown_with_what_it_is_worth_until_it_goes(case: st
     assert book.seen() == []
 
 
-def test_what_cannot_be_read_is_shown_as_malformed_and_takes_the_instance_down() -> None:
+def test_a_malformed_update_is_listed_and_removes_the_instance() -> None:
     book, _ = book_of(1)
     book.saw(announce(1, instance="x"))
     assert book.malformed("x", 0, ("10.0.0.1",), "no port") == [SiteLost(site(1)), IgnoredAnnouncement(None, "no port")]
@@ -251,7 +251,7 @@ def test_what_cannot_be_read_is_shown_as_malformed_and_takes_the_instance_down()
     assert book.seen() == []
 
 
-def test_with_the_keyring_what_was_a_strangers_word_may_turn_out_forged() -> None:
+def test_a_keyring_change_can_reveal_a_forgery() -> None:
     book, keyring = book_of()
     book.saw(announce(1, port=4748, attestation=announce(1).attestation))
     assert [each.standing for each in book.seen()] == [AnnouncementStatus.UNKNOWN_SITE]
@@ -260,7 +260,7 @@ def test_with_the_keyring_what_was_a_strangers_word_may_turn_out_forged() -> Non
     assert [each.standing for each in book.seen()] == [AnnouncementStatus.WRONG_PORT]
 
 
-def test_announcements_that_do_not_count_are_bounded_and_hide_no_member() -> None:
+def test_rejected_announcements_are_bounded_and_hide_no_member() -> None:
     book, _ = book_of(1)
     for number in range(2 * REFUSED_ANNOUNCEMENTS):
         book.malformed(f"lie {number}", 0, (), "rubbish")
@@ -299,15 +299,13 @@ def test_a_txt_record_of_another_shape_is_malformed(change: dict[bytes, bytes | 
         (b"-1", b"Desk", (0, "")), (b"000001", b"Desk", (0, "")), (b"4748", b"x" * 129, (0, "")),
     ],
 )  # fmt: skip
-def test_a_device_that_says_it_is_open_to_nearby_ones(
-    near: bytes | None, name: bytes | None, read: tuple[int, str]
-) -> None:
+def test_nearby_pairing_fields_are_parsed(near: bytes | None, name: bytes | None, read: tuple[int, str]) -> None:
     """What is of another shape is as if it were not there: the announcement stands."""
     announcement = parse_txt_untrusted("i", 4747, {**GOOD, b"near": near, b"name": name}, ["10.0.0.1"])
     assert (announcement.nearby, announcement.name) == read
 
 
-def test_opening_and_closing_is_news_and_proves_nothing() -> None:
+def test_nearby_pairing_changes_are_reported_but_unverified() -> None:
     book, _ = book_of()
     assert isinstance(only(book.saw(announce(1))), DiscoveredSite)
     opened = only(book.saw(announce(1, nearby=4748, name="desk")))
@@ -323,7 +321,7 @@ def test_opening_and_closing_is_news_and_proves_nothing() -> None:
         st.sampled_from([b"v", b"tag", b"site", b"att", b"x", b"near", b"name"]), st.none() | st.binary(max_size=40)
     )
 )
-def test_no_txt_record_raises_anything_else(properties: dict[bytes, bytes | None]) -> None:
+def test_txt_parsing_raises_only_malformed_error(properties: dict[bytes, bytes | None]) -> None:
     try:
         parse_txt_untrusted("i", 1, properties, [])
     except MalformedError:

@@ -1,4 +1,4 @@
-"""Discovery's supervision on a responder that does as it is told: retries, reasons, floods, changes (profile §11)."""
+"""Discovery with a fake responder: retries, status, floods and network changes (profile §11)."""
 
 from __future__ import annotations
 
@@ -169,7 +169,7 @@ def resolved(who: int, instance: str, **options: object) -> Resolved:
     return Resolved(instance, service.port, ("10.0.0.1",), properties)
 
 
-async def test_every_failure_becomes_a_reason_and_is_retried() -> None:
+async def test_every_failure_is_reported_and_retried() -> None:
     async with running() as rig:
         rig.wire.broken = [OSError(19, "No such device"), RuntimeError("odd"), OSError(98, "Address in use")]
         reasons = [(await rig.notices.get())[1] for _ in range(3)]
@@ -177,14 +177,14 @@ async def test_every_failure_becomes_a_reason_and_is_retried() -> None:
         await rig.until(lambda: rig.discovery.state.working)
 
 
-async def test_the_same_reason_is_told_once() -> None:
+async def test_a_repeated_problem_is_reported_once() -> None:
     async with running() as rig:
         rig.wire.broken = [OSError(98, "Address in use") for _ in range(5)]
         await rig.until(lambda: rig.discovery.state.working)
         assert [text for kind, text in rig.notices._queue] == ["[Errno 98] Address in use", ONLY_LOOPBACK]  # type: ignore[attr-defined]
 
 
-async def test_not_hearing_oneself_is_told_and_withdrawn_when_it_changes() -> None:
+async def test_a_missing_own_announcement_is_reported_until_it_arrives() -> None:
     async with running() as rig:
         rig.wire.echo = False
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
@@ -192,7 +192,7 @@ async def test_not_hearing_oneself_is_told_and_withdrawn_when_it_changes() -> No
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK))
 
 
-async def test_multicast_that_is_blocked_later_is_told_and_asked_for_until_it_is_heard_again() -> None:
+async def test_multicast_blocked_later_is_reported_and_retried() -> None:
     async with running(replace(QUICK, requery_s=0.05)) as rig:
         await rig.until(lambda: rig.wire.log.count("browse") > 1)
         assert rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK)
@@ -205,7 +205,7 @@ async def test_multicast_that_is_blocked_later_is_told_and_asked_for_until_it_is
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK))
 
 
-async def test_no_interface_is_a_reason_and_interfaces_that_come_are_used() -> None:
+async def test_missing_interfaces_are_reported_and_new_ones_are_used() -> None:
     async with running() as rig:
         rig.interfaces = ()
         assert await rig.notices.get() == ("discovery", "no network interface has an address")
@@ -213,7 +213,7 @@ async def test_no_interface_is_a_reason_and_interfaces_that_come_are_used() -> N
         await rig.until(lambda: rig.discovery.state.working)
 
 
-async def test_an_address_that_comes_is_announced_without_a_goodbye() -> None:
+async def test_a_new_address_is_announced_without_a_goodbye() -> None:
     async with running() as rig:
         await rig.until(lambda: len(rig.wire.log) >= 2)
         address = IPv4Interface("127.0.0.2/8")
@@ -230,7 +230,7 @@ async def test_another_port_is_announced_at_once() -> None:
         await rig.until(lambda: rig.wire.log[-1].startswith("change 5000"))
 
 
-async def test_refresh_asks_again_and_only_so_often() -> None:
+async def test_refresh_queries_are_rate_limited() -> None:
     async with running(DiscoveryTiming(rescan_s=0.005, browse_s=LIMIT_S * 2)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.discovery.refresh()
@@ -242,12 +242,12 @@ async def test_refresh_asks_again_and_only_so_often() -> None:
         await rig.until(lambda: rig.wire.log.count("browse") == 2)
 
 
-async def test_the_network_is_asked_again_from_time_to_time() -> None:
+async def test_the_network_is_queried_periodically() -> None:
     async with running(DiscoveryTiming(rescan_s=0.005, browse_s=LIMIT_S, requery_s=0.01)) as rig:
         await rig.until(lambda: rig.wire.log.count("browse") >= 3)
 
 
-async def test_seen_lost_and_gone() -> None:
+async def test_arrivals_and_departures_are_reported() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.wire.known["x"] = resolved(2, "x")
@@ -257,7 +257,7 @@ async def test_seen_lost_and_gone() -> None:
         assert await rig.gone.get() == site_key(2).site
 
 
-async def test_every_announcement_is_shown_our_own_too_with_what_it_is_worth() -> None:
+async def test_all_announcements_including_own_are_listed_with_status() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.wire.known["x"] = Resolved("x", 4747, ("10.0.0.1",), {})
@@ -267,7 +267,7 @@ async def test_every_announcement_is_shown_our_own_too_with_what_it_is_worth() -
         assert (odd.instance, odd.standing, odd.addresses) == ("x", AnnouncementStatus.MALFORMED, ("10.0.0.1",))
 
 
-async def test_a_record_that_ran_out_and_is_not_answered_for_is_gone() -> None:
+async def test_an_expired_unanswered_record_is_dropped() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.wire.known["x"] = resolved(2, "x")
@@ -300,7 +300,7 @@ async def test_a_flood_of_names_is_bounded_and_one_notice() -> None:
         assert (rig.wire.read, len(rig.wire.known)) == (1000 + REFUSED_ANNOUNCEMENTS, REFUSED_ANNOUNCEMENTS)
 
 
-async def test_strangers_beyond_what_is_shown_are_not_read_and_not_remembered() -> None:
+async def test_excess_non_members_are_neither_read_nor_cached() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         for number in range(SEEN_SITES + 100):
@@ -312,7 +312,7 @@ async def test_strangers_beyond_what_is_shown_are_not_read_and_not_remembered() 
         await rig.until(lambda: any(one.verified for one in rig.discovery.sightings()))
 
 
-async def test_the_library_keeps_nothing_of_a_flood() -> None:
+async def test_zeroconf_retains_no_records_from_a_flood() -> None:
     """Its cache would be told to the network with every question, and gone through by every new browser."""
     made: list[Responder] = []
     discovery = Discovery(
@@ -378,7 +378,7 @@ def test_loopback_stands_in_where_nothing_else_can_multicast() -> None:
     assert paths.refused == ("ghost0: it has neither an IPv4 nor an IPv6 link-local address",)
 
 
-async def test_rules_that_leave_nothing_are_the_reason_and_their_change_is_taken_up() -> None:
+async def test_rules_excluding_all_interfaces_are_reported_until_changed() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
         text = "every network interface is skipped: lo: deny_interfaces names it"
@@ -387,7 +387,7 @@ async def test_rules_that_leave_nothing_are_the_reason_and_their_change_is_taken
         await rig.until(lambda: rig.discovery.state.working)
 
 
-async def test_an_interface_that_is_skipped_is_neither_announced_nor_a_reason_to_announce_again() -> None:
+async def test_a_skipped_interface_does_not_affect_the_announcement() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         container = Interface("veth1", 9, (IPv6Interface("fe80::9/64"),))
@@ -408,7 +408,7 @@ CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({
 QUIET = 'quiet on wlan0: joined to "Cafe", which is not in trusted_ssids'
 
 
-async def test_on_a_network_that_is_not_trusted_a_node_keeps_quiet_and_no_fault_is_made_of_it() -> None:
+async def test_an_untrusted_network_disables_discovery_without_a_notice() -> None:
     async with running() as rig:
         rig.interfaces, rig.joined = (LOOPBACK, WLAN), {"wlan0": Wifi(b"Cafe")}
         rig.guard.follow(CAREFUL)
@@ -427,7 +427,7 @@ async def test_on_a_network_that_is_not_trusted_a_node_keeps_quiet_and_no_fault_
 
 
 @pytest.mark.parametrize("moved", [False, True])
-async def test_trust_that_ends_is_a_goodbye_and_a_strange_network_hears_none(moved: bool) -> None:
+async def test_goodbye_is_sent_when_trust_ends_but_not_on_a_new_network(moved: bool) -> None:
     async with running(DiscoveryTiming(rescan_s=LIMIT_S * 2)) as rig:
         await rig.until(lambda: rig.discovery.state.working)
         rig.interfaces, rig.joined = (LOOPBACK, WLAN), {"wlan0": Wifi(b"Home")}
@@ -442,7 +442,7 @@ async def test_trust_that_ends_is_a_goodbye_and_a_strange_network_hears_none(mov
         assert rig.wire.log[0] == ("close without a goodbye" if moved else "close")
 
 
-async def test_of_a_node_that_can_only_keep_quiet_the_networks_are_looked_at_again_soon() -> None:
+async def test_a_fully_blocked_node_rescans_soon() -> None:
     async with running(DiscoveryTiming(rescan_s=0.005, retry_s=LIMIT_S * 2)) as rig:
         rig.interfaces, rig.joined = (WLAN,), {"wlan0": Wifi(b"Cafe")}
         rig.guard.follow(CAREFUL)
@@ -453,7 +453,7 @@ async def test_of_a_node_that_can_only_keep_quiet_the_networks_are_looked_at_aga
         await rig.until(lambda: rig.wire.log[-1:] == ["announce 4747 10.1.1.1"])
 
 
-def test_only_so_many_interfaces_are_joined() -> None:
+def test_the_number_of_multicast_interfaces_is_bounded() -> None:
     many = tuple(Interface(f"lo:{number}", LOOPBACK.index, LOOPBACK.addresses) for number in range(40))
     assert len(multicast_paths(Selection(many)).hosts) == MULTICAST_INTERFACES
 
@@ -507,7 +507,7 @@ async def test_an_attestation_too_large_for_a_txt_record_is_refused() -> None:
         await responder.close()
 
 
-async def test_a_condition_that_ended_is_told_to_be_over() -> None:
+async def test_a_cleared_problem_ends_its_notice() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
         while (await rig.notices.get())[1] != "every network interface is skipped: lo: deny_interfaces names it":
@@ -518,7 +518,7 @@ async def test_a_condition_that_ended_is_told_to_be_over() -> None:
         assert rig.discovery.state == DiscoveryState(True, "")
 
 
-async def test_a_tool_that_does_not_answer_yet_is_what_is_waited_for(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_state_names_a_pending_system_command(monkeypatch: pytest.MonkeyPatch) -> None:
     async def hang(names: Iterable[str]) -> dict[str, Network]:
         return await asyncio.Future()
 

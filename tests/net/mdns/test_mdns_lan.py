@@ -68,7 +68,7 @@ def test_link_local_addresses_come_with_a_scope_of_the_receiver(lan: Lan) -> Non
     first.until(lambda line: line["event"] == "sighting" and wanted in line["addresses"])
 
 
-def test_a_goodbye_is_heard_and_a_silent_leaver_is_noticed(lan: Lan) -> None:
+def test_departures_are_detected_with_or_without_a_goodbye(lan: Lan) -> None:
     pace = {"ttl_s": 2, "sweep_s": 0.5, "resolve_s": 1.0}
     first, second, third = launch(lan, 0, 1, pace=pace), launch(lan, 1, 2, pace=pace), launch(lan, 2, 3, pace=pace)
     waiting = {site(2), site(3)}
@@ -111,7 +111,7 @@ def test_a_host_whose_interface_was_off_finds_the_others_again(lan: Lan) -> None
     first.until(event("sighting", site=site(2), verified=True))
 
 
-def test_after_a_cut_a_refresh_brings_newcomers(lan: Lan) -> None:
+def test_a_refresh_finds_new_hosts_after_an_outage(lan: Lan) -> None:
     first, second = launch(lan, 0, 1), launch(lan, 1, 2)
     first.until(event("sighting", site=site(2)))
     lan.cut(0)
@@ -123,7 +123,7 @@ def test_after_a_cut_a_refresh_brings_newcomers(lan: Lan) -> None:
     first.until(event("sighting", site=site(3), verified=True))
 
 
-def test_strangers_are_seen_unverified_until_the_keyring_knows_them(lan: Lan) -> None:
+def test_unknown_sites_are_unverified_until_added_to_the_keyring(lan: Lan) -> None:
     first = launch(lan, 0, 1, members=[1])
     launch(lan, 1, 2)
     first.until(event("sighting", site=site(2), verified=False, boot=""))
@@ -132,7 +132,7 @@ def test_strangers_are_seen_unverified_until_the_keyring_knows_them(lan: Lan) ->
 
 
 @pytest.mark.parametrize("lie", [{"attested_port": 4748}, {"other_mesh": True}])
-def test_an_attestation_that_does_not_hold_is_one_notice_and_no_sighting(lan: Lan, lie: dict[str, Any]) -> None:
+def test_an_invalid_attestation_is_ignored_with_one_notice(lan: Lan, lie: dict[str, Any]) -> None:
     first = launch(lan, 0, 1)
     launch(lan, 1, 2, **lie)
     launch(lan, 2, 3)
@@ -173,7 +173,7 @@ def test_processes_of_one_host_on_a_lan_find_each_other(lan: Lan) -> None:
             waiting.discard(line.until(event("sighting", verified=True))["site"])
 
 
-def test_on_an_interface_that_is_denied_nothing_is_announced_or_heard(lan: Lan) -> None:
+def test_a_denied_interface_neither_sends_nor_receives(lan: Lan) -> None:
     first = launch(lan, 0, 1, deny=["eth0"])
     first.ever(event("notice", kind="discovery", text=ONLY_LOOPBACK))
     beside = launch(lan, 0, 2, port=4800)
@@ -187,7 +187,7 @@ def test_on_an_interface_that_is_denied_nothing_is_announced_or_heard(lan: Lan) 
     assert not [line for line in first.seen if line["event"] == "sighting"]
 
 
-def test_without_any_interface_the_reason_is_told_and_discovery_recovers(machine: Lan) -> None:
+def test_missing_interfaces_are_reported_and_discovery_recovers(machine: Lan) -> None:
     machine.configure(0, "address", "flush", "dev", "lo")
     first = launch(machine, 0, 1)
     first.until(event("notice", kind="discovery", text="no network interface has an address"))
@@ -196,7 +196,7 @@ def test_without_any_interface_the_reason_is_told_and_discovery_recovers(machine
     first.until(event("sighting", site=site(2)))
 
 
-def test_a_taken_port_5353_is_told_and_discovery_recovers(machine: Lan) -> None:
+def test_a_busy_port_5353_is_reported_and_discovery_recovers(machine: Lan) -> None:
     hog = (
         "import socket,sys; s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.bind(('',5353)); print('{}',flush=1);"
     )

@@ -1,4 +1,4 @@
-"""mDNS costs a bounded part of one core, and a flood its own host's part alone (profile §11, §12)."""
+"""mDNS processing time is limited per host and in total (profile §11, §12)."""
 
 from __future__ import annotations
 
@@ -23,16 +23,16 @@ def worked(budget: Budget, hosts: list[str], seconds: float, per_s: int) -> dict
     return done
 
 
-def test_one_host_has_its_part_and_no_more() -> None:
+def test_one_host_is_limited_to_its_budget() -> None:
     assert worked(Budget(), ["a"], 10, 2000)["a"] == pytest.approx(BURST_S + 10 * HOST, rel=0.02)
 
 
-def test_all_together_have_theirs() -> None:
+def test_all_hosts_are_limited_to_the_total_budget() -> None:
     done = worked(Budget(), [str(host) for host in range(300)], 10, 200)
     assert sum(done.values()) == pytest.approx(BURST_S + 10 * CORE, rel=0.02)
 
 
-def test_who_says_little_is_heard_beside_a_flood() -> None:
+def test_a_quiet_host_is_served_during_a_flood() -> None:
     budget, heard = Budget(), 0
     for step in range(20_000):
         now = step / 2000
@@ -44,7 +44,7 @@ def test_who_says_little_is_heard_beside_a_flood() -> None:
     assert heard == 100
 
 
-def test_invented_addresses_take_no_memory() -> None:
+def test_spoofed_addresses_use_bounded_memory() -> None:
     budget, random = Budget(), Random(1)
     for step in range(5000):
         host = random.randbytes(4).hex()
@@ -54,7 +54,7 @@ def test_invented_addresses_take_no_memory() -> None:
     assert budget.admits("quiet", 100.0)
 
 
-def test_what_is_not_read_costs_nothing_and_the_rest_is_handed_on() -> None:
+def test_dropped_datagrams_are_free_and_the_rest_are_forwarded() -> None:
     class Reader:
         read = 0
 

@@ -1,4 +1,4 @@
-"""Fails loudly when a release of aioquic changes what net/quic/aioquic_private.py leans on."""
+"""Detect aioquic releases that change the internals used by net/quic/aioquic_private.py."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def connection(*, is_client: bool) -> MutualConnection:
     return made
 
 
-def test_the_minor_release_is_the_one_that_was_read() -> None:
+def test_the_installed_minor_release_is_the_reviewed_one() -> None:
     assert aioquic.__version__.split(".")[:2] == ["1", "7"], (
         "read quic/connection.py and tls.py again, then change this"
     )
@@ -46,7 +46,7 @@ def test_a_server_asks_for_a_certificate_and_a_client_does_not() -> None:
     assert connection(is_client=True).tls._verify_mode == 0
 
 
-def test_the_names_that_are_read_exist() -> None:
+def test_the_private_attributes_exist() -> None:
     made = connection(is_client=False)
     for name in ("_peer_certificate", "_peer_certificate_chain", "_receive_buffer"):
         assert hasattr(made.tls, name), name
@@ -65,7 +65,7 @@ def test_the_names_that_are_read_exist() -> None:
     assert not made.has_stream(0)
 
 
-def test_the_size_of_datagrams_is_kept_where_it_is_changed() -> None:
+def test_datagram_size_is_stored_in_the_patched_attributes() -> None:
     """By the connection, its pacer and its congestion control, and nowhere else."""
     made = connection(is_client=True)
     made._resize(1452)
@@ -79,7 +79,7 @@ def test_the_size_of_datagrams_is_kept_where_it_is_changed() -> None:
     assert QuicNetworkPath(("192.0.2.1", 1)).is_validated is False
 
 
-def test_what_is_not_in_flight_is_neither_congestion_nor_silence() -> None:
+def test_packets_not_in_flight_affect_neither_congestion_nor_liveness() -> None:
     """How the loss of a probe stays without consequence."""
     assert "if packet.in_flight:\n                lost_packets_cc.append" in inspect.getsource(
         QuicPacketRecovery._on_packets_lost
@@ -93,7 +93,7 @@ def test_what_is_not_in_flight_is_neither_congestion_nor_silence() -> None:
     assert made._loss.bytes_in_flight == space.ack_eliciting_in_flight == 0
 
 
-def test_an_acknowledgement_is_due_by_one_number() -> None:
+def test_ack_timing_is_controlled_by_one_attribute() -> None:
     """And leaves, whatever pacing says, once that is in the past."""
     assert "space.ack_at = now + self._ack_delay" in inspect.getsource(QuicConnection.receive_datagram)
     writing = inspect.getsource(QuicConnection._write_application)
@@ -106,7 +106,7 @@ def test_an_acknowledgement_is_due_by_one_number() -> None:
     assert QuicStream().sender.buffer_is_empty
 
 
-def test_an_end_is_known_at_once() -> None:
+def test_a_close_is_visible_immediately() -> None:
     made = connection(is_client=False)
     made.close(error_code=2, reason_phrase="no")
     assert made.ending is not None
@@ -114,7 +114,7 @@ def test_an_end_is_known_at_once() -> None:
     assert made.closing_locally
 
 
-def test_the_receive_window_takes_the_place_of_the_one_that_doubles() -> None:
+def test_the_receive_window_replaces_the_doubling_window() -> None:
     made = connection(is_client=False)
     assert made._local_max_data is made.receive_window
     source = inspect.getsource(QuicConnection)
@@ -136,7 +136,7 @@ def test_the_receive_window_slides_with_what_was_consumed() -> None:
     assert window.value == 2500
 
 
-def test_bare_aioquic_trusts_whoever_so_the_binding_check_must_be_ours() -> None:
+def test_bare_aioquic_accepts_any_certificate() -> None:
     assert bare_configuration("alice").verify_mode == 0
     made = connection(is_client=True)
     assert len(made.configuration.supported_versions) == 1

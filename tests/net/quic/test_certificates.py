@@ -1,4 +1,4 @@
-"""The certificate and its binding, taken apart without a network (profile §7)."""
+"""Certificate and transport binding verification, without a network (profile §7.1, §7.2)."""
 
 from __future__ import annotations
 
@@ -46,7 +46,7 @@ def maker() -> ModuleType:
     return module
 
 
-def test_the_fixtures_are_what_their_script_makes(tmp_path: Path) -> None:
+def test_the_fixtures_match_their_generator(tmp_path: Path) -> None:
     maker().main(tmp_path)
     made = {path.name: path.read_bytes() for path in tmp_path.glob("*.pem")}
     assert made == {path.name: path.read_bytes() for path in CERTS.glob("*.pem")}
@@ -91,19 +91,19 @@ def test_our_own_certificate() -> None:
     assert (peer.site, peer.spki) == (ALICE.site, own.spki)
 
 
-def test_a_p256_tls_key_is_as_good() -> None:
+def test_a_p256_tls_key_is_accepted() -> None:
     key = ec.generate_private_key(ec.SECP256R1())
     certificate = self_signed(key, seal_binding(ALICE, MESH, spki_digest(key.public_key()), 1))
     assert authenticate_untrusted([certificate], MESH).site == ALICE.site
 
 
-def test_other_tls_keys_are_not() -> None:
+def test_other_tls_key_types_are_refused() -> None:
     key = ec.generate_private_key(ec.SECP384R1())
     certificate = self_signed(key, seal_binding(ALICE, MESH, spki_digest(key.public_key()), 1))
     assert "neither Ed25519 nor P-256" in refusal([certificate])
 
 
-def test_an_oversized_binding() -> None:
+def test_an_oversized_binding_is_refused() -> None:
     certificate = self_signed(ed25519.Ed25519PrivateKey.generate(), bytes(16 * 1024 + 1))
     assert "16385 bytes" in refusal([certificate])
 

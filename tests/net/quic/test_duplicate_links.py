@@ -1,4 +1,4 @@
-"""Of two links to one site exactly one stays, at both ends the same one (profile §7)."""
+"""Both sides keep the same one of two duplicate links (profile §7.5)."""
 
 from __future__ import annotations
 
@@ -42,7 +42,7 @@ def test_both_ends_keep_the_link_that_the_smaller_site_dialed() -> None:
 
 
 @pytest.mark.parametrize("own", [b"a", b"b"])
-def test_of_two_by_one_dialer_the_newer_stays_as_the_acceptor_saw_it(own: bytes) -> None:
+def test_the_acceptor_decides_between_concurrent_dials_from_one_side(own: bytes) -> None:
     peer = b"b" if own == b"a" else b"a"
     for overlapping in (True, False):
         accepted = decide(own, peer, older_opened_by_us=False, newer_opened_by_us=False, overlapping=overlapping)
@@ -56,7 +56,7 @@ async def dial(here: Station, there: Station) -> Link:
     return await here.endpoint.dial("127.0.0.1", there.endpoint.port)
 
 
-async def test_the_newer_of_two_by_one_dialer() -> None:
+async def test_a_second_dial_replaces_the_first_link() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         first = await dial(alice, carol)
         second = await dial(alice, carol)
@@ -70,7 +70,7 @@ async def test_the_newer_of_two_by_one_dialer() -> None:
         await carol.until(lambda: carol.links[1].control == b"alive")
 
 
-async def test_a_dialer_does_not_wait_for_the_acceptor_when_one_link_stood_before_the_other_was_dialed() -> None:
+async def test_sequential_dials_do_not_wait_for_the_acceptor() -> None:
     """The acceptor read a boot id on the older one, so it keeps that open until it reads one on the newer."""
     async with (
         station(CAROL, duplicate_ping_s=PATIENCE_S) as carol,
@@ -149,7 +149,7 @@ def open_links(where: Station) -> list[Seen]:
     return [seen for seen in where.links if seen.closed is None]
 
 
-async def test_a_dead_link_of_the_smaller_site_gives_way() -> None:
+async def test_a_dead_link_of_the_smaller_site_is_replaced() -> None:
     """The smaller site's host vanished and came back; the larger one dials it before the silence is noticed."""
     async with station(LARGE) as large, station(SMALL) as vanished:
         await dial(vanished, large)
@@ -178,7 +178,7 @@ async def test_a_standby_link_is_used_when_the_preferred_one_ends_meanwhile() ->
             assert large.endpoint.links() == [link]
 
 
-async def test_a_standby_link_is_not_used_when_everything_ends() -> None:
+async def test_a_standby_link_is_not_activated_during_shutdown() -> None:
     async with (
         station(SMALL, duplicate_ping_s=PATIENCE_S) as small,
         station(LARGE, duplicate_ping_s=PATIENCE_S) as large,
@@ -216,7 +216,7 @@ async def twins(
             return codes, here.kinds(), [seen.closed[0] if seen.closed else None for seen in here.links]
 
 
-async def test_two_live_processes_of_one_site_are_told_that_they_are_twins() -> None:
+async def test_two_live_processes_of_one_site_are_closed_as_twins() -> None:
     codes, notices, ends = await twins((b"boot one", b"boot two"))
     assert codes == [CloseCode.TWIN, CloseCode.TWIN]
     assert notices == ["twin"]
@@ -225,7 +225,7 @@ async def test_two_live_processes_of_one_site_are_told_that_they_are_twins() -> 
 
 @pytest.mark.parametrize("dialed", [SMALL, LARGE], ids=["smaller", "larger"])
 @pytest.mark.parametrize("boots", [(b"boot-one", b"boot-two"), (b"boot-one", b"boot-one")], ids=["two", "one"])
-async def test_twins_whose_links_cross_are_told(dialed: SiteKey, boots: tuple[bytes, bytes]) -> None:
+async def test_twins_with_crossed_links_are_detected(dialed: SiteKey, boots: tuple[bytes, bytes]) -> None:
     """A link that stands by is not handed over, but what its peer said first is there."""
     own, are_twins = LARGE if dialed is SMALL else SMALL, boots[0] != boots[1]
     async with station(own) as here, station(dialed) as first, station(dialed) as second:
@@ -244,13 +244,13 @@ async def test_twins_whose_links_cross_are_told(dialed: SiteKey, boots: tuple[by
         assert here.kinds() == (["twin"] if are_twins else [])
 
 
-async def test_one_process_that_dials_again_is_no_twin() -> None:
+async def test_a_redial_is_not_a_twin() -> None:
     codes, notices, _ = await twins((b"boot one", b"boot one"))
     assert codes == [CloseCode.DUPLICATE]
     assert not notices
 
 
-async def test_a_restart_is_no_twin() -> None:
+async def test_a_restart_is_not_a_twin() -> None:
     """The older link does not answer any more."""
     async with station(CAROL) as carol, station(ALICE) as before, station(ALICE) as after:
         await dial(before, carol)

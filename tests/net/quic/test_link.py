@@ -1,4 +1,4 @@
-"""What a link does for the node: bytes in order, bounds both ways, and an end that is told once (profile §7)."""
+"""Links deliver bytes in order, bound their buffers and report their close once (profile §7)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ async def test_bytes_of_both_streams_arrive_in_order_in_both_directions() -> Non
         await alice.until(lambda: alice.of(link).control == b"answer")
 
 
-async def test_a_server_may_speak_before_the_client_opened_the_control_stream() -> None:
+async def test_a_server_may_send_before_the_client_opens_the_control_stream() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         carol.take = lambda seen: seen.link.send_control(b"hello from the server")
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -40,7 +40,7 @@ async def test_a_server_may_speak_before_the_client_opened_the_control_stream() 
         await alice.until(lambda: alice.of(link).control == b"hello from the server")
 
 
-async def test_what_is_queued_leaves_before_the_close() -> None:
+async def test_queued_data_is_sent_before_the_close() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         link.send_control(b"bye")
@@ -60,7 +60,7 @@ async def test_what_is_queued_leaves_before_the_close() -> None:
             await link.drained()
 
 
-async def test_a_reason_is_cut_to_what_a_label_may_have() -> None:
+async def test_a_long_close_reason_is_truncated() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         (await here.first()).link.close(CloseCode.INTERNAL, "ü" * 100)
         assert await peer.close_code() == CloseCode.INTERNAL
@@ -94,7 +94,7 @@ async def test_a_paused_link_lets_the_peer_send_one_window_and_no_more() -> None
         await carol.until(lambda: len(theirs.events) == 10 * window)
 
 
-async def test_a_transfer_many_times_the_window_costs_no_growing_window() -> None:
+async def test_a_large_transfer_does_not_grow_the_window() -> None:
     window = 64 * 1024
     async with station(CAROL, window_bytes=window) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -115,7 +115,7 @@ async def test_ping() -> None:
         assert await carol.links[0].link.ping(PATIENCE_S)
 
 
-async def test_a_silent_link_is_lost_in_time() -> None:
+async def test_a_silent_link_times_out() -> None:
     """Keep-alive after 0.1 s, lost 0.2 s later: the profile's 15 s and 45 s, scaled."""
     async with station(CAROL, keep_alive_s=0.1, silence_s=0.3) as carol, station(ALICE) as alice:
         await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
@@ -131,7 +131,7 @@ async def test_a_silent_link_is_lost_in_time() -> None:
         assert not carol.endpoint.links()
 
 
-async def test_keep_alive_keeps_a_link_that_says_nothing() -> None:
+async def test_keep_alive_holds_an_idle_link_open() -> None:
     async with (
         station(CAROL, keep_alive_s=0.1, silence_s=1.1) as carol,
         station(ALICE, keep_alive_s=0.1, silence_s=1.1) as alice,
@@ -143,7 +143,7 @@ async def test_keep_alive_keeps_a_link_that_says_nothing() -> None:
         assert await link.ping(PATIENCE_S)
 
 
-async def test_a_close_that_was_lost_is_said_again() -> None:
+async def test_a_lost_close_is_resent() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         theirs = await carol.first()
@@ -155,7 +155,7 @@ async def test_a_close_that_was_lost_is_said_again() -> None:
         assert alice.of(link).closed == (CloseCode.VERSION, "lost", False)
 
 
-async def test_an_unknown_close_code_is_no_code() -> None:
+async def test_an_unknown_close_code_is_reported_as_none() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         await here.first()
         peer.quic.close(error_code=4711)
@@ -164,7 +164,7 @@ async def test_an_unknown_close_code_is_no_code() -> None:
         assert here.links[0].closed == (None, "it closed with code 4711, which this release does not know", False)
 
 
-async def test_dialing_nobody_fails_in_time() -> None:
+async def test_an_unanswered_dial_times_out() -> None:
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as silent:
         silent.bind(("127.0.0.1", 0))
         async with station(handshake_s=0.2) as here:
@@ -238,5 +238,5 @@ async def test_a_port_that_is_taken_is_one_clear_error() -> None:
     ],
     ids=["ours", "theirs", "another", "without a word"],
 )
-def test_whose_limit_it_was_is_told(ending: CloseInfo, says: str) -> None:
+def test_a_limit_error_names_the_side_that_is_full(ending: CloseInfo, says: str) -> None:
     assert describe_close(ending) == says

@@ -1,4 +1,4 @@
-"""Several links between two sites at once, whoever dialed them: one is left, at both ends the same one (profile §7)."""
+"""Many concurrent dials between two sites leave the same single link on both sides (profile §7.5)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""What a path carries, found and given up again without losing the link, and whether a peer is there (profile §7)."""
+"""Path MTU discovery, black hole fallback and tracking of overdue acks (profile §7.6)."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_search_ends_at_the_largest_size_that_passes(carried: int, refused: bo
         max_size=80,
     ),
 )
-def test_whatever_happens_nothing_larger_than_what_passed_is_used(carried: int, steps: list[tuple[str, int]]) -> None:
+def test_the_size_never_exceeds_an_acknowledged_probe(carried: int, steps: list[tuple[str, int]]) -> None:
     path, now, under_way = PathSize(DATAGRAM_SIZES), 0.0, None
     for step, number in steps:
         before = path.size
@@ -89,7 +89,7 @@ def test_whatever_happens_nothing_larger_than_what_passed_is_used(carried: int, 
     assert path.size == fitting(carried), "and a new path is measured anew"
 
 
-def test_a_probe_of_the_path_before_says_nothing_about_this_one() -> None:
+def test_a_probe_from_an_earlier_path_is_ignored() -> None:
     path = PathSize(DATAGRAM_SIZES)
     old = path.probe(0.0, PATIENCE_S)
     assert old is not None
@@ -103,7 +103,7 @@ def test_a_probe_of_the_path_before_says_nothing_about_this_one() -> None:
     assert path.size == new.size
 
 
-def test_losses_in_a_row_of_large_datagrams_alone_make_a_black_hole() -> None:
+def test_consecutive_losses_of_only_large_datagrams_indicate_a_black_hole() -> None:
     path = PathSize(DATAGRAM_SIZES)
     search(path, 1500, 0.0)
     for _ in range(LOSSES):  # one of them is small, or a large one arrives in between: the path is merely lossy
@@ -122,7 +122,7 @@ def test_losses_in_a_row_of_large_datagrams_alone_make_a_black_hole() -> None:
     assert path.size == 1452
 
 
-def test_a_limit_that_was_lowered_is_searched_for_at_once() -> None:
+def test_a_lowered_interface_mtu_restarts_the_search() -> None:
     path = PathSize(DATAGRAM_SIZES)
     search(path, 1500, 0.0)
     path.refused(1452, 5.0)
@@ -145,7 +145,7 @@ def ended(wire: Wire) -> bool:
 
 
 @pytest.mark.parametrize("carried", [1200, 1232, 1300, 1472, 9000])
-def test_both_ends_find_the_size_without_a_word_of_congestion(carried: int) -> None:
+def test_both_ends_find_the_size_without_signalling_congestion(carried: int) -> None:
     wire = Wire(lambda size, now: size <= carried)
     windows = [side.quic._loss.congestion_window for side in (wire.client, wire.server)]
     wire.run(10.0)
@@ -160,7 +160,7 @@ def test_both_ends_find_the_size_without_a_word_of_congestion(carried: int) -> N
     wire.until(lambda: wire.server.received == 100_000)
 
 
-def test_lost_probes_do_not_shrink_what_a_bulk_may_send() -> None:
+def test_lost_probes_do_not_shrink_the_congestion_window() -> None:
     wire = Wire(lambda size, now: size <= DATAGRAM_BYTES)
     wire.send(wire.client, 1_000_000)
     wire.until(lambda: wire.server.received == 1_000_000)
@@ -170,7 +170,7 @@ def test_lost_probes_do_not_shrink_what_a_bulk_may_send() -> None:
 
 @pytest.mark.parametrize("told", [True, False], ids=["by-the-interface", "by-losses"])
 @pytest.mark.parametrize("limit", [1200, 1250])
-def test_an_mtu_that_falls_under_a_bulk_costs_a_moment(told: bool, limit: int) -> None:
+def test_a_transfer_recovers_quickly_from_an_mtu_drop(told: bool, limit: int) -> None:
     wire = Wire()
     wire.run(5.0)
     assert sizes(wire) == (8952, 8952)
@@ -186,7 +186,7 @@ def test_an_mtu_that_falls_under_a_bulk_costs_a_moment(told: bool, limit: int) -
     assert sizes(wire)[0] == (fitting(limit) if told else DATAGRAM_BYTES)
 
 
-def test_random_losses_are_no_black_hole() -> None:
+def test_random_losses_are_not_a_black_hole() -> None:
     """5 % each way: neither end falls back for longer than the probes of one search."""
     source = random.Random(7)
     wire = Wire(lambda size, now: size <= 1472 and source.random() >= 0.05, delay_s=0.05)
@@ -216,7 +216,7 @@ def test_a_client_that_moves_is_followed_and_the_new_path_is_measured() -> None:
     wire.until(lambda: wire.client.received == 50_000, within_s=2.0)
 
 
-def test_a_peer_that_owes_an_acknowledgement_is_known_since_when() -> None:
+def test_the_age_of_an_outstanding_ack_is_tracked() -> None:
     wire = Wire()
     wire.run(5.0)
     assert wire.client.quic.unanswered_since is None, "probes of sizes are no question"

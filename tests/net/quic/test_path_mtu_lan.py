@@ -1,4 +1,4 @@
-"""Datagrams on real interfaces: as large as they take, also when that changes under a transfer (profile §7)."""
+"""Path MTU discovery on real interfaces, including a change during a transfer (profile §7.6)."""
 
 from __future__ import annotations
 
@@ -50,7 +50,7 @@ async def settled(link: Link, size: int) -> None:
 
 
 @pytest.mark.parametrize(("mtu", "size", "version"), [(1280, 1232, 6), (1500, 1452, 4)])
-async def test_datagrams_are_as_large_as_the_interface_takes(lan: Lan, mtu: int, size: int, version: int) -> None:
+async def test_datagrams_grow_to_the_interface_mtu(lan: Lan, mtu: int, size: int, version: int) -> None:
     for host in (0, 1):
         lan.mtu(host, mtu)
     peer = lan.address(1) if version == 4 else f"{lan.link_local(1)}%{index_of(lan, 0)}"
@@ -67,7 +67,7 @@ def index_of(lan: Lan, host: int) -> int:
 
 
 @pytest.mark.parametrize("lower", [Lan.mtu, Lan.narrow], ids=["interface", "cable"])
-async def test_an_mtu_that_is_lowered_under_a_transfer(lan: Lan, lower: Callable[[Lan, int, int], None]) -> None:
+async def test_a_transfer_survives_a_lowered_mtu(lan: Lan, lower: Callable[[Lan, int, int], None]) -> None:
     async with on(lan, 0, ALICE) as alice, on(lan, 1, BOB) as bob:
         link = await alice.endpoint.dial(lan.address(1), bob.endpoint.port)
         await settled(link, 1452)

@@ -1,4 +1,4 @@
-"""When an acknowledgement leaves, and how much may leave at once: in virtual time (profile §7)."""
+"""Delayed acknowledgements and pacing, in virtual time (profile §7)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ def test_many_packets_are_acknowledged_at_once() -> None:
     assert wire.until(lambda: owed(wire) == 0) == pytest.approx(2 * DELAY_S + _ACK_S, abs=1e-4)
 
 
-def test_a_gap_is_told_at_once() -> None:
+def test_a_gap_is_acknowledged_immediately() -> None:
     wire = quiet()
     wire.carries = lambda size, now: False
     wire.send(wire.client, 100)
@@ -68,13 +68,13 @@ def test_a_gap_is_told_at_once() -> None:
     wire.until(lambda: wire.server.received == 151)
 
 
-def test_the_handshake_waits_for_nothing() -> None:
+def test_handshake_acks_are_not_delayed() -> None:
     """Aioquic's own delay until it is confirmed: later ones leave room for an answer."""
     wire = Wire(delay_s=DELAY_S)
     assert wire.now - 1000.0 < 10 * DELAY_S
 
 
-def test_a_burst_is_worth_a_wait() -> None:
+def test_pacing_allows_large_bursts() -> None:
     ours, theirs = _LanPacer(max_datagram_size=1452), QuicPacketPacer(max_datagram_size=1452)
     for pacer in (ours, theirs):
         pacer.update_rate(congestion_window=1_000_000, smoothed_rtt=0.001)
@@ -100,7 +100,7 @@ def test_no_burst_is_larger_than_the_congestion_window() -> None:
     assert sent <= 12_000 + 1200
 
 
-def test_what_a_peer_reckons_with_is_more_than_what_is_waited() -> None:
+def test_the_ack_delay_is_below_the_advertised_maximum() -> None:
     """`max_ack_delay` of the transport parameters, 25 ms: a probe is not sent before an acknowledgement was due."""
     wire = quiet()
     assert wire.client.quic._loss.max_ack_delay > 2 * _ACK_S

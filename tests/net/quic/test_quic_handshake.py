@@ -1,4 +1,4 @@
-"""Who gets in: each refusal ends in its close code, and the listener lives on (profile §7)."""
+"""Each refused handshake gets the right close code, and the listener keeps running (profile §7.2)."""
 
 from __future__ import annotations
 
@@ -45,7 +45,7 @@ async def still_listens(here: Station) -> None:
         await here.until(lambda: any(seen.link.site == BOB.site and seen.control == b"hello" for seen in here.links))
 
 
-async def test_a_member_gets_in_and_both_sides_know_who_it_is() -> None:
+async def test_members_authenticate_each_other() -> None:
     async with station(CAROL) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port, expect_site=CAROL.site)
         theirs = carol.links[0].link
@@ -100,7 +100,7 @@ async def test_a_dialer_requires_the_site_it_expects() -> None:
         assert await accepted[0].close_code() == CloseCode.NOT_AUTHENTICATED
 
 
-async def test_an_unknown_site_that_does_not_introduce_itself_is_no_member() -> None:
+async def test_an_unknown_site_without_an_introduction_is_refused() -> None:
     async with station() as here:
         async with bare_client(here.endpoint.port, "stranger") as peer:
             assert await peer.close_code() == CloseCode.NOT_A_MEMBER
@@ -110,7 +110,7 @@ async def test_an_unknown_site_that_does_not_introduce_itself_is_no_member() -> 
         await still_listens(here)
 
 
-async def test_a_dialer_learns_that_it_is_no_member() -> None:
+async def test_a_dialer_learns_that_it_is_not_a_member() -> None:
     async with station(CAROL, members=(CAROL,)) as carol, station(ALICE) as alice:
         link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
         await alice.until(lambda: alice.of(link).closed is not None)
@@ -140,7 +140,7 @@ async def test_an_introduction_reaches_the_node_which_admits() -> None:
         assert not here.notices
 
 
-async def test_nothing_but_control_is_read_from_a_site_that_is_no_member() -> None:
+async def test_a_non_member_may_use_only_the_control_stream() -> None:
     async with station(introduce_s=PATIENCE_S) as here, bare_client(here.endpoint.port, "stranger") as peer:
         await peer.completed()
         peer.send(2, b"events")
@@ -156,7 +156,7 @@ async def test_an_introduction_is_bounded() -> None:
         assert len(here.links[0].control) <= 140_000
 
 
-async def test_a_retired_site() -> None:
+async def test_a_retired_site_is_refused() -> None:
     async with station() as here:
         here.retired.add(ALICE.site)
         async with bare_client(here.endpoint.port, "alice") as peer:
@@ -165,7 +165,7 @@ async def test_a_retired_site() -> None:
         await still_listens(here)
 
 
-async def test_a_site_retired_while_it_is_linked() -> None:
+async def test_retiring_a_site_closes_its_link() -> None:
     async with station() as here, bare_client(here.endpoint.port, "alice") as peer:
         await here.until(lambda: bool(here.links))
         here.endpoint.recheck()
@@ -187,7 +187,7 @@ async def test_a_wrong_alpn_fails_the_handshake_for_both(alpn: str | None) -> No
         await still_listens(here)
 
 
-async def test_a_dial_that_its_dialer_gives_up_is_no_notice() -> None:
+async def test_an_abandoned_dial_posts_no_notice() -> None:
     """Addresses of one node are raced, and the others given up: nothing went wrong."""
     async with station() as here, station(BOB) as bob, asyncio.timeout(PATIENCE_S):
         here.endpoint._socket.send_all = lambda flight: []  # type: ignore[method-assign]  # its answers are late
@@ -210,11 +210,11 @@ async def test_a_dial_that_its_dialer_gives_up_is_no_notice() -> None:
         (0x105, "it broke off (TLS alert 5): if it is"),
     ],
 )
-def test_errors_of_the_transport_are_words(error: int, says: str) -> None:
+def test_transport_errors_have_descriptions(error: int, says: str) -> None:
     assert describe_quic_error(error).startswith(says)
 
 
-async def test_a_server_with_another_alpn_is_no_peer() -> None:
+async def test_a_server_with_another_alpn_is_refused() -> None:
     async with station() as here, bare_server("bob", alpn="h3") as (port, _):
         with pytest.raises(TransportError) as refusal:
             await here.endpoint.dial("127.0.0.1", port)
@@ -228,7 +228,7 @@ async def test_pairing_is_refused_while_no_invite_is_open() -> None:
         assert not here.links
 
 
-async def test_pairing_links_have_one_stream_and_are_no_live_links() -> None:
+async def test_pairing_links_have_one_stream_and_are_never_live() -> None:
     async with station(CAROL) as carol, station(STRANGER, members=()) as joiner:
         carol.pairing = True
         link = await joiner.endpoint.dial("127.0.0.1", carol.endpoint.port, alpn=ALPN_PAIRING, expect_site=CAROL.site)
@@ -242,7 +242,7 @@ async def test_pairing_links_have_one_stream_and_are_no_live_links() -> None:
         assert joiner.of(link).closed[0] is CloseCode.PROTOCOL_ERROR
 
 
-async def test_a_ceremony_does_not_last_for_ever() -> None:
+async def test_pairing_times_out() -> None:
     async with station(pairing_s=0.1) as here:
         here.pairing = True
         async with bare_client(here.endpoint.port, "stranger", alpn=ALPN_PAIRING) as peer:

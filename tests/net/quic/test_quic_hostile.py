@@ -1,4 +1,4 @@
-"""Authenticated or not, a peer's bytes end in a close code or in nothing, and the listener lives on (profile §7)."""
+"""Hostile input is ignored or closes its connection, and the listener keeps running (profile §7)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ async def ending(peer: Bare) -> events.ConnectionTerminated:
     return found
 
 
-async def test_garbage_datagrams_are_nothing() -> None:
+async def test_garbage_datagrams_are_ignored() -> None:
     noise = random.Random(7)
     async with station() as here:
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as stranger:
@@ -95,7 +95,7 @@ async def test_other_versions_are_negotiated_and_never_reflected() -> None:
         await still_listens(here)
 
 
-async def test_a_certificate_that_no_parser_knows() -> None:
+async def test_an_unparsable_certificate() -> None:
     class Damaged:
         def public_bytes(self, encoding: Encoding) -> bytes:
             der = bytearray(original.public_bytes(encoding))
@@ -207,7 +207,7 @@ def leave_gap(peer: Bare, offset: int) -> None:
     peer.transmit()
 
 
-async def test_a_tls_message_without_an_end_after_the_handshake() -> None:
+async def test_an_endless_tls_message_after_the_handshake() -> None:
     async with station() as here:
         async with bare_client(here.endpoint.port, "alice") as peer:
             await peer.completed()
@@ -216,7 +216,7 @@ async def test_a_tls_message_without_an_end_after_the_handshake() -> None:
         await still_listens(here)
 
 
-async def test_a_tls_message_without_an_end_instead_of_a_handshake() -> None:
+async def test_an_endless_tls_message_during_the_handshake() -> None:
     async with station() as here:
         async with bare_client(here.endpoint.port, "alice", transmit=False) as peer:
             peer.write_crypto(Epoch.INITIAL, b"\x01\xff\xff\xff" + bytes(200_000), instead=True)
@@ -247,7 +247,7 @@ async def test_a_peer_that_never_reads_its_control_stream() -> None:
         (RuntimeError("a bug"), CloseCode.INTERNAL),
     ],
 )
-async def test_a_node_that_raises_over_bytes_ends_that_link_only(error: Exception, code: CloseCode) -> None:
+async def test_an_exception_in_a_data_callback_closes_only_that_link(error: Exception, code: CloseCode) -> None:
     def fail(data: bytes) -> None:
         raise error
 
@@ -261,7 +261,7 @@ async def test_a_node_that_raises_over_bytes_ends_that_link_only(error: Exceptio
         assert not [link for link in here.endpoint.links() if link.site == ALICE.site]
 
 
-async def test_a_node_that_raises_over_a_link_ends_that_link_only() -> None:
+async def test_an_exception_in_the_link_callback_closes_only_that_link() -> None:
     def fail(link: Link) -> None:
         raise RuntimeError("a bug")
 
@@ -273,7 +273,7 @@ async def test_a_node_that_raises_over_a_link_ends_that_link_only() -> None:
         await still_listens(here)
 
 
-async def test_a_node_that_raises_over_admission_or_a_notice_refuses_that_peer_only() -> None:
+async def test_an_exception_in_admission_or_notice_callbacks_refuses_only_that_peer() -> None:
     def fail(*anything: object) -> Admission:
         raise RuntimeError("a bug")
 
@@ -286,7 +286,7 @@ async def test_a_node_that_raises_over_admission_or_a_notice_refuses_that_peer_o
         await still_listens(here)
 
 
-async def test_a_defect_costs_one_connection(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_internal_error_closes_only_one_connection(monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*anything: object) -> None:
         raise RuntimeError("a bug")
 

@@ -1,4 +1,4 @@
-"""The bounds of an endpoint, each driven to its edge (profile §7, §12)."""
+"""Endpoint behaviour at each of its limits (profile §7, §12)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from meshnode.net.quic.notice_throttle import NoticeThrottle
 CROWD = [SiteKey.from_seed(bytes([n]) * 32) for n in range(1, 8)]
 
 
-def test_the_defaults_are_the_profiles() -> None:
+def test_the_defaults_match_the_protocol() -> None:
     config = EndpointConfig()
     assert (config.live_links, config.handshakes) == (64, 64)
     assert (config.handshake_s, config.keep_alive_s, config.silence_s, config.duplicate_ping_s) == (10, 15, 45, 2)
@@ -51,7 +51,7 @@ async def half_handshakes(stack: AsyncExitStack, here: Station, number: int, *, 
             await asyncio.sleep(0)
 
 
-async def test_half_a_handshake_is_given_up() -> None:
+async def test_an_incomplete_handshake_times_out() -> None:
     async with station(handshake_s=0.2) as here, AsyncExitStack() as stack:
         await half_handshakes(stack, here, 1)
         await here.until(lambda: here.endpoint.reception.handshaking == 0)
@@ -82,7 +82,7 @@ async def test_our_own_dialer_answers_a_retry() -> None:
         assert link.connection.quic._retry_count == 1
 
 
-async def test_a_token_of_another_is_worth_nothing() -> None:
+async def test_a_foreign_retry_token_is_rejected() -> None:
     async with station() as here, AsyncExitStack() as stack:
         peer = await stack.enter_async_context(bare_client(here.endpoint.port, "alice", transmit=False))
         peer.quic._peer_token = b"a token from somewhere else"
@@ -107,7 +107,7 @@ async def test_a_flood_of_handshakes_keeps_no_member_out() -> None:
         assert here.kinds().count("handshakes") == 1
 
 
-async def test_a_crowd_from_one_address_is_bounded_and_keeps_out_no_other() -> None:
+async def test_handshakes_from_one_address_are_bounded_and_do_not_block_others() -> None:
     """`127.0.0.2` is another host as far as QUIC can tell."""
     async with station(retry_from=0, handshakes_per_address=3) as here, AsyncExitStack() as stack:
         await half_handshakes(stack, here, 3, proven=True)
@@ -119,7 +119,7 @@ async def test_a_crowd_from_one_address_is_bounded_and_keeps_out_no_other() -> N
         assert late.quic._retry_count == 0, "it is not even asked again"
 
 
-async def test_an_address_is_not_crowded_by_what_others_send_in_its_name() -> None:
+async def test_spoofed_packets_do_not_count_against_an_address() -> None:
     async with (
         station(retry_from=3, handshakes_per_address=3, handshake_s=2 * PATIENCE_S) as here,
         AsyncExitStack() as stack,
@@ -130,7 +130,7 @@ async def test_an_address_is_not_crowded_by_what_others_send_in_its_name() -> No
             await here.first()
 
 
-async def test_of_too_many_the_oldest_of_the_largest_crowd_gives_way() -> None:
+async def test_the_oldest_handshake_of_the_busiest_address_is_evicted() -> None:
     async with station(retry_from=0, handshakes=4) as here, AsyncExitStack() as stack:
         alone = await stack.enter_async_context(
             bare_client(here.endpoint.port, "stranger", local="127.0.0.2", transmit=False)
@@ -152,7 +152,7 @@ async def test_of_too_many_the_oldest_of_the_largest_crowd_gives_way() -> None:
         assert here.endpoint.reception.handshaking == 4
 
 
-async def test_strangers_that_stay_give_way_too() -> None:
+async def test_lingering_non_members_are_evicted_too() -> None:
     async with (
         station(introduce_s=PATIENCE_S, handshakes=1) as here,
         bare_client(here.endpoint.port, "stranger") as first,
@@ -187,7 +187,7 @@ async def test_live_links_are_bounded_and_the_next_peer_is_told() -> None:
             assert "this node has as many links as it may (max_links)" in str(refusal.value)
 
 
-async def test_where_links_yield_the_farthest_gives_its_place_to_a_neighbour() -> None:
+async def test_the_farthest_link_is_evicted_for_a_neighbour() -> None:
     members = sorted(CROWD, key=lambda key: key.site)
     async with AsyncExitStack() as stack:
         here = await stack.enter_async_context(station(members[3], members=members, live_links=2, yields=True))
@@ -245,7 +245,7 @@ def answered(peer: Bare) -> int:
     return sum(isinstance(event, events.PingAcknowledged) for event in peer.events)
 
 
-async def test_a_peer_that_fails_again_and_again_is_one_notice() -> None:
+async def test_repeated_failures_post_one_notice() -> None:
     async with station() as here:
         for _ in range(5):
             async with bare_client(here.endpoint.port, None) as peer:
@@ -253,7 +253,7 @@ async def test_a_peer_that_fails_again_and_again_is_one_notice() -> None:
         assert here.kinds() == ["not-authenticated"]
 
 
-def test_notices_say_how_many_they_stand_for_and_are_bounded() -> None:
+def test_notices_count_repeats_and_are_bounded() -> None:
     now = [0.0]
     posted: list[tuple[str, bytes | None, str]] = []
     board = NoticeThrottle(lambda *notice: posted.append(notice), lambda: now[0], 60)

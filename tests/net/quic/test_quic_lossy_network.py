@@ -1,4 +1,4 @@
-"""A link over a bad path lives as long as something gets through, and no longer (profile §7)."""
+"""A link on a lossy path stays open exactly as long as some packets arrive (profile §7)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
         assert carried > 1.5 * SILENCE_S / KEEP_ALIVE_S, "keep-alives were what kept it"
 
 
-async def test_a_peer_that_hops_from_address_to_address_is_followed_in_moderation() -> None:
+async def test_address_changes_are_reported_at_a_limited_rate() -> None:
     async with (
         station(CAROL) as carol,
         station(ALICE) as alice,

@@ -1,6 +1,6 @@
-"""A new path takes the place of a dead link within 3 s, at both ends and in every role, over thousands of timings (§7).
+"""Both sides replace a dead link within 3 s, in every role and over thousands of timings (profile §7.5).
 
-The production code that decides runs at both ends in virtual time; links between them are simulated.
+The production link registry runs on both sides in virtual time, over simulated links.
 """
 
 from __future__ import annotations
@@ -183,7 +183,7 @@ async def play(case: Case, source: random.Random, *, dead: bool) -> tuple[list[H
 
 
 @pytest.mark.parametrize("name", sorted(CASES))
-def test_a_dead_link_gives_way_to_a_new_one_within_3_s(name: str) -> None:
+def test_a_dead_link_is_replaced_within_3_s(name: str) -> None:
     async def runs() -> None:
         for seed in range(RUNS):
             hosts, older, newer = await play(CASES[name], random.Random(f"{name} {seed}"), dead=True)
@@ -198,7 +198,7 @@ def test_a_dead_link_gives_way_to_a_new_one_within_3_s(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(name for name in CASES if CASES[name].restarted is None))
-def test_of_two_living_links_the_same_one_stays_at_both_ends(name: str) -> None:
+def test_both_ends_keep_the_same_one_of_two_responsive_links(name: str) -> None:
     async def runs() -> None:
         for seed in range(RUNS):
             hosts, older, newer = await play(CASES[name], random.Random(f"{name} {seed}"), dead=False)
@@ -226,7 +226,7 @@ def test_two_starts_of_one_site_that_both_answer_are_twins(name: str) -> None:
     run_virtually(runs())
 
 
-def test_how_long_a_link_left_a_ping_unanswered_before_counts() -> None:
+def test_overdue_acks_shorten_the_ping_timeout() -> None:
     async def run() -> None:
         hosts, older, newer = [Host(0), Host(1)], Path(0.01), Path(0.01)
         await link_up(hosts, older, 0, [b"a", b"b"], now())
@@ -241,7 +241,7 @@ def test_how_long_a_link_left_a_ping_unanswered_before_counts() -> None:
     run_virtually(run())
 
 
-def test_a_link_whose_answers_wait_here_is_not_given_up_for_that() -> None:
+def test_a_link_survives_acks_delayed_by_a_local_stall() -> None:
     """This process stood still for a while; the other end knows nothing of it."""
 
     async def run() -> None:

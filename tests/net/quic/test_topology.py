@@ -1,4 +1,4 @@
-"""Fewer links than members: which ones are kept, whom to dial, and that the mesh stays one (profile §7, §12)."""
+"""The ring topology keeps a mesh connected with fewer links than members (profile §7.5, §12)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def test_the_nearest_on_either_side_of_the_ring() -> None:
     assert ring_neighbours(G, [B, C, F]) == {F, B}
 
 
-def test_a_neighbour_gets_the_place_of_the_farthest() -> None:
+def test_a_neighbour_evicts_the_farthest_link() -> None:
     assert link_to_evict(D, [A, B], C, 3) is None
     assert link_to_evict(D, [C, E, A], B, 3) == B, "nobody nearer is displaced"
     assert link_to_evict(D, [C, G, F], E, 3) == G
@@ -35,7 +35,7 @@ def test_a_neighbour_gets_the_place_of_the_farthest() -> None:
     assert link_to_evict(D, [A], E, 1) == E, "with one link there is no place to give"
 
 
-def test_where_fewer_links_may_stay_the_farthest_go() -> None:
+def test_lowering_the_limit_drops_the_farthest_links() -> None:
     linked = [A, B, C, E, F, G]
     assert excess_links(D, linked, 6) == []
     assert excess_links(D, linked, 4) == [A, G]
@@ -154,7 +154,7 @@ def test_members_that_reach_each_other_become_one_mesh_within_the_bound(
 
 @few
 @given(MANY, st.integers(2, 3), st.integers(0, 2**32))
-def test_the_mesh_stays_one_when_members_leave_and_return(sites: list[bytes], most: int, seed: int) -> None:
+def test_the_mesh_stays_connected_when_members_leave_and_return(sites: list[bytes], most: int, seed: int) -> None:
     crowd = Crowd(sites, most, seed, named=True)
     crowd.run(10)
     gone = crowd.random.sample(sorted(crowd.plans), len(crowd.plans) // 3)
@@ -176,7 +176,7 @@ def test_with_enough_links_everybody_is_dialed(most: int) -> None:
     assert all(len(peers) == len(SITES) - 1 for peers in crowd.links.values())
 
 
-def test_a_full_node_waits_for_news_instead_of_spinning() -> None:
+def test_a_full_node_does_not_busy_loop() -> None:
     plan = DialPlan(D, lambda: 0.0, max_links=2)
     plan.members(SITES, 0.0)
     for site in SITES:

@@ -1,4 +1,4 @@
-"""One socket for both families, and addresses in the form in which datagrams come (profile §7)."""
+"""The dual-stack UDP socket, source address selection and address formats (profile §7)."""
 
 from __future__ import annotations
 
@@ -63,7 +63,7 @@ async def test_both_families_on_one_socket_for_dialing_and_accepting(host: str) 
 
 @pytest.mark.skipif(not sys.platform.startswith("linux"), reason="other platforms have one loopback address")
 @pytest.mark.parametrize("bound", ["", "0.0.0.0"])
-async def test_answers_leave_from_the_address_that_was_dialed(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_replies_are_sent_from_the_dialed_address(bound: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """To a peer at 127.0.0.1 the kernel would answer from 127.0.0.1, whichever address the peer spoke to."""
     if bound:
         monkeypatch.setattr("meshnode.net.quic.endpoint.open_socket", lambda host, port: plain_ipv4())
@@ -207,7 +207,7 @@ async def test_datagrams_on_loopback_grow() -> None:
 
 
 @pytest.mark.parametrize("host", HOSTS[::2])
-async def test_a_datagram_that_is_too_large_is_said_to_be_so_and_never_cut_up(host: str) -> None:
+async def test_an_oversized_datagram_is_reported_and_never_fragmented(host: str) -> None:
     with open_socket(host, 0) as plain:
         sender = DatagramSocket(plain, lambda batch: None)
         assert sender.unfragmented
@@ -220,7 +220,7 @@ async def test_a_datagram_that_is_too_large_is_said_to_be_so_and_never_cut_up(ho
 
 
 @pytest.mark.skipif(sys.platform == "win32", reason="no packet information there")
-async def test_a_datagram_that_is_too_large_leaves_the_local_address_as_it_is() -> None:
+async def test_an_oversized_datagram_keeps_the_source_address() -> None:
     received: asyncio.Future[list[Datagram]] = asyncio.get_running_loop().create_future()
     server = DatagramSocket(open_socket("", 0), received.set_result)
     await server.start()

@@ -1,4 +1,4 @@
-"""Many datagrams in one call: what leaves together, what came together, and platforms without either (profile §7)."""
+"""UDP GSO and GRO, and the fallbacks for platforms without them (profile §7)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def cut(*sizes: int) -> list[list[int]]:
     return [[len(data) for data, _ in burst] for burst in bursts(of_sizes(*sizes))]
 
 
-def test_what_leaves_together() -> None:
+def test_datagrams_are_grouped_into_bursts() -> None:
     assert cut() == []
     assert cut(1200) == [[1200]]
     assert cut(1200, 1200, 300) == [[1200, 1200, 300]]
@@ -56,7 +56,7 @@ def apart(data: bytes, *ancillary: tuple[int, int, bytes], flags: int = 0) -> li
     return list(split_datagrams_untrusted(data, ancillary, flags))
 
 
-def test_what_came_together_is_taken_apart() -> None:
+def test_coalesced_datagrams_are_split() -> None:
     size = (*GRO, struct.pack("=i", 4))
     assert apart(b"aaaabbbbcc", size) == [b"aaaa", b"bbbb", b"cc"]
     assert apart(b"aaaabbbb", (0, 8, b"address"), size) == [b"aaaa", b"bbbb"]
@@ -65,12 +65,12 @@ def test_what_came_together_is_taken_apart() -> None:
 
 
 @pytest.mark.parametrize("value", [b"", b"\0", struct.pack("=i", 0), struct.pack("=i", -4), struct.pack("=i", 1 << 30)])
-def test_a_size_that_is_none_takes_nothing_apart(value: bytes) -> None:
+def test_an_invalid_segment_size_is_ignored(value: bytes) -> None:
     assert apart(b"aaaabbbb", (*GRO, value)) == [b"aaaabbbb"]
 
 
 @pytest.mark.skipif(not hasattr(socket, "MSG_CTRUNC"), reason="no ancillary data there")
-def test_what_came_cut_off_is_lost() -> None:
+def test_a_truncated_read_is_dropped() -> None:
     """Where one ends is not known then, and QUIC repeats what was lost."""
     assert apart(b"aaaabbbb", flags=socket.MSG_CTRUNC) == []
     assert apart(b"aaaabbbb", (*GRO, struct.pack("=i", 4)), flags=socket.MSG_TRUNC) == []
@@ -122,7 +122,7 @@ def hosts() -> list[str]:
 
 
 @pytest.mark.parametrize("host", hosts())
-async def test_flights_arrive_as_they_left(host: str) -> None:
+async def test_flights_arrive_unchanged(host: str) -> None:
     pair = Pair(host)
     await pair.sender.start()
     await pair.receiver.start()
@@ -133,7 +133,7 @@ async def test_flights_arrive_as_they_left(host: str) -> None:
     assert pair.sender.send_all(of_sizes(1200, 1200, address=pair.address)) == []
 
 
-async def test_one_wake_up_stays_bounded_however_many_come_together() -> None:
+async def test_reads_per_wake_up_stay_bounded_with_gro() -> None:
     pair = Pair("127.0.0.1")
     await pair.sender.start()
     flight = of_sizes(*[50] * 600, address=pair.address)
@@ -175,7 +175,7 @@ class Refusing:
     [(errno.EIO, 1), (errno.ENOPROTOOPT, 1), (errno.EINVAL, 8), (errno.EAGAIN, 20)],
     ids=["card", "kernel", "again-and-again", "full"],
 )
-async def test_refused_segments_leave_one_by_one(number: int, asked: int) -> None:
+async def test_refused_segments_are_sent_individually(number: int, asked: int) -> None:
     pair = Pair("127.0.0.1")
     pair.sender._segmentation.sends = True
     refusing = pair.sender._sock = Refusing(pair.sender._sock, number)  # type: ignore[assignment]
@@ -189,7 +189,7 @@ async def test_refused_segments_leave_one_by_one(number: int, asked: int) -> Non
     pair.sender._sock.close()
 
 
-async def test_a_burst_that_is_too_large_says_which_sizes_are() -> None:
+async def test_an_oversized_burst_reports_the_rejected_sizes() -> None:
     with open_socket("127.0.0.1", 0) as plain:
         sender = DatagramSocket(plain, lambda batch: None)
         here = plain.getsockname()
@@ -208,7 +208,7 @@ async def test_a_kernel_without_either_option(monkeypatch: pytest.MonkeyPatch) -
 
 
 @pytest.mark.parametrize(("sends", "receives"), [(True, True), (True, False), (False, True), (False, False)])
-async def test_a_bulk_stream_arrives_whatever_either_end_has(
+async def test_a_bulk_stream_arrives_with_any_offload_combination(
     sends: bool, receives: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not receives:
@@ -230,5 +230,5 @@ async def bulk(alice: Station, carol: Station) -> None:
         await link.drained(0)
 
 
-def test_the_size_is_that_of_the_first() -> None:
+def test_the_segment_size_is_that_of_the_first_datagram() -> None:
     assert segment_size(of_sizes(1200, 1200, 5)) == (17, 103, struct.pack("=H", 1200))
