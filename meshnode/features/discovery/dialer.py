@@ -92,7 +92,7 @@ class Dialer:
                 done, _ = await asyncio.wait(running, timeout=limit, return_when=asyncio.FIRST_COMPLETED)
                 for task in done:
                     address = running.pop(task)
-                    error = TransportError("given up") if task.cancelled() else task.exception()
+                    error = TransportError("dial cancelled") if task.cancelled() else task.exception()
                     if error is None:
                         return address, task.result()
                     errors.append(self._attribute_error(attempt, address, _as_transport(address, error)))

@@ -20,8 +20,8 @@ from meshnode.wire.pairing_code import NO_MESH
 
 OFF = "off"
 MDNS_OFF = "mdns_enabled is false"
-DISABLED_AT_START = "the node was started so, as --no-mdns does"
-NO_TIME = "no time was given for it (--seconds 0)"
+DISABLED_AT_START = "mDNS was disabled at startup (--no-mdns)"
+NO_TIME = "the scan was skipped (--seconds 0)"
 
 
 @dataclass(frozen=True, slots=True)

@@ -134,7 +134,7 @@ class Network:
             cause = error.__cause__
             if self.settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
                 raise
-            await self.record_notice(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
+            await self.record_notice(PORT_TAKEN, None, f"{error}: listening on another port until the next start")
             return await self._create_endpoint(0)
         await self._end_notice(PORT_TAKEN)
         return endpoint
@@ -403,7 +403,7 @@ class Network:
         first = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
         if self._membership.retired(self.settings.key.site) is None and first:
-            text = f"{short_text(peer)} says that this device was retired, and has not shown by whom"
+            text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
             self._spawn(self._record_retirement_claim(peer, text))
             self._finder.again(peer)
 
@@ -437,7 +437,7 @@ class Network:
         for driver in self.live():
             driver.publish(False)
         text = (
-            f"{short_text(peer)} saw another copy of this node alive, so neither offers anything: "
+            f"{short_text(peer)} detected another running copy of this node, so both have stopped sending: "
             f"{IDENTITY_CHOICE_HINT}"
         )
         self._spawn(self._record_duplicate_identity(text))

@@ -230,22 +230,22 @@ def wait_result(views: Sequence[PeerView], *, live_only: bool, unsure: Container
     ]
     reason = ""
     if live_only and not awaited:
-        reason = "no member is linked"
+        reason = "no member is connected"
     return WaitResult(complete=not behind and not reason, members=len(members), behind=behind, reason=reason)
 
 
 def _behind(view: PeerView) -> BehindView:
-    reasons = [] if view.linked else ["not linked"]
+    reasons = [] if view.linked else ["not connected"]
     if view.via:
         reasons.append(f"last reported through {view.via}")
     if view.behind:
-        reasons.append(f"{view.behind} of ours not acknowledged")
+        reasons.append(f"{view.behind} outgoing not acknowledged")
     if view.unconfirmed:
-        reasons.append(f"{view.unconfirmed} of others not offered yet")
+        reasons.append(f"{view.unconfirmed} from other members not offered yet")
     if view.ahead:
-        reasons.append(f"{view.ahead} of its groups or answers not here yet")
+        reasons.append(f"{view.ahead} incoming groups or responses pending")
     if not reasons and not view.stuck:
-        reasons.append("it has not said yet that it sent everything: `meshnode status` there tells if it cannot")
+        reasons.append("has not confirmed that it sent everything; run `meshnode status` on that device")
     if view.note:
         reasons.append(view.note)
     return BehindView(

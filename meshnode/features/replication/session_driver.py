@@ -81,10 +81,10 @@ class SessionEnd:
         if self.code in (None, CloseCode.DONE, CloseCode.SHUTTING_DOWN, CloseCode.DUPLICATE):
             return ""
         if self.code is CloseCode.RETIRED and not self.local:
-            return "it says that this device was retired"
+            return "the peer says that this device was retired"
         if self.code is CloseCode.LIMIT and self.reason == TOO_MANY_PEERS and not self.local:
             return PEER_FULL
-        return f"the last link ended: {self.reason or self.code.name.lower().replace('_', ' ')}"
+        return f"last connection closed: {self.reason or self.code.name.lower().replace('_', ' ')}"
 
 
 @dataclass(frozen=True, slots=True)

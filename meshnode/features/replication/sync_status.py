@@ -92,9 +92,9 @@ def request_from_members(
     with context.transaction() as tx:
         entry = None if table is None else context.tables.entry(tx, *table)
         if entry is not None and entry.no is None:
-            raise NotFoundError(f"nothing is known of a table {entry.text!r}: add it first")
+            raise NotFoundError(f"unknown table {entry.text!r}; add it first")
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):
-            raise UsageError(f"table {entry.text!r} does not come in here: its class or the scope keeps it out")
+            raise UsageError(f"table {entry.text!r} is not replicated here: its class or the scope excludes it")
         for member in members:
             number = context.sites.number(tx, member.site)
             cancel_peer_request(tx, number, schema, name)

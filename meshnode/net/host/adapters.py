@@ -79,7 +79,7 @@ def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
     try:
         adapters, named = tuple(ifaddr.get_adapters()), socket.if_nameindex()
     except (OSError, ValueError, AssertionError) as error:  # out of descriptors, non-UTF-8 name, or no netmask
-        raise TransportError(f"this machine does not tell of its network interfaces: {error}") from error
+        raise TransportError(f"cannot list network interfaces: {error}") from error
     found = []
     for adapter in adapters:
         addresses = tuple(sorted({_network(ip) for ip in adapter.ips}, key=lambda one: (one.version, one)))

@@ -32,14 +32,14 @@ def parse_address(text: str, default_port: int | None = None) -> Address:
     """Parse `host:port` or `[v6%scope]:port`. Raises UsageError naming the invalid part."""
     trimmed = text.strip()
     if len(trimmed) > ADDRESS_CHARS:
-        raise UsageError(f"an address has at most {ADDRESS_CHARS} characters, this one {len(trimmed)}")
+        raise UsageError(f"an address must have at most {ADDRESS_CHARS} characters, got {len(trimmed)}")
     host, port_text = _split(trimmed)
     if port_text is None:
         if default_port is None:
             raise UsageError(f"no port in {trimmed!r}: write host:port or [v6 address]:port")
         return Address(_host(host, trimmed), default_port)
     if not (port_text.isascii() and port_text.isdigit() and len(port_text) <= 5 and 0 < int(port_text) < 65536):
-        raise UsageError(f"{port_text!r} in {trimmed!r} is no port: a number from 1 to 65535 is")
+        raise UsageError(f"invalid port {port_text!r} in {trimmed!r}: use a number from 1 to 65535")
     return Address(_host(host, trimmed), int(port_text))
 
 
@@ -47,10 +47,10 @@ def _split(text: str) -> tuple[str, str | None]:
     if text.startswith("["):
         host, bracket, rest = text[1:].partition("]")
         if not bracket or (rest and not rest.startswith(":")) or ":" not in host:
-            raise UsageError(f"{text!r} is no address: an IPv6 address is written [address]:port")
+            raise UsageError(f"invalid address {text!r}: write an IPv6 address as [address]:port")
         return host, rest[1:] if rest else None
     if text.count(":") > 1:
-        raise UsageError(f"{text!r} is no address: an IPv6 address is written [address]:port")
+        raise UsageError(f"invalid address {text!r}: write an IPv6 address as [address]:port")
     host, colon, port = text.partition(":")
     return host, port if colon else None
 

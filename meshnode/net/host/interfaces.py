@@ -9,12 +9,12 @@ from fnmatch import fnmatchcase
 from ipaddress import IPv4Interface, IPv6Interface
 
 ALLOW, DENY = "allow_interfaces", "deny_interfaces"  # the settings
-OFF_LINE = "no cable, or switched off"
+OFF_LINE = "cable unplugged or interface disabled"
 
 # Name patterns and descriptions of interfaces that rarely reach the user's other devices.
 _VIRTUAL = (
-    (re.compile(r"docker|br-|veth|lxc|lxd|cni|flannel|podman|cali|kube", re.IGNORECASE), "of a container network"),
-    (re.compile(r"virbr|vnet\d|vmnet|vmware virtual|vboxnet|virtualbox", re.IGNORECASE), "of virtual machines"),
+    (re.compile(r"docker|br-|veth|lxc|lxd|cni|flannel|podman|cali|kube", re.IGNORECASE), "a container network"),
+    (re.compile(r"virbr|vnet\d|vmnet|vmware virtual|vboxnet|virtualbox", re.IGNORECASE), "a virtual machine network"),
     (re.compile(r"u?tun|tap|wg|wireguard|wintun|tailscale|zt[a-z0-9]{8}|ppp|sit\d", re.IGNORECASE), "a tunnel"),
 )
 # Usual names of physical cards. Containers also use them for their uplink, whatever its type.
@@ -81,11 +81,11 @@ def virtual(name: str, device: Device = UNKNOWN) -> str:
     if device.bridge and device.ports and not all(virtual(*port) for port in device.ports):
         return ""
     if by_name:
-        return f"{by_name}, by its name"
+        return f"{by_name}, judging by its name"
     if device.tunnel:
         return "a tunnel"
     if device.bridge:
-        return "a bridge of virtual interfaces alone" if device.ports else "a bridge that nothing is connected to"
+        return "a bridge with only virtual ports" if device.ports else "a bridge with no ports"
     return ""
 
 
@@ -125,7 +125,7 @@ class Selection:
         """Describe a setting's patterns that match no interface, or return an empty string."""
         names = ", ".join(pattern for of, pattern in self.unmatched if of == setting)
         there = ", ".join(interface.name for interface in self.every) or "none"
-        return f"no interface is called {names}, as {setting} has it (there are: {there})" if names else ""
+        return f"no interface matches {names} in {setting} (available: {there})" if names else ""
 
     @property
     def networks(self) -> frozenset[str]:
@@ -179,13 +179,13 @@ def _selection(
 def _skip_reason(interface: Interface, rules: Rules) -> str:
     name = interface.name
     if _matches(name, rules.deny):
-        return "deny_interfaces names it"
+        return "listed in deny_interfaces"
     if interface.loopback or _matches(name, rules.allow):
         return ""
     if rules.allow:
-        return "allow_interfaces does not name it"
+        return "not listed in allow_interfaces"
     what = virtual(name, interface.device)
-    return f"{what}; allow_interfaces can name it" if what else ""
+    return f"{what}; add it to allow_interfaces to use it" if what else ""
 
 
 def _matches(name: str, patterns: Iterable[str]) -> bool:

@@ -87,7 +87,7 @@ def named_host(host: str, port: int) -> str:
 
 def _describe_failure(error: OSError) -> str:
     if error.errno == socket.EAI_AGAIN:
-        return "the name could not be looked up, no name server answers at the moment: is there a network?"
+        return "cannot resolve host name: no name server answers; check the network connection"
     if error.errno in (socket.EAI_NONAME, getattr(socket, "EAI_NODATA", socket.EAI_NONAME)):
-        return "there is no host of that name: is it written right?"
-    return f"the name could not be looked up ({error.strerror or error})"
+        return "unknown host name; check the spelling"
+    return f"cannot resolve host name ({error.strerror or error})"

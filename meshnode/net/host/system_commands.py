@@ -43,7 +43,7 @@ async def _run(command: Sequence[str], stderr: _StderrPipe, timeout_s: float, mo
         await _kill(process)
         raise
     if code != 0:
-        raise TransportError(": ".join(filter(None, (f"{name} ended with code {code}", stderr.first_untrusted()))))
+        raise TransportError(": ".join(filter(None, (f"{name} exited with code {code}", stderr.first_untrusted()))))
     return output
 
 
@@ -104,7 +104,7 @@ async def _read_stdout(process: asyncio.subprocess.Process, name: str, most_byte
     while piece := await process.stdout.read(_PIECE):
         output += piece
         if len(output) > most_bytes:
-            raise TransportError(f"{name} output more than {most_bytes} bytes")
+            raise TransportError(f"{name} printed more than {most_bytes} bytes")
     return bytes(output)
 
 

@@ -29,7 +29,7 @@ def platform_reader(platform: str = sys.platform) -> Reader:
 
 
 async def _read_nothing(interfaces: Iterable[str]) -> dict[str, Network]:
-    return {name: Unknown("this system is not one that tells") for name in interfaces}
+    return {name: Unknown("Wi-Fi detection is not supported on this platform") for name in interfaces}
 
 
 @dataclass(frozen=True, slots=True)

@@ -11,9 +11,9 @@ from meshnode.net.host.wifi_policy import Network, Wifi, Wired
 
 # The SSID is read as hex because nmcli replaces non-ASCII characters in the C locale. No scan is started.
 COMMAND = ("nmcli", "--terse", "--fields", "DEVICE,IN-USE,SSID-HEX", "device", "wifi", "list", "--rescan", "no")
-NOT_LISTED = "NetworkManager does not tell of this interface"
-NOT_JOINED = "NetworkManager names no network that it is joined to"
-SEVERAL = "NetworkManager names several networks that it is joined to"
+NOT_LISTED = "NetworkManager does not list this interface"
+NOT_JOINED = "NetworkManager reports no connected network"
+SEVERAL = "NetworkManager reports several connected networks"
 
 
 def wireless(interface: str) -> bool:

@@ -17,8 +17,8 @@ SUMMARY = ("ipconfig", "getsummary")
 WIFI_PORTS = ("Wi-Fi", "AirPort")
 REDACTED = "<redacted>"
 NOT_LISTED = "networksetup does not list it"
-NOT_JOINED = "ipconfig names no network that it is joined to"
-HIDDEN = "macOS hides it from programs without permission to know the location"
+NOT_JOINED = "ipconfig reports no connected network"
+HIDDEN = "macOS hides it from programs without location permission"
 
 
 async def read_macos(interfaces: Iterable[str], *, run: ToolRunner = run_tool) -> dict[str, Network]:

@@ -63,19 +63,19 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
         case Wired():
             if policy.announce_on_wired_networks:
                 return None
-            return "it is no Wi-Fi, and announce_on_wired_networks is false"
+            return "not a Wi-Fi network, and announce_on_wired_networks is false"
         case Unknown(why):
             if policy.announce_on_unknown_networks:
                 return None
-            return f"it is not known what it is joined to ({why}), and announce_on_unknown_networks is false"
+            return f"the network type is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(None, why):
             if policy.announce_on_untrusted_wifi or policy.announce_on_unknown_networks:
                 return None
-            return f"the name of its Wi-Fi is not known ({why}), and announce_on_unknown_networks is false"
+            return f"the Wi-Fi name is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(ssid):
             if policy.announce_on_untrusted_wifi or ssid in policy.trusted_ssids:
                 return None
-            return f"joined to {shown(ssid or b'')}, which is not in trusted_ssids"
+            return f"connected to {shown(ssid or b'')}, which is not in trusted_ssids"
 
 
 def shown(ssid: bytes) -> str:

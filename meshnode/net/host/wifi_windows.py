@@ -15,7 +15,7 @@ from meshnode.net.host.system_commands import ToolRunner, run_tool
 from meshnode.net.host.wifi_policy import Network, Unknown, Wifi, Wired
 
 COMMAND = ("netsh", "wlan", "show", "interfaces")
-NOT_JOINED = "netsh names no network that it is joined to"
+NOT_JOINED = "netsh reports no connected network"
 _LINE = re.compile(r"\s+(\S.*?)\s*: (.*)")
 _GUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
 

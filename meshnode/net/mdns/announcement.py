@@ -30,7 +30,7 @@ def attestation_opener(mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) 
     def open_untrusted(data: bytes) -> Attested:
         record = open_record_untrusted(data, mesh_id=mesh_id, key_of=key_of, content_type=ENDPOINT)
         if not isinstance(record.body, EndpointAttestation):
-            raise MalformedError("the record is no endpoint attestation")
+            raise MalformedError("the record is not an endpoint attestation")
         return Attested(record.signer, record.body.port, record.body.boot, record.body.issued)
 
     return open_untrusted
@@ -55,12 +55,12 @@ def parse_txt_untrusted(
 ) -> Announcement:
     """Parse a resolved instance. Raises MalformedError unless it is a valid version 1 announcement."""
     if properties.get(b"v") != b"1":
-        raise MalformedError("the announcement is not of version 1")
+        raise MalformedError("the announcement is not version 1")
     site = _hex(properties.get(b"site"), 16, "site")
     tag = _hex(properties.get(b"tag"), 8, "tag")
     attestation = properties.get(b"att") or b""
     if len(attestation) > RECORD_BYTES:
-        raise MalformedError("the announcement's attestation is larger than a record")
+        raise MalformedError("the announcement's attestation exceeds the record size limit")
     if port is None or not 0 < port < 65536:
         raise MalformedError("the announcement has no port")
     return Announcement(instance, site, tag, port, tuple(addresses), attestation, *_nearby(properties))

@@ -12,7 +12,7 @@ from meshnode.net.mdns.announcement_status import AnnouncementStatus, RejectedAn
 
 FORGED = "its attestation is forged or damaged: the device that it names did not sign it for this mesh"
 _UNVERIFIABLE = {
-    AnnouncementStatus.UNKNOWN_SITE: "no member announces it, so that nothing in it can be checked",
+    AnnouncementStatus.UNKNOWN_SITE: "not announced by a member, so it cannot be verified",
     AnnouncementStatus.OTHER_MESH: "it announces another mesh",
 }
 
@@ -173,12 +173,10 @@ class AnnouncementCache:
         except EnvelopeError as error:
             return _Entry(claim, AnnouncementStatus.BAD_ATTESTATION, f"its attestation cannot be read: {error}")
         if attested.signer != claim.site:
-            why = "the attestation is by another site than the announcement names"
+            why = "the attestation was not signed by the announced site"
             return _Entry(claim, AnnouncementStatus.BAD_ATTESTATION, why)
         if attested.port != claim.port:
-            return _Entry(
-                claim, AnnouncementStatus.WRONG_PORT, "the attestation names another port than the announcement"
-            )
+            return _Entry(claim, AnnouncementStatus.WRONG_PORT, "the attested port differs from the announced port")
         return _Entry(claim, AnnouncementStatus.VERIFIED, "", attested.boot, attested.issued)
 
     def _refuse(self, entry: _Entry) -> set[bytes]:

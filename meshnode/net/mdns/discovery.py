@@ -29,12 +29,12 @@ from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import Resolved, Responder, Service
 from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
 
-ONLY_LOOPBACK = "only loopback can multicast: nodes on this machine are found, others are not"
+ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
 UNHEARD = (
-    "this node does not hear its own announcement: a firewall or the network swallows multicast; let UDP port 5353 "
-    "through, or name devices to dial in `peers`"
+    "this node does not receive its own announcement: a firewall or the network blocks multicast; allow UDP port "
+    "5353, or list device addresses in `peers`"
 )
-NO_NETWORK = f"no network is up ({OFF_LINE}): nodes on this machine are found, others are not"
+NO_NETWORK = f"no network is up ({OFF_LINE}): only nodes on this machine can be discovered"
 STARTING = "starting"
 DISCOVERY_NOTICE = "discovery"  # notice kind
 
@@ -129,7 +129,7 @@ class Discovery:
         )
         for name, why in self._blocked.reasons.items():
             problem = problem.replace(f"{name}: {why}", name)  # avoid repeating the reason
-        quiet = (f"quiet on {name}: {why}" for name, why in self._blocked.reasons.items())
+        quiet = (f"disabled on {name}: {why}" for name, why in self._blocked.reasons.items())
         return DiscoveryState(self._working, "; ".join(filter(None, (*quiet, problem))))
 
     @property
@@ -161,7 +161,7 @@ class Discovery:
         addresses = announced_addresses(self.selection.used)
         service = self._service
         mine = SeenAnnouncement(
-            own, AnnouncementStatus.OWN, "this very node", service.site, service.tag, service.port, addresses
+            own, AnnouncementStatus.OWN, "this node", service.site, service.tag, service.port, addresses
         )
         return [mine, *self._cache.seen()]
 

@@ -95,14 +95,14 @@ class Authenticator:
     def expect(self, connection: Connection) -> None:
         """Track an incoming handshake, dropping another one if the limit is reached."""
         if len(self._unadmitted) >= self._config.handshakes:
-            self._notices.post("handshakes", "", f"more than {self._config.handshakes} strangers at once")
+            self._notices.post("handshakes", "", f"more than {self._config.handshakes} concurrent handshakes")
             by_host = self._counts_by_host()
             oldest = max(self._unadmitted, key=lambda pending: by_host[pending.address[0]])
             if oldest.usable:
                 oldest.close(CloseCode.LIMIT, "too many strangers")
                 del self._unadmitted[oldest]
             else:
-                oldest.abandon("made room for another")
+                oldest.abandon("dropped for a newer handshake")
         self._unadmitted[connection] = None
         connection.abandon_after(self._config.handshake_s, "the handshake took too long")
 
@@ -176,7 +176,7 @@ class Authenticator:
             self._counts.handshake(outcome_of(ending.code), opened_by_us=connection.opened_by_us)
         if link is not None:
             if not link.admitted and ending.local and ending.code is CloseCode.NOT_A_MEMBER:
-                self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is no member")
+                self._notices.post("not-a-member", link.site, f"{short_text(link.site)} is not a member")
             self.links.ended(link)
         elif pending and ending.code is None and not ending.abandoned and connection.quic.decrypted_something:
             where = host_of(connection.address)
@@ -189,7 +189,7 @@ class Authenticator:
         try:
             return self._admit(site, public_key, alpn)
         except Exception:
-            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"whether {short_text(site)} is a member")
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"admitting {short_text(site)}")
             return Admission.REFUSED
 
     def _accept(self, connection: Connection, proven: _Proven) -> None:

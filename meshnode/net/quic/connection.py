@@ -71,7 +71,7 @@ class Connection:
         if not self._handshaken:
             self._early_bytes += len(data)
             if self._early_bytes > self._config.handshake_bytes:
-                self.abandon("more bytes than a handshake has")
+                self.abandon("handshake size limit exceeded")
                 return
         self._driver.receive_untrusted(data, address)
 
@@ -182,7 +182,7 @@ class Connection:
         while (event := self.quic.next_event()) is not None:
             self._handle_untrusted(event)
         if not self.opened_by_us and not self.quic.decrypted_something:
-            self.abandon("nothing but noise")
+            self.abandon("no packet could be decrypted")
         if self.closing:
             self._chunks.clear()
             if self.quic.confirmed:
@@ -274,7 +274,7 @@ class Connection:
         if not of_quic:
             code = close_code_of(event.error_code)
         if code is None and not reason:
-            unknown = f"it closed with code {event.error_code}, which this release does not know"
+            unknown = f"the peer closed with unknown code {event.error_code}"
             reason = describe_quic_error(event.error_code) if of_quic else unknown
         self._end(CloseInfo(code, reason, local, of_quic and not local and event.error_code == APPLICATION_ERROR))
 

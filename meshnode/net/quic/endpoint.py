@@ -305,7 +305,7 @@ class Endpoint:
                 return await opened
         except TimeoutError:
             raise TransportError(
-                f"{address_text(address)}: no answer within {seconds:g} s: nobody is there, or a firewall "
+                f"{address_text(address)}: no answer within {seconds:g} s: the peer is offline, or a firewall "
                 f"drops UDP port {address[1]}"
             ) from None
         finally:

@@ -8,26 +8,26 @@ from typing import Final
 APPLICATION_ERROR: Final = 0xC  # replaces an application close code during the handshake
 _TLS: Final = 0x100  # added to a TLS alert number
 
-_SAME_RELEASE: Final = "bring both devices to the same release of meshnode"
+_SAME_RELEASE: Final = "upgrade both devices to the same release of meshnode"
 _ERRORS: Final[Mapping[int, str]] = {
-    0x0: "it ended the connection without a word",
-    0x1: "it has a fault of its own: its log says more",
-    0x2: "it takes no connections now",
-    0x3: "it was sent more than it allows",
-    0x4: "it was sent more streams than it allows",
-    APPLICATION_ERROR: "it gave up before the connection was up",
-    0xD: "it was sent more in the handshake than it keeps",
-    0xB: "it did not take our token: it may have started anew",
+    0x0: "the peer closed the connection without a reason",
+    0x1: "the peer had an internal error; check its log",
+    0x2: "the peer is not accepting connections",
+    0x3: "the peer's flow-control limit was exceeded",
+    0x4: "the peer's stream limit was exceeded",
+    APPLICATION_ERROR: "the peer closed the connection during the handshake",
+    0xD: "the peer's handshake buffer was exceeded",
+    0xB: "the peer rejected the Retry token; it may have restarted",
 }
 _ALERTS: Final[Mapping[int, str]] = {
-    40: f"it finds no cryptography that both know: {_SAME_RELEASE}",
-    42: "it could not use the certificate: it may not be a meshnode",
-    43: "it takes no certificate of this kind: it may not be a meshnode",
-    48: "it asks for a certificate by an authority: it is not a meshnode",
-    70: f"it speaks another version of TLS: {_SAME_RELEASE}",
-    80: "it has a fault of its own: its log says more",
-    116: "it was shown no certificate: whoever is there is not a meshnode",
-    120: f"it speaks another protocol, or another version of this one: {_SAME_RELEASE}",
+    40: f"no TLS parameters in common with the peer; {_SAME_RELEASE}",
+    42: "the peer rejected the certificate; it may not be running meshnode",
+    43: "the peer does not support this certificate type; it may not be running meshnode",
+    48: "the peer requires a CA-signed certificate, so it is not running meshnode",
+    70: f"the peer uses a different TLS version; {_SAME_RELEASE}",
+    80: "the peer had an internal error; check its log",
+    116: "a required certificate was not presented, so the peer is not running meshnode",
+    120: f"the peer uses a different protocol or protocol version; {_SAME_RELEASE}",
 }
 
 
@@ -35,4 +35,4 @@ def describe_quic_error(error: int) -> str:
     """Describe a QUIC error code, always including its number."""
     known = _ALERTS.get(error - _TLS) if _TLS <= error < 2 * _TLS else _ERRORS.get(error)
     kind = f"TLS alert {error - _TLS}" if _TLS <= error < 2 * _TLS else f"QUIC error {error:#x}"
-    return f"{known} ({kind})" if known else f"it broke off ({kind}): if it is a device of yours, {_SAME_RELEASE}"
+    return f"{known} ({kind})" if known else f"connection aborted ({kind}); if the peer is yours, {_SAME_RELEASE}"

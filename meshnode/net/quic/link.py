@@ -92,7 +92,7 @@ class Link:
 
     @property
     def closed(self) -> bool:
-        """Whether the link has ended."""
+        """Whether connection closed."""
         return self.ending is not None
 
     @property
@@ -138,7 +138,7 @@ class Link:
         """Wait until at most `below` bytes are unacknowledged. Raises TransportError if the link ends first."""
         while self.buffered > below or self.ending is not None:
             if self.ending is not None:
-                raise TransportError(f"the link has ended: {self.ending.reason}", self.ending.code)
+                raise TransportError(f"connection closed: {self.ending.reason}", self.ending.code)
             waiter: asyncio.Future[None] = asyncio.get_running_loop().create_future()
             self._waiting[waiter] = below
             try:

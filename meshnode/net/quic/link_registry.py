@@ -121,7 +121,7 @@ class LinkRegistry:
             return True
         if not self._config.yields or evicted == link.site:
             if not self._config.yields:
-                self._notices.post("too-many-peers", link.site, f"{most} links are live; one more was refused")
+                self._notices.post("too-many-peers", link.site, f"connection refused: the limit of {most} is reached")
             link.close(CloseCode.LIMIT, TOO_MANY_PEERS)
             return False
         self._evict(evicted, "nearer members need the place")
@@ -161,7 +161,7 @@ class LinkRegistry:
         alive = await asyncio.gather(*(link.ping(self._config.duplicate_ping_s) for link in (one, other)))
         if not all(alive):
             return False
-        self._notices.post("twin", one.site, "two running processes answer for this site")
+        self._notices.post("twin", one.site, "two running processes use this site's identity")
         for link in (one, other):
             link.close(CloseCode.TWIN, "another process answers for this site")
         return True
@@ -211,7 +211,7 @@ class LinkRegistry:
             await asyncio.sleep(due - loop.time())
             if await connection.pulse.ping(self._config.duplicate_ping_s):
                 code = CloseCode.TWIN
-                self._notices.post("twin", newer.site, "two running processes answer for this site")
+                self._notices.post("twin", newer.site, "two running processes use this site's identity")
                 newer.close(code, "another process answers for this site")
         connection.close(code, _REPLACED if code is CloseCode.DUPLICATE else "another process answers for this site")
         if self._replaced.get(newer.site) is connection:

@@ -48,7 +48,7 @@ class NoticeThrottle:
         try:
             self._on_notice(kind, subject if isinstance(subject, bytes) else None, text + repeats)
         except Exception:
-            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"handing on the notice {kind}")
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"posting the notice {kind}")
 
     def _forget(self, now: float) -> None:
         for key in [key for key, seen in self._seen.items() if now - seen.last >= self._interval_s]:

@@ -25,16 +25,16 @@ class CloseInfo:
 
 
 TOO_MANY_PEERS = "too many peers"
-PEER_FULL = "it has as many links as it takes (its max_links)"
-FULL_HERE = "this node has as many links as it may (max_links)"
+PEER_FULL = "the peer has reached its connection limit (max_links)"
+FULL_HERE = "this node has reached its connection limit (max_links)"
 
 
 def describe_close(ending: CloseInfo) -> str:
     """Describe to the user why a connection ended."""
     if ending.code is CloseCode.LIMIT and ending.reason == TOO_MANY_PEERS:
         return FULL_HERE if ending.local else PEER_FULL
-    who = "given up" if ending.local else "refused"
-    code = "without a reason" if ending.code is None else ending.code.name.lower().replace("_", " ")
+    who = "closed by this node" if ending.local else "refused"
+    code = "no reason given" if ending.code is None else ending.code.name.lower().replace("_", " ")
     return f"{who}: {ending.reason or code}"
 
 

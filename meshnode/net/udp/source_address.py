@@ -25,7 +25,7 @@ class SourceAddresses:
     def __init__(self, sock: socket.socket) -> None:
         """Enable packet info. Raises OSError or AttributeError if the platform lacks it."""
         if sys.platform == "win32" or (sock.family == socket.AF_INET and not sys.platform.startswith("linux")):
-            raise OSError("no packet information here")
+            raise OSError("packet info is not supported on this platform")
         self._sock = sock
         self._pins: dict[Address, bytes] = {}
         if sock.family == socket.AF_INET6:

@@ -64,9 +64,9 @@ def test_a_link_and_its_close_reason_are_reported() -> None:
     plan.linked(LARGE, 0.0)
     assert plan.explain(LARGE, 0.0).state is DialState.LINKED
     plan.record_inbound_address(LARGE, HERE)
-    plan.unlinked(LARGE, 5.0, CloseCode.LIMIT, "the last link ended: too many peers")
+    plan.unlinked(LARGE, 5.0, CloseCode.LIMIT, "last connection closed: too many peers")
     told = plan.explain(LARGE, 5.0)
-    assert (told.state, told.failures, told.error) == (DialState.WAITING, 1, "the last link ended: too many peers")
+    assert (told.state, told.failures, told.error) == (DialState.WAITING, 1, "last connection closed: too many peers")
 
 
 def test_a_wrong_identity_is_reported_until_the_right_site_answers() -> None:

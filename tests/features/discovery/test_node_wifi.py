@@ -19,7 +19,7 @@ from support.nodes import PATIENCE_S, TABLE, Process, changes_until, free_port, 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
 HOME, CAFE = "Home: \\ Wi-Fi", "Cafe"
-QUIET = f'quiet on {DEVICE}: joined to "{{}}", which is not in trusted_ssids'
+QUIET = f'disabled on {DEVICE}: connected to "{{}}", which is not in trusted_ssids'
 MARK = "import socket; s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.sendto(b'mark', ('10.47.0.2', 5353))"
 
 

@@ -106,7 +106,7 @@ async def test_a_peer_is_named_by_site_or_name(tmp_path: Path) -> None:
         assert len((await a.request_sync()).asked) == 2
         assert [len(each.asked) for each in await a.sync_state()] == [1, 2]
         await a.classify(TABLE, "private")
-        with pytest.raises(UsageError, match="does not come in"):
+        with pytest.raises(UsageError, match="not replicated"):
             await a.request_sync(table=TABLE)
 
 

@@ -36,8 +36,8 @@ def test_real_interfaces_are_used_and_virtual_ones_are_skipped_with_the_reason()
     selected = select(ALL)
     assert used(selected) == ["eth0", "wlan0"]
     assert dict(selected.skipped) == {
-        "docker0": "of a container network, by its name; allow_interfaces can name it",
-        "wg0": "a tunnel, by its name; allow_interfaces can name it",
+        "docker0": "a container network, judging by its name; add it to allow_interfaces to use it",
+        "wg0": "a tunnel, judging by its name; add it to allow_interfaces to use it",
     }
     assert selected.spare == (LO,)
 
@@ -65,8 +65,8 @@ def test_rules_select_interfaces_and_deny_wins(rules: Rules, expected: list[str]
 
 def test_reasons_name_the_setting() -> None:
     skipped = dict(select(ALL, Rules(("eth0",), ("wlan0",))).skipped)
-    assert skipped["wlan0"] == "deny_interfaces names it"
-    assert skipped["docker0"] == "allow_interfaces does not name it"
+    assert skipped["wlan0"] == "listed in deny_interfaces"
+    assert skipped["docker0"] == "not listed in allow_interfaces"
 
 
 def test_an_extra_exclusion_overrides_allow() -> None:
@@ -85,9 +85,9 @@ def test_loopback_is_used_only_where_nothing_else_is_left() -> None:
 def test_an_unmatched_pattern_is_reported_with_the_available_interfaces() -> None:
     selected = select(ALL, Rules(allow=("nosuch", "eth?"), deny=("wlan9",)))
     assert used(selected) == ["eth0"]
-    there = "(there are: eth0, wlan0, docker0, wg0, lo)"
-    assert selected.misnamed(ALLOW) == f"no interface is called nosuch, as allow_interfaces has it {there}"
-    assert selected.without({"eth0": "x"}).misnamed(DENY).startswith("no interface is called wlan9, as deny_interfaces")
+    there = "(available: eth0, wlan0, docker0, wg0, lo)"
+    assert selected.misnamed(ALLOW) == f"no interface matches nosuch in allow_interfaces {there}"
+    assert selected.without({"eth0": "x"}).misnamed(DENY).startswith("no interface matches wlan9 in deny_interfaces")
     assert select(ALL, Rules(allow=("eth0",))).misnamed(ALLOW) == ""
 
 
@@ -132,15 +132,15 @@ def test_bridge_equality_ignores_its_ports() -> None:
         ("tun0", CARD, ""),
         ("br0", Device(bridge=True, ports=(("eth0", CARD), ("tap1", TUNNEL))), ""),  # a NAS, a host of machines
         ("br-lan", Device(bridge=True, ports=(("lan1", CARD),)), ""),  # a router
-        ("vmbr1", Device(bridge=True, ports=(("tap0", TUNNEL), ("x", TUNNEL))), "a bridge of virtual interfaces alone"),
-        ("br0", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "a bridge of virtual interfaces alone"),
+        ("vmbr1", Device(bridge=True, ports=(("tap0", TUNNEL), ("x", TUNNEL))), "a bridge with only virtual ports"),
+        ("br0", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "a bridge with only virtual ports"),
         ("br0", Device(bridge=True, ports=(("eth0", UNKNOWN),)), ""),  # in a container
-        ("br-0123", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "of a container network, by its name"),
-        ("br0", Device(bridge=True), "a bridge that nothing is connected to"),
-        ("virbr0", UNKNOWN, "of virtual machines, by its name"),
-        ("utun3", UNKNOWN, "a tunnel, by its name"),
-        ("ztabcdefgh", UNKNOWN, "a tunnel, by its name"),
-        ("ppp0", UNKNOWN, "a tunnel, by its name"),
+        ("br-0123", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "a container network, judging by its name"),
+        ("br0", Device(bridge=True), "a bridge with no ports"),
+        ("virbr0", UNKNOWN, "a virtual machine network, judging by its name"),
+        ("utun3", UNKNOWN, "a tunnel, judging by its name"),
+        ("ztabcdefgh", UNKNOWN, "a tunnel, judging by its name"),
+        ("ppp0", UNKNOWN, "a tunnel, judging by its name"),
     ],
     ids=str,
 )  # fmt: skip
@@ -249,5 +249,5 @@ def test_a_failure_to_list_interfaces_raises_transport_error(fault: Exception, m
         raise fault
 
     monkeypatch.setattr("ifaddr.get_adapters", fail)
-    with pytest.raises(TransportError, match="does not tell of its network interfaces"):
+    with pytest.raises(TransportError, match="cannot list network interfaces"):
         local_interfaces()

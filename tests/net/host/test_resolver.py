@@ -40,7 +40,7 @@ def resolver() -> Iterator[Resolver]:
 
 async def test_hung_lookups_do_not_block_ip_dials_or_other_threads(resolver: Resolver) -> None:
     async with station(ALICE) as alice, station(CAROL) as carol:
-        alice.endpoint._names = HostResolver(resolver.look_up)
+        alice.endpoint._resolver = HostResolver(resolver.look_up)
         hanging = [asyncio.ensure_future(alice.endpoint.dial(f"nas-{number}", 4747)) for number in range(THREADS)]
         await asyncio.sleep(0)
         async with asyncio.timeout(60):
@@ -59,7 +59,7 @@ async def test_a_lookup_times_out_and_is_shared(resolver: Resolver) -> None:
     assert resolver.asked == ["nas"]
     resolver.answers.set()
     assert len(await names.resolve("nas", 4747, 5)) == ADDRESSES_PER_SITE
-    assert names._under_way == {}
+    assert names._pending == {}
 
 
 async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
@@ -69,7 +69,7 @@ async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
         return [(socket.AF_INET, socket.SOCK_DGRAM, 17, "", (at, port)) for at in ("127.0.0.99", "127.0.0.1")]
 
     async with station(ALICE) as alice, station(CAROL) as carol:
-        alice.endpoint._names = HostResolver(two)
+        alice.endpoint._resolver = HostResolver(two)
         proven: list[bool] = []
         async with asyncio.timeout(3):
             link = await alice.endpoint.dial("nas", carol.endpoint.port, on_proven=lambda: proven.append(True))
@@ -81,5 +81,5 @@ async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
 
 
 async def test_an_invalid_name_raises_transport_error() -> None:
-    with pytest.raises(TransportError, match="there is no host of that name"):
+    with pytest.raises(TransportError, match="unknown host name"):
         await HostResolver().resolve("a..b", 4747, 5)

@@ -54,13 +54,13 @@ async def test_stdout_is_returned_unchanged(stub: Path) -> None:
 @pytest.mark.parametrize(
     ("script", "reason"),
     [
-        ("echo half; exit 1", "stub ended with code 1"),
-        ("echo >&2; echo 'no \033[31mbus' >&2; echo more >&2; exit 8", "stub ended with code 8: no ?[31mbus"),
-        (f"echo {'x' * 300} >&2; exit 1", f"stub ended with code 1: {'x' * 200}"),
-        ("kill -9 $$", "stub ended with code -9"),
+        ("echo half; exit 1", "stub exited with code 1"),
+        ("echo >&2; echo 'no \033[31mbus' >&2; echo more >&2; exit 8", "stub exited with code 8: no ?[31mbus"),
+        (f"echo {'x' * 300} >&2; exit 1", f"stub exited with code 1: {'x' * 200}"),
+        ("kill -9 $$", "stub exited with code -9"),
         ("sleep 60", "stub did not answer within 0.3 s"),
         ("sleep 60 & exit 0", "stub did not answer within 0.3 s"),
-        ("exec yes", "stub said more than 100000 bytes"),
+        ("exec yes", "stub printed more than 100000 bytes"),
         ("exec >&-; sleep 60", "stub did not answer within 0.3 s"),
     ],
     ids=[

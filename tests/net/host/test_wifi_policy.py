@@ -17,12 +17,12 @@ CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=TRUSTED)
 CABLE_OFF = WifiPolicy(announce_on_wired_networks=False)
 
 HOME, CAFE, NAMELESS = Wifi(b"Home Wi-Fi"), Wifi(b"Cafe"), Wifi(None, "nmcli is not installed")
-CABLE, ODD = Wired(), Unknown("netsh ended with code 1")
+CABLE, ODD = Wired(), Unknown("netsh exited with code 1")
 
-NOT_TRUSTED = 'joined to "Cafe", which is not in trusted_ssids'
-NO_NAME = "the name of its Wi-Fi is not known (nmcli is not installed), and announce_on_unknown_networks is false"
-NO_CABLE = "it is no Wi-Fi, and announce_on_wired_networks is false"
-NO_KIND = "it is not known what it is joined to (netsh ended with code 1), and announce_on_unknown_networks is false"
+NOT_TRUSTED = 'connected to "Cafe", which is not in trusted_ssids'
+NO_NAME = "the Wi-Fi name is unknown (nmcli is not installed), and announce_on_unknown_networks is false"
+NO_CABLE = "not a Wi-Fi network, and announce_on_wired_networks is false"
+NO_KIND = "the network type is unknown (netsh exited with code 1), and announce_on_unknown_networks is false"
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_each_interface_is_judged_by_its_own_network(policy: WifiPolicy, quiet: 
 )
 def test_ssids_are_compared_byte_for_byte(ssid: bytes) -> None:
     assert blocked_reasons({"a": Wifi(ssid), "b": Wifi("Büro".encode())}, CAREFUL) == {
-        "a": f"joined to {shown(ssid)}, which is not in trusted_ssids"
+        "a": f"connected to {shown(ssid)}, which is not in trusted_ssids"
     }
 
 
@@ -162,7 +162,7 @@ SUMMARY = b"<dictionary> {\n  BSSID : <redacted>\n  InterfaceType : WiFi\n  SSID
         (SUMMARY % b" Cafe : SSID : x ", Wifi(b" Cafe : SSID : x ")),
         (SUMMARY % b"<redacted>", Wifi(None, wifi_macos.HIDDEN)),
         (b"<dictionary> {\n  InterfaceType : WiFi\n}\n", Wifi(None, wifi_macos.NOT_JOINED)),
-        (TransportError("ipconfig ended with code 1"), Wifi(None, "ipconfig ended with code 1")),
+        (TransportError("ipconfig exited with code 1"), Wifi(None, "ipconfig exited with code 1")),
     ],
     ids=["joined", "odd", "redacted", "not joined", "failed"],
 )
@@ -174,8 +174,8 @@ async def test_macos_queries_only_wifi_ports(summary: bytes | Exception, network
 
 
 async def test_macos_reports_unknown_if_ports_cannot_be_listed() -> None:
-    run, _ = answering(TransportError("networksetup ended with code 1"))
-    assert await wifi_macos.read_macos(["en0"], run=run) == {"en0": Unknown("networksetup ended with code 1")}
+    run, _ = answering(TransportError("networksetup exited with code 1"))
+    assert await wifi_macos.read_macos(["en0"], run=run) == {"en0": Unknown("networksetup exited with code 1")}
 
 
 NETSH = "\r\n".join(
@@ -212,5 +212,5 @@ async def test_localized_netsh_output_is_parsed() -> None:
     run, _ = answering(NETSH.replace("ü", "u").encode())
     found = await wifi_windows.read_windows(["USB #2", "Realtek"], run=run)
     assert found == {"USB #2": Wifi(None, wifi_windows.NOT_JOINED), "Realtek": CABLE}
-    failing, _ = answering(TransportError("netsh ended with code 1"))
+    failing, _ = answering(TransportError("netsh exited with code 1"))
     assert await wifi_windows.read_windows(["Realtek"], run=failing) == {"Realtek": ODD}

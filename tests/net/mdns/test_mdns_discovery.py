@@ -199,7 +199,7 @@ async def test_multicast_blocked_later_is_reported_and_retried() -> None:
         rig.wire.echo = False
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
         asked = len(rig.wire.log)
-        rig.discovery._pace = QUICK  # it would not ask again for minutes
+        rig.discovery._timing = QUICK  # it would not ask again for minutes
         await rig.until(lambda: len(rig.wire.log) > asked + 2)
         rig.wire.echo = True
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK))
@@ -293,7 +293,7 @@ async def test_a_flood_of_names_is_bounded_and_one_notice() -> None:
             rig.hear(f"lie {number}")
         kind, text = rig.notices.get_nowait()
         assert kind == "announcement-ignored"
-        assert "another port" in text
+        assert "attested port" in text
         assert rig.notices.empty()
         assert rig.sightings.empty()
         # Those that had no text were all looked up, of the others only what is shown.
@@ -381,7 +381,7 @@ def test_loopback_stands_in_where_nothing_else_can_multicast() -> None:
 async def test_rules_excluding_all_interfaces_are_reported_until_changed() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
-        text = "every network interface is skipped: lo: deny_interfaces names it"
+        text = "every network interface is skipped: lo: listed in deny_interfaces"
         assert await rig.notices.get() == ("discovery", text)
         rig.rules = Rules()
         await rig.until(lambda: rig.discovery.state.working)
@@ -405,7 +405,7 @@ async def test_a_skipped_interface_does_not_affect_the_announcement() -> None:
 # What a test can multicast on and is not taken for loopback alone.
 WLAN = Interface("wlan0", LOOPBACK.index, (IPv4Interface("127.0.0.3/8"), IPv4Interface("10.1.1.1/24")))
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({b"Home"}))
-QUIET = 'quiet on wlan0: joined to "Cafe", which is not in trusted_ssids'
+QUIET = 'disabled on wlan0: connected to "Cafe", which is not in trusted_ssids'
 
 
 async def test_an_untrusted_network_disables_discovery_without_a_notice() -> None:
@@ -423,7 +423,7 @@ async def test_an_untrusted_network_disables_discovery_without_a_notice() -> Non
         rig.guard.follow(CAREFUL)
         await rig.until(lambda: rig.wire.log[-1:] == ["announce 4747 10.1.1.1"])
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
-        assert not [text for kind, text in rig.notices._queue if "quiet" in text]  # type: ignore[attr-defined]
+        assert not [text for kind, text in rig.notices._queue if "disabled on" in text]  # type: ignore[attr-defined]
 
 
 @pytest.mark.parametrize("moved", [False, True])
@@ -510,7 +510,7 @@ async def test_an_attestation_too_large_for_a_txt_record_is_refused() -> None:
 async def test_a_cleared_problem_ends_its_notice() -> None:
     async with running() as rig:
         rig.rules = Rules(deny=("lo",))
-        while (await rig.notices.get())[1] != "every network interface is skipped: lo: deny_interfaces names it":
+        while (await rig.notices.get())[1] != "every network interface is skipped: lo: listed in deny_interfaces":
             pass
         rig.interfaces, rig.rules = (LOOPBACK, WLAN), Rules()
         while await rig.notices.get() != ("discovery", ""):

@@ -161,7 +161,7 @@ async def test_an_unknown_close_code_is_reported_as_none() -> None:
         peer.quic.close(error_code=4711)
         peer.transmit()
         await here.until(lambda: here.links[0].closed is not None)
-        assert here.links[0].closed == (None, "it closed with code 4711, which this release does not know", False)
+        assert here.links[0].closed == (None, "the peer closed with unknown code 4711", False)
 
 
 async def test_an_unanswered_dial_times_out() -> None:
@@ -189,9 +189,7 @@ async def test_a_dial_that_is_cancelled_leaves_nothing() -> None:
 
 async def test_dialing_names_and_addresses_that_do_not_exist() -> None:
     async with station() as here:
-        with pytest.raises(
-            TransportError, match=r"^[a-z.:0-9-]+: (there is no host of that name|the name could not be)"
-        ):
+        with pytest.raises(TransportError, match=r"^[a-z.:0-9-]+: (unknown host name|cannot resolve host name)"):
             await here.endpoint.dial("no-such-host.invalid", 4747)
         with pytest.raises(TransportError, match="no address"):
             await here.endpoint.dial("::1", 4747)
@@ -231,8 +229,8 @@ async def test_a_port_that_is_taken_is_one_clear_error() -> None:
 @pytest.mark.parametrize(
     ("ending", "says"),
     [
-        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has as many links as it may (max_links)"),
-        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "it has as many links as it takes (its max_links)"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has reached its connection limit (max_links)"),
+        (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "the peer has reached its connection limit (max_links)"),
         (CloseInfo(CloseCode.LIMIT, "too many strangers", False), "refused: too many strangers"),
         (CloseInfo(CloseCode.SHUTTING_DOWN, "", False), "refused: shutting down"),
     ],

@@ -204,10 +204,10 @@ async def test_an_abandoned_dial_posts_no_notice() -> None:
 @pytest.mark.parametrize(
     ("error", "says"),
     [
-        (0xC, "it gave up before the connection was up (QUIC error 0xc)"),
-        (0x7, "it broke off (QUIC error 0x7): if it is a device of yours, bring both devices to the same release"),
-        (0x178, "it speaks another protocol, or another version of this one: bring both devices"),
-        (0x105, "it broke off (TLS alert 5): if it is"),
+        (0xC, "the peer closed the connection during the handshake (QUIC error 0xc)"),
+        (0x7, "connection aborted (QUIC error 0x7); if the peer is yours, upgrade both devices to the same release"),
+        (0x178, "the peer uses a different protocol or protocol version; upgrade both devices"),
+        (0x105, "connection aborted (TLS alert 5); if the peer is"),
     ],
 )
 def test_transport_errors_have_descriptions(error: int, says: str) -> None:

@@ -293,7 +293,7 @@ async def test_an_internal_error_closes_only_one_connection(monkeypatch: pytest.
     async with station() as here:
         async with bare_client(here.endpoint.port, "alice") as peer:
             connection = (await here.first()).link.connection
-            monkeypatch.setattr(connection, "_work_off_untrusted", fail)
+            monkeypatch.setattr(connection, "_process_events_untrusted", fail)
             peer.send(0, b"x")
             await here.until(lambda: here.links[0].closed is not None)
             assert here.links[0].closed[0] is None

@@ -141,14 +141,14 @@ async def test_the_oldest_handshake_of_the_busiest_address_is_evicted() -> None:
         async with asyncio.timeout(PATIENCE_S):
             while here.endpoint.reception.handshaking < 1:  # noqa: ASYNC110 - nothing reports a half handshake
                 await asyncio.sleep(0)
-        (first,) = here.endpoint.reception._strangers
+        (first,) = here.endpoint.reception._unadmitted
         await half_handshakes(stack, here, 4, proven=True)
-        oldest = list(here.endpoint.reception._strangers)[1]
+        oldest = list(here.endpoint.reception._unadmitted)[1]
         await begin(stack, here, proven=True)
         async with asyncio.timeout(PATIENCE_S):
-            while oldest in here.endpoint.reception._strangers:  # noqa: ASYNC110 - likewise
+            while oldest in here.endpoint.reception._unadmitted:  # noqa: ASYNC110 - likewise
                 await asyncio.sleep(0)
-        assert first in here.endpoint.reception._strangers
+        assert first in here.endpoint.reception._unadmitted
         assert here.endpoint.reception.handshaking == 4
 
 
@@ -184,7 +184,7 @@ async def test_live_links_are_bounded_and_the_next_peer_is_told() -> None:
                 await here.endpoint.dial("127.0.0.1", bob.endpoint.port)
             assert refusal.value.code is CloseCode.LIMIT
             assert refusal.value.ours
-            assert "this node has as many links as it may (max_links)" in str(refusal.value)
+            assert "this node has reached its connection limit (max_links)" in str(refusal.value)
 
 
 async def test_the_farthest_link_is_evicted_for_a_neighbour() -> None:
