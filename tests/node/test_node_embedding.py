@@ -145,7 +145,7 @@ async def test_offline_a_node_goes_on_writing_and_catches_up_when_it_is_back(tmp
             waited = await b.wait(timeout_s=0)
             assert (waited.complete, waited.behind[0].linked, waited.behind[0].behind >= 1) == (False, False, True)
             live = await b.wait(timeout_s=0, live_only=True)
-            assert (live.complete, live.reason) == (False, "no member is linked")
+            assert (live.complete, live.reason) == (False, "no member is connected")
             await b.set_online(True)
             await b.set_online(True)
             for node in (a, b):

@@ -30,7 +30,7 @@ async def test_a_full_disk_is_named_on_the_device_that_has_it_and_to_nobody_else
                 return text in (await node.peers())[0].note
 
             await until(b, lambda: notes(b, "disk is full"), seconds=20)
-            await until(a, lambda: notes(a, "the last link ended: internal error"), seconds=20)
+            await until(a, lambda: notes(a, "closed: internal error"), seconds=20)
             database._fault = usual
             assert (await a.wait(timeout_s=PATIENCE_S)).complete
             assert await b.get(TABLE, {"id": "n"}) is not None

@@ -94,6 +94,4 @@ async def test_without_a_network_the_line_and_the_table_say_the_same(tmp_path: P
         assert eth0(found) == (False, OFF_LINE)
         assert found["discovery"] == found["deaf"] == NO_NETWORK
     assert misnamed["deaf"] == misnamed["discovery"]
-    assert misnamed["discovery"].startswith(
-        "no interface is called nosuch, as allow_interfaces has it (there are: eth0"
-    )
+    assert misnamed["discovery"].startswith("no interface matches nosuch in allow_interfaces (available: eth0")
