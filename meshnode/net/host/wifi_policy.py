@@ -1,6 +1,6 @@
-"""On which networks this node shows itself: what an interface is joined to, against what its owner trusts (NEOTH).
+"""Decide on which networks this node may use discovery (NEOTH).
 
-Pure: how the platform is asked is in `wifi_linux.py`, `wifi_macos.py` and `wifi_windows.py`, when in `wifi_guard.py`.
+No I/O: `wifi_linux`, `wifi_macos` and `wifi_windows` query the platform, and `wifi_guard` decides when.
 """
 
 from __future__ import annotations
@@ -11,12 +11,12 @@ from dataclasses import dataclass
 
 @dataclass(frozen=True, slots=True)
 class Wired:
-    """No Wi-Fi: a cable, or what looks like one."""
+    """A network that is not Wi-Fi."""
 
 
 @dataclass(frozen=True, slots=True)
 class Wifi:
-    """A Wi-Fi network by the exact bytes of its name; without one `why` says what keeps it from being read."""
+    """A Wi-Fi network and its raw SSID. If the SSID is None, `why` explains why it could not be read."""
 
     ssid: bytes | None
     why: str = ""
@@ -24,7 +24,7 @@ class Wifi:
 
 @dataclass(frozen=True, slots=True)
 class Unknown:
-    """It cannot even be told whether it is Wi-Fi."""
+    """A network whose type could not be determined."""
 
     why: str
 
@@ -34,9 +34,9 @@ Network = Wired | Wifi | Unknown
 
 @dataclass(frozen=True, slots=True)
 class WifiPolicy:
-    """Where to announce and browse. The defaults are every network, and nobody has to be asked for its name.
+    """The networks on which to announce and browse. The default allows all, so no SSID has to be read.
 
-    A name that cannot be read may be that of any café, so it does not count as trusted unless its owner says so.
+    An unreadable SSID could belong to any public network, so it is untrusted unless configured otherwise.
     """
 
     announce_on_untrusted_wifi: bool = True
@@ -46,12 +46,12 @@ class WifiPolicy:
 
     @property
     def everywhere(self) -> bool:
-        """Whether it comes to the same whatever the networks are."""
+        """Whether every network is allowed."""
         return self.announce_on_untrusted_wifi and self.announce_on_wired_networks
 
 
 def blocked_reasons(networks: Mapping[str, Network], policy: WifiPolicy) -> dict[str, str]:
-    """Of each interface where the node keeps quiet, why."""
+    """Return the reason for each interface on which the policy disables discovery."""
     reasons = {name: _refusal(network, policy) for name, network in networks.items()}
     return {name: reason for name, reason in reasons.items() if reason is not None}
 
@@ -63,25 +63,25 @@ def _refusal(network: Network, policy: WifiPolicy) -> str | None:
         case Wired():
             if policy.announce_on_wired_networks:
                 return None
-            return "it is no Wi-Fi, and announce_on_wired_networks is false"
+            return "not a Wi-Fi network, and announce_on_wired_networks is false"
         case Unknown(why):
             if policy.announce_on_unknown_networks:
                 return None
-            return f"it is not known what it is joined to ({why}), and announce_on_unknown_networks is false"
+            return f"the network type is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(None, why):
             if policy.announce_on_untrusted_wifi or policy.announce_on_unknown_networks:
                 return None
-            return f"the name of its Wi-Fi is not known ({why}), and announce_on_unknown_networks is false"
+            return f"the Wi-Fi name is unknown ({why}), and announce_on_unknown_networks is false"
         case Wifi(ssid):
             if policy.announce_on_untrusted_wifi or ssid in policy.trusted_ssids:
                 return None
-            return f"joined to {shown(ssid or b'')}, which is not in trusted_ssids"
+            return f"connected to {shown(ssid or b'')}, which is not in trusted_ssids"
 
 
 def shown(ssid: bytes) -> str:
-    """A network's name in quotes. It is anybody's choice, so nothing in it reaches a terminal as it is.
+    """Quote an untrusted SSID and escape it for a terminal.
 
-    What can be shown reads as it has to be written in `config.toml`.
+    A printable SSID comes out as it must be written in `config.toml`.
     """
     text = ssid.decode("utf-8", "surrogateescape")
     return '"' + "".join(map(_shown_character, text)) + '"'
