@@ -38,6 +38,7 @@ LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names somethin
     "config": ("apply absent", "check absent"),
     "identity": ("import absent --home new",),
     "backup": ("out --home absent",),
+    "clock": ("--repair --yes --recovery absent",),
     "restore": ("absent", "absent --dry-run"),
     "conform": ("absent",),
 }

@@ -24,6 +24,7 @@ from meshnode.merge.rows import RowState
 from meshnode.model import verdict as reasons_of
 from meshnode.model.event import author_event
 from meshnode.model.hlc import Hlc
+from meshnode.model.record import Void
 from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
@@ -154,6 +155,8 @@ MEMBERS = members(
     {site_key(READER).site: "reader"},
     {site_key(RETIRED).site: Hlc(START_MS + BEFORE, 0)},
 )
+VOIDED_AT = 77
+MEMBERS.voids[site_key(2).site] = (Void(START_MS + VOIDED_AT, START_MS + VOIDED_AT, 0, Hlc(0, 0)),)
 TABLES = Scope(("main.*", "!main.outside"))
 
 
@@ -199,6 +202,7 @@ LINES = {
     "dropped:unknown-signer": Line(lambda bench: upsert(bench, STRANGER), "nothing", BEFORE, "unknown-signer"),
     "dropped:bad-signature": Line(forged, "nothing", BEFORE, "bad-signature"),
     "dropped:retired-signer": Line(lambda bench: upsert(bench, RETIRED), "nothing", BEFORE, "retired-signer"),
+    "dropped:voided": Line(lambda bench: upsert(bench, at=VOIDED_AT), "nothing", BEFORE, "voided"),
     "dropped:role": Line(lambda bench: upsert(bench, READER), "nothing", BEFORE, "role"),
     "dropped:scope": Line(lambda bench: upsert(bench, table="outside"), "nothing", AT, "scope", table="outside"),
     "dropped:reserved-name": Line(

@@ -31,7 +31,8 @@ def run(options: argparse.Namespace) -> int:
     result: ClockStatus | ClockRepair = view
     if options.repair:
         require_yes(options, f"The system clock shows {time_text(view.wall_ms)}. Is that right?")
-        print("Reissuing future-dated changes …", file=sys.stderr)
+        if sys.stderr.isatty():
+            print("Reissuing future-dated changes …", file=sys.stderr)
         result = connect.run(_repair(options))
     if options.output in ("json", "jsonl"):
         print_one(result, options.output)
