@@ -1,4 +1,4 @@
-"""`config.toml` on the disk: changed whole or not at all, and never over what somebody else wrote meanwhile."""
+"""Reading `config.toml`, and updating it atomically without overwriting concurrent edits."""
 
 from __future__ import annotations
 
@@ -23,34 +23,34 @@ from meshnode.home.config_toml import (
 from meshnode.limits import CONFIG_BYTES
 from meshnode.util.private_files import open_file, write_private
 
-ATTEMPTS = 5  # at changing a file that another program, an editor for instance, changes at the same time
+ATTEMPTS = 5  # when another program, such as an editor, changes the file at the same time
 
 
 @dataclass(frozen=True, slots=True)
 class FileChange:
-    """What a file said, and says now."""
+    """The settings before and after an update."""
 
     before: Config
     after: ParsedConfig
 
 
-class _MovedOnError(Exception):
-    """The file is not any more what the change was made of."""
+class _ConcurrentEditError(Exception):
+    """The file changed after it was read."""
 
 
 def load_parsed_config(path: Path) -> ParsedConfig:
-    """What a configuration file says; one that does not exist is all defaults. ConfigError names file and setting."""
+    """Parse a config file, or return the defaults if it is missing. Raises ConfigError if it is invalid."""
     text = read_text(path)
     return ParsedConfig(Config()) if text is None else parse_config_text(text, str(path))
 
 
 def load_config(path: Path) -> Config:
-    """The settings alone."""
+    """Return the settings in a config file."""
     return load_parsed_config(path).config
 
 
 def read_text(path: Path) -> str | None:
-    """The file as it is, None where there is none."""
+    """Return the file's text, or None if it does not exist."""
     data = _read(path)
     try:
         return None if data is None else data.decode()
@@ -59,51 +59,51 @@ def read_text(path: Path) -> str | None:
 
 
 def change_settings(path: Path, values: Mapping[str, Any]) -> FileChange:
-    """Say these settings otherwise; ConfigError for what they cannot be, or where nothing can be written."""
+    """Update these settings in the file. Raises ConfigError if a value is invalid or the write fails."""
     fresh = with_settings(Config(), values)
 
-    def edit(kept: str | None) -> tuple[Config, str]:
-        if kept is None:
+    def edit(original: str | None) -> tuple[Config, str]:
+        if original is None:
             return Config(), config_text(fresh)
-        return parse_config(kept, str(path)), update_config_text(kept, values)
+        return parse_config(original, str(path)), update_config_text(original, values)
 
     return _change(path, edit)
 
 
 def replace_settings(path: Path, text: str) -> FileChange:
-    """Put this text in place of the file, whatever that says; ConfigError where it cannot be used."""
+    """Replace the file, even an invalid one, with `text`. Raises ConfigError if `text` is invalid."""
     parse_config_text(text)
-    return _change(path, lambda kept: (Config() if kept is None else parse_valid_settings(kept), text))
+    return _change(path, lambda original: (Config() if original is None else parse_valid_settings(original), text))
 
 
 def _change(path: Path, edit: Callable[[str | None], tuple[Config, str]]) -> FileChange:
     for _ in range(ATTEMPTS):
-        kept = read_text(path)
-        before, text = edit(kept)
-        with suppress(_MovedOnError):
-            if text != kept:
-                _write(path, kept, text)
+        original = read_text(path)
+        before, text = edit(original)
+        with suppress(_ConcurrentEditError):
+            if text != original:
+                _write(path, original, text)
             return FileChange(before, parse_config_text(text))
     raise ConfigError(f"{path} is being changed by another program: nothing was written, try again")
 
 
-def _write(path: Path, kept: str | None, text: str) -> None:
-    """A link stays one: the file that it leads to is replaced."""
+def _write(path: Path, original: str | None, text: str) -> None:
+    """Replace the file, or the target of a symlink, if it still contains `original`."""
     if len(text.encode()) > CONFIG_BYTES:
-        raise ConfigError(f"{path} would have more than {CONFIG_BYTES} bytes: nothing was written")
+        raise ConfigError(f"{path} would exceed {CONFIG_BYTES} bytes; nothing was written")
     target = Path(os.path.realpath(path))
     try:
         writable = target.stat().st_mode & stat.S_IWUSR
     except OSError:
-        writable = 1  # there is none yet, or whoever writes is told why not
+        writable = 1  # the file is missing, or the write will report the error
     if not writable:
-        raise ConfigError(f"{path} is read-only, so it stays as it is: `chmod u+w {target}` lets it be changed")
+        raise ConfigError(f"{path} is read-only; run `chmod u+w {target}` to allow changes")
 
-    def still_so() -> None:
-        if _read(path) != (None if kept is None else kept.encode()):
-            raise _MovedOnError
+    def check_unchanged() -> None:
+        if _read(path) != (None if original is None else original.encode()):
+            raise _ConcurrentEditError
 
-    write_private(target, text.encode(), ready=still_so)
+    write_private(target, text.encode(), ready=check_unchanged)
 
 
 def _read(path: Path) -> bytes | None:
@@ -113,9 +113,9 @@ def _read(path: Path) -> bytes | None:
     except FileNotFoundError:
         return None
     except NotADirectoryError as error:
-        raise ConfigError(f"{path.parent} is no folder, and the home of a node is one: name another") from error
+        raise ConfigError(f"{path.parent} is not a folder; choose a folder as the node's home") from error
     except OSError as error:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
     if len(data) > CONFIG_BYTES:
-        raise ConfigError(f"{path} has more than {CONFIG_BYTES} bytes: that is no configuration")
+        raise ConfigError(f"{path} is too large for a config file: it has more than {CONFIG_BYTES} bytes")
     return data

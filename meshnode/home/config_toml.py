@@ -1,4 +1,4 @@
-"""Settings as TOML: read with every fault and its line, written with what each is, changed and the rest left alone."""
+"""Parsing, generating and editing the TOML text of the settings."""
 
 from __future__ import annotations
 
@@ -15,18 +15,16 @@ import msgspec
 from meshnode.errors import ConfigError, UsageError
 from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
 
-_HEAD = (
-    "# Settings of this meshnode; a line `# name = value` shows a default. `meshnode config` shows and changes them."
-)
+_HEAD = "# meshnode settings. Commented-out values are defaults. Use `meshnode config` to view or change them."
 _SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
 _AT_LINE = re.compile(r"at line (\d+)")
 _PLACE = re.compile(r" \(at [^)]*\)$")
-_DIGITS = 9  # of a number on a command line: more are none of a setting, and int() has a bound of its own
+_DIGITS = 9  # enough for any setting, and within the length that int() accepts
 
 
 @dataclass(frozen=True, slots=True)
 class ParsedConfig:
-    """What a text says: every setting, and the names of those that stand in it."""
+    """Parsed settings, and the names of those that the text sets explicitly."""
 
     config: Config
     named: frozenset[str] = frozenset()
@@ -34,16 +32,16 @@ class ParsedConfig:
 
 @dataclass(frozen=True, slots=True)
 class Fault:
-    """Why a text says nothing that can be used."""
+    """An error in a config text."""
 
-    line: int  # from 1 on
-    setting: str  # its name; empty where the text is no TOML
+    line: int  # 1-based
+    setting: str  # empty if a syntax error belongs to no known setting
     reason: str
 
 
 @dataclass(frozen=True, slots=True)
 class _Statement:
-    """One `name = value` at the top of a file, which may take several lines."""
+    """A top-level `name = value`, which may span several lines."""
 
     name: str
     first: int
@@ -54,7 +52,7 @@ class _Statement:
 
 
 def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
-    """TOML text to settings; raises ConfigError with the source's name and every fault."""
+    """Parse TOML text. Raises ConfigError naming the source and every error."""
     faults = find_config_errors(text)
     if faults:
         raise ConfigError(f"{source}: " + "; ".join(f"line {fault.line}: {fault.reason}" for fault in faults))
@@ -63,16 +61,16 @@ def parse_config_text(text: str, source: str = "config.toml") -> ParsedConfig:
 
 
 def parse_config(text: str, source: str = "config.toml") -> Config:
-    """The settings alone."""
+    """Return the settings in a TOML text."""
     return parse_config_text(text, source).config
 
 
 def find_config_errors(text: str) -> list[Fault]:
-    """Everything that is wrong with a text, by lines."""
+    """Return all errors in the text, in line order."""
     try:
         raw = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError) as error:
-        return [_no_toml(text, str(error))]
+        return [_syntax_error(text, str(error))]
     reasons = {name: fault for name, value in raw.items() if (fault := setting_error(name, value)) is not None}
     if not reasons:
         return []
@@ -84,19 +82,19 @@ def find_config_errors(text: str) -> list[Fault]:
     )
 
 
-def _no_toml(text: str, error: str) -> Fault:
-    """The first place where a text is no TOML: its line once, and what is set there, where that can be told."""
+def _syntax_error(text: str, error: str) -> Fault:
+    """Locate a TOML syntax error and, if possible, the setting on its line."""
     found = _AT_LINE.search(error)
     line = int(found[1]) if found else text.count("\n") + 1
     written = text.split("\n")[line - 1].partition("=")[0].strip()
     if written in SETTINGS and error.startswith("Cannot overwrite a value"):
-        return Fault(line, written, f"{written} is set a second time: one of the two lines has to go")
+        return Fault(line, written, f"{written} is set twice; remove one of the lines")
     reason = _PLACE.sub("", error)
-    return Fault(line, written if written in SETTINGS else "", f"not TOML: {reason[:1].lower()}{reason[1:]}")
+    return Fault(line, written if written in SETTINGS else "", f"invalid TOML: {reason[:1].lower()}{reason[1:]}")
 
 
 def parse_valid_settings(text: str) -> Config:
-    """What of a text that has faults can be used: what stands there for people who are told of a change."""
+    """Return the valid settings of a text that may have errors, for reporting what an edit changed."""
     try:
         raw = tomllib.loads(text)
     except (tomllib.TOMLDecodeError, RecursionError):
@@ -105,9 +103,9 @@ def parse_valid_settings(text: str) -> Config:
 
 
 def parsed_value(name: str, text: str) -> Any:
-    """A value as it is written on a command line: lists as JSON or TOML; ConfigError where it is none of the setting.
+    """Parse a command-line value, with lists as JSON or TOML. Raises ConfigError for an unknown setting.
 
-    Whether the setting may be that is another question (`setting_error`).
+    The value is not validated; see `setting_error`.
     """
     setting = find_setting(name)
     if isinstance(setting.default, str):
@@ -120,9 +118,9 @@ def parsed_value(name: str, text: str) -> Any:
 
 
 def parsed_values(words: list[str]) -> dict[str, Any]:
-    """`KEY VALUE KEY VALUE …`; UsageError where it is something else.
+    """Parse `KEY VALUE KEY VALUE …`. Raises UsageError for a missing value or a repeated key.
 
-    A list is one word of JSON or TOML, or all the words up to the next one that is the name of a setting.
+    A list is either one JSON or TOML argument, or all arguments up to the next setting name.
     """
     values: dict[str, Any] = {}
     at = 0
@@ -152,9 +150,9 @@ def _parsed_list(text: str) -> Any:
 
 
 def _statements(lines: list[str]) -> Iterator[_Statement]:
-    """Those of a text that is TOML: each ends where what was read of it is TOML by itself.
+    """Split valid TOML into statements, each the shortest run of lines that parses.
 
-    What a table holds is told as well: no setting is one, and every setting comes before it.
+    Entries of TOML tables are yielded too. That is harmless, because all settings precede the first table.
     """
     first = 0
     while first < len(lines):
@@ -178,7 +176,7 @@ def _read(lines: list[str]) -> dict[str, Any] | None:
 
 
 def config_text(config: Config) -> str:
-    """A `config.toml` with what each setting is; those that differ from their default are set, the others comments."""
+    """Generate a `config.toml` that describes each setting, with default values commented out."""
     parts = [_HEAD]
     for setting in SETTINGS.values():
         value = getattr(config, setting.name)
@@ -188,29 +186,29 @@ def config_text(config: Config) -> str:
 
 
 def setting_description(name: str) -> str:
-    """One line on a setting, as a fresh file has it."""
+    """Return the one-line description of a setting for a generated file."""
     setting = SETTINGS[name]
-    return f"{setting.about[0].upper()}{setting.about[1:]}.{'' if setting.live else ' At the next start.'}"
+    return f"{setting.about[0].upper()}{setting.about[1:]}.{'' if setting.live else ' Requires a restart.'}"
 
 
 def update_config_text(text: str, values: Mapping[str, Any]) -> str:
-    """A `config.toml` that says these settings otherwise; everything else stays as its owner wrote it.
+    """Change these settings in the text, preserving everything else.
 
-    ConfigError where the text cannot be used as it is, or where that cannot be done.
+    Raises ConfigError if the text is invalid or cannot be edited safely.
     """
     wanted = msgspec.structs.replace(parse_config(text), **values)
     for name, value in values.items():
-        text = _changed(text, name, value)
+        text = _set_value(text, name, value)
     try:
         done = parse_config(text) == wanted
     except ConfigError:
         done = False
     if not done:
-        raise ConfigError(f"config.toml cannot be changed by itself: set {', '.join(values)} there, and save it")
+        raise ConfigError(f"cannot change config.toml automatically; edit the file to set {', '.join(values)}")
     return text
 
 
-def _changed(text: str, name: str, value: Any) -> str:
+def _set_value(text: str, name: str, value: Any) -> str:
     lines, fresh = text.split("\n"), f"{name} = {value_text(value)}"
     for statement in _statements(lines):
         if statement.name == name:
@@ -225,7 +223,7 @@ def _changed(text: str, name: str, value: Any) -> str:
 
 
 def _comment(line: str, statement: _Statement, name: str) -> str:
-    """What stands behind a value on its one line, the end of a Windows line too."""
+    """Return the trailing comment of a one-line statement, and any carriage return."""
     if statement.first == statement.last:
         for at, character in enumerate(line):
             if character == "#" and _read([line[:at]]):
@@ -239,7 +237,7 @@ def _shows_default(line: str, name: str) -> bool:
 
 
 def value_text(value: Any) -> str:
-    """A value as TOML has it."""
+    """Format a value as TOML."""
     if isinstance(value, bool):
         return "true" if value else "false"
     if isinstance(value, list):

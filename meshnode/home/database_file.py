@@ -1,7 +1,7 @@
-"""The one way to a home's database: which DB-API module opens it, and under which key.
+"""Opening a home's database with the right DB-API module and encryption key.
 
-The key comes from the site key, so that there is one thing to keep: who has that, and its passphrase, opens the
-database and every backup of it. Whether a file is encrypted shows in the file: nothing else has to be remembered.
+The key is derived from the site key, so that one secret opens the database and all its backups. Encryption is detected
+from the file itself.
 """
 
 from __future__ import annotations
@@ -25,17 +25,17 @@ from meshnode.util.file_guard import is_open_database
 from meshnode.util.file_locks import lock_files
 from meshnode.util.private_files import open_file
 
-if TYPE_CHECKING:  # libsodium is on no reading verb's start-up path
+if TYPE_CHECKING:  # read-only commands do not load libsodium
     from meshnode.model.site import SiteKey
 
 
-SECTOR_BYTES = 512  # the least page of SQLite: every database, encrypted or not, is a multiple of it
+SECTOR_BYTES = 512  # SQLite's smallest page size; every database size is a multiple of it
 NO_DATABASE_HERE = "run `meshnode check --repair`, or `meshnode restore FILE`"
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFile:
-    """A database that can be opened as often as somebody needs it."""
+    """Everything needed to open connections to a database."""
 
     path: Path
     sqlite: ModuleType = sqlite3
@@ -43,21 +43,21 @@ class DatabaseFile:
     manifest: Path | None = None  # set for the live database of a home
 
     def writer(self, timing: Timing | None = None) -> Database:
-        """The writing connection."""
+        """Open the write connection."""
         return Database(self.path, sqlite=self.sqlite, key=self.key, timing=timing or Timing(), lock_files=lock_files)
 
     def reader(self, *, immutable: bool = False) -> Reader:
-        """A reading connection."""
+        """Open a read-only connection."""
         return Reader(self.path, sqlite=self.sqlite, key=self.key, immutable=immutable)
 
     @property
     def stands_alone(self) -> bool:
-        """Where nothing can be written a WAL cannot be shared: without one, the database is read as it stands."""
+        """Whether the folder is read-only and there is no WAL content, so the file must be read as immutable."""
         wal = self.path.with_name(self.path.name + "-wal")
         return not os.access(self.path.parent, os.W_OK) and not (wal.exists() and wal.stat().st_size)
 
     def opens(self) -> bool:
-        """Whether it is the key of the file."""
+        """Return whether the file opens with this key."""
         try:
             self.reader().close()
         except StoreError:
@@ -66,52 +66,54 @@ class DatabaseFile:
 
 
 def encrypted_file(path: Path, key: SiteKey) -> DatabaseFile:
-    """A database that is encrypted, or to be made so, under what comes from this site key."""
+    """Return a new or existing database encrypted with a key derived from the site key."""
     return DatabaseFile(path, sqlcipher(), key.database_key())
 
 
 def is_encrypted(path: Path) -> bool:
-    """Whether a file is there, and is no database that can be read without a key; StoreError where none can tell."""
+    """Return whether the file exists and is not plain SQLite. Raises StoreError if that cannot be determined."""
     return connection.is_encrypted(sqlite3, path)
 
 
 def database_of(home: Home, key: SiteKey | None = None) -> DatabaseFile:
-    """The home's database as it is; the site key is read where it is encrypted, unless the caller has it."""
+    """Return the home's database. If it is encrypted and `key` is None, the site key is read."""
     return replace(_detect(home, key), manifest=home.manifest_path)
 
 
 def _detect(home: Home, key: SiteKey | None) -> DatabaseFile:
     path = home.database_path
     if home.founded and path.is_file() and not path.stat().st_size:  # SQLite would delete its WAL
-        raise DamagedError(f"the database {path} is empty and holds no tables of a node: {NO_DATABASE_HERE}")
+        raise DamagedError(f"the database {path} is empty: {NO_DATABASE_HERE}")
     if not is_encrypted(path):
         if home.encrypt and home.founded and path.exists():
             raise StoreError(
-                f"the database {path} was made without encryption: open the home without `encrypt`, or move it into a "
-                "new one by `meshnode identity export` and `meshnode identity import --encrypt`"
+                f"the database {path} was created without encryption; open the home without `encrypt`, or move it to a "
+                "new home with `meshnode identity export` and `meshnode identity import --encrypt`"
             )
         return DatabaseFile(path)
     if path.stat().st_size % SECTOR_BYTES:
-        raise DamagedError(f"{path} is no database: {NO_DATABASE_HERE}")
+        raise DamagedError(f"{path} is not a database: {NO_DATABASE_HERE}")
     try:
         sqlcipher()
     except UsageError as error:
         raise DamagedError(
-            f"{path} is an encrypted database, or none at all: {error} to open it, else {NO_DATABASE_HERE}"
+            f"{path} is encrypted or is not a database: {error} to open it, or else {NO_DATABASE_HERE}"
         ) from error
     file = encrypted_file(path, home.site_key() if key is None else key)
-    if home.renewed_key_path.exists() and not file.opens():  # a renewal was cut short behind that
+    if home.renewed_key_path.exists() and not file.opens():  # a renewal was interrupted after rekeying
         return encrypted_file(path, home.renewed_key())
     return file
 
 
 def open_database(home: Home | str | os.PathLike[str] | None = None, *, read_only: bool = False) -> Any:
-    """A DB-API connection to a node's database, for the application's own tables and for reading those of the mesh.
+    """Open a DB-API connection to a node's database, to read replicated tables or use the application's own.
 
-    It is one of `sqlite3`, or of `sqlcipher3` where the database is encrypted; an application's own statements, and
-    its errors, are that module's. `home` is as for `Node`. What is written into a table of the mesh by it stays on this
-    device unless the table is adopted (`Node.adopt`): write there through the node. Raises NotFoundError where there is
-    no node, IdentityError where the key does not open, StoreError where the database does not.
+    The connection and its exceptions come from `sqlite3`, or from `sqlcipher3` if the database is encrypted. `home` is
+    the same as for `Node`. Writes through this connection replicate only for adopted tables (`Node.adopt`); write to
+    other replicated tables through the node.
+
+    Raises NotFoundError if the home has no node, IdentityError if its key cannot be read, and StoreError if the
+    database cannot be opened.
     """
     place = home if isinstance(home, Home) else Home(home if home is not None else default_home())
     place.refuse_empty()
@@ -136,13 +138,13 @@ def open_input(path: Path) -> BinaryIO:
 
 
 def create_private(path: Path) -> None:
-    """An empty database of mode 0600: it keeps invite secrets. SQLite gives its WAL the same mode.
+    """Create an empty database with mode 0600, because it will store invite secrets. The WAL inherits the mode.
 
-    One that is there is not opened: closing it would drop the locks of the application's connections to it.
+    An existing file is not opened: closing it would drop the locks of the application's connections.
     """
     try:
         os.close(os.open(path, os.O_RDWR | os.O_CREAT | os.O_EXCL, 0o600))
     except FileExistsError:
         return
     except OSError as error:
-        raise StoreError(f"cannot make the database {path}: {error.strerror}") from error
+        raise StoreError(f"cannot create the database {path}: {error.strerror}") from error

@@ -1,4 +1,4 @@
-"""Where a node lives unless told otherwise: what completing a word needs to know, and imports nothing for."""
+"""The default home directory. Shell completion uses this module, so it must import quickly."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ DATABASE = "meshnode.db"
 
 
 def default_home() -> Path:
-    """`MESHNODE_HOME`, else the platform's data folder."""
-    told = os.environ.get(HOME_VARIABLE)
-    return Path(told).expanduser().absolute() if told else platform_home()
+    """Return `MESHNODE_HOME` if it is set, otherwise meshnode's folder in the user's data directory."""
+    configured = os.environ.get(HOME_VARIABLE)
+    return Path(configured).expanduser().absolute() if configured else platform_home()
 
 
 def platform_home() -> Path:
-    """The platform's data folder, whatever the environment says of a home."""
-    import platformdirs  # only when nobody named a home: it is on every verb's start-up path
+    """Return the platform's default home, ignoring `MESHNODE_HOME`."""
+    import platformdirs  # imported late to keep startup fast
 
     return platformdirs.user_data_path("meshnode", appauthor=False)

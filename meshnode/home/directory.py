@@ -1,8 +1,7 @@
 """The node's home: keys, configuration, incarnation, lock and control socket (profile §3, §8, §9).
 
-The database may live elsewhere (inside an application's own file), these stay here. While a home is being made it holds
-the file `unfinished`: a crash then leaves something that founding or joining can do again, and a home without that file
-is never made anew over what it holds.
+Only the database may be elsewhere. The file `unfinished` exists during initialization, so that an interrupted attempt
+can be repeated. A home without that marker is never initialized over its contents.
 """
 
 from __future__ import annotations
@@ -30,20 +29,21 @@ from meshnode.util.private_files import (
     write_private,
 )
 
-if TYPE_CHECKING:  # libsodium is on no reading verb's start-up path
+if TYPE_CHECKING:  # read-only commands do not load libsodium
     from meshnode.model.site import SiteKey
 
 INCARNATION_BYTES = 16  # profile §8
-# What `unfinished` says: a mesh is being joined, a device is being moved here; else one is being founded.
+# Contents of `unfinished` during a join or an identity import. It is empty while creating a mesh.
 JOINING = b"joining\n"
 IMPORT = b"import\n"
 
 
 class Home:
-    """Paths of one node's home and what is read from and written to them.
+    """The directory that holds a node's keys, settings and, by default, its database.
 
-    `passphrase` opens the keys where they are under one, and is what they are put under where a node is made here;
-    `encrypt` says whether its database will be encrypted then.
+    Pass a `Home` instead of a path to use these options. `config` is used instead of reading `config.toml`.
+    `passphrase` unlocks protected keys, and protects the keys of a new node. `encrypt` encrypts a new node's database,
+    which needs the `meshnode[encrypted]` extra.
     """
 
     __slots__ = ("config", "encrypt", "passphrase", "path")
@@ -63,69 +63,69 @@ class Home:
 
     @classmethod
     def load(cls, path: Path, *, passphrase: Passphrase | None = None) -> Home:
-        """An existing node's home; raises NotFoundError that says how to make one."""
+        """Return the home of an existing node. Raises NotFoundError if there is none."""
         return cls(path, passphrase=passphrase).reloaded()
 
     def reloaded(self) -> Home:
-        """This home with its settings as they are now; NotFoundError where no node lives here."""
+        """Return this home with its settings read again. Raises NotFoundError if it has no node."""
         self.refuse_empty()
         return Home(self.path, passphrase=self.passphrase, encrypt=self.encrypt)
 
     @property
     def founded(self) -> bool:
-        """Whether a mesh was founded or joined here, to the end; files that were lost since do not undo that."""
+        """Whether a mesh was created or joined here, even if some files have been lost since."""
         traces = (self.incarnation_path, self.site_key_path, self.path / DATABASE)
         try:
             return not self.unfinished_path.exists() and any(path.exists() for path in traces)
         except OSError as error:
             raise ConfigError(
-                f"{self.path} cannot be looked into: {error.strerror}; run meshnode as the user whose home it is, or "
-                "name another --home"
+                f"cannot access {self.path}: {error.strerror}; run meshnode as the user who owns it, or choose another "
+                "--home"
             ) from error
 
     @property
     def unfinished_path(self) -> Path:
-        """There from the first to the last step of making the home."""
+        """The marker file that exists while the home is being initialized."""
         return self.path / "unfinished"
 
     @property
     def site_key_path(self) -> Path:
-        """The site key, a COSE_Key, or PKCS#8 under a passphrase."""
+        """The site key file: a COSE_Key, or encrypted PKCS#8 if it has a passphrase."""
         return self.path / "site.key"
 
     @property
     def recovery_key_path(self) -> Path:
-        """The recovery key, until its owner moves it away (profile §9)."""
+        """The recovery key file, which the owner should move off the device (profile §9)."""
         return self.path / "recovery.key"
 
     @property
     def config_path(self) -> Path:
-        """Settings, written once at founding and the owner's from then on."""
+        """The settings file, `config.toml`."""
         return self.path / "config.toml"
 
     @property
     def port_path(self) -> Path:
-        """The chosen port, where the settings name none."""
+        """The file that stores the chosen UDP port if the settings specify none."""
         return self.path / "port"
 
     @property
     def dashboard_port_path(self) -> Path:
-        """The port of loopback that the dashboard had last."""
+        """The file that stores the dashboard's last port."""
         return self.path / "dashboard-port"
 
     @property
     def incarnation_path(self) -> Path:
-        """The second copy of the database's incarnation, in hex (profile §8)."""
+        """The file with a copy of the database's incarnation id, used to detect a restore (profile §8)."""
         return self.path / "incarnation"
 
     @property
     def manifest_path(self) -> Path:
-        """The state needed to rebuild a lost database (store/tables/manifest.py)."""
+        """The file with the state needed to rebuild a lost database."""
         return self.path / "manifest"
 
     @property
     def database_path(self) -> Path:
-        """The SQLite file: `meshnode.db` here, or what the settings name (relative to the home)."""
+        """The SQLite file: the `database` setting relative to the home, or `meshnode.db`."""
         if not self.config.database:
             return self.path / DATABASE
         return (self.path / Path(self.config.database).expanduser()).absolute()
@@ -137,57 +137,57 @@ class Home:
 
     @property
     def token_path(self) -> Path:
-        """Port and token of a running node where there is no Unix socket."""
+        """The file with a running node's control port and token, on systems without Unix sockets."""
         return self.path / "control.token"
 
     @property
     def lock_path(self) -> Path:
-        """The lock of whoever writes: a running node, or one verb."""
+        """The lock file held by a running node or by a command that writes."""
         return self.path / "lock"
 
     def prepare(self) -> None:
-        """Make the folder, for its owner alone; one of no other use that stands open is closed to others."""
+        """Create the folder with mode 0700. An existing one that holds at most a config file gets that mode too."""
         try:
             self.path.mkdir(mode=0o700, parents=True, exist_ok=True)
             if os.name == "posix" and all(each == self.config_path for each in self.path.iterdir()):
-                with suppress(PermissionError):  # another's folder: what can be read there is refused below
+                with suppress(PermissionError):  # owned by another user; its mode is checked below
                     self.path.chmod(0o700)
         except OSError as error:
-            raise ConfigError(f"cannot make the node's home {self.path}: {reason_of(error)}") from error
+            raise ConfigError(f"cannot create the node's home {self.path}: {reason_of(error)}") from error
         require_private_folder(self.path)
 
     def refuse_empty(self) -> None:
-        """Raise NotFoundError where no node lives yet, UsageError where none can."""
+        """Raise NotFoundError if the home has no node, or UsageError if the path is not a folder."""
         founded = self.founded
         if self.path.exists() and not self.path.is_dir():
-            raise UsageError(f"{self.path} is no folder, so no node lives there: name another --home")
+            raise UsageError(f"{self.path} is not a folder; choose another --home")
         if not founded:
-            raise NotFoundError(f"there is no node in {self.path}: found a mesh with `meshnode init`, or `join` one")
+            raise NotFoundError(f"there is no node in {self.path}: create a mesh with `meshnode init`, or `join` one")
 
     def refuse_founded(self) -> None:
-        """Raise UsageError where a node lives already."""
+        """Raise UsageError if the home already has a node."""
         if self.founded:
-            raise UsageError(f"there is a node in {self.path} already: choose another --home, or use this one")
+            raise UsageError(f"there is already a node in {self.path}; use it, or choose another --home")
 
     def site_key(self) -> SiteKey:
-        """Read the site key; refused as well where others can read the one that stands above it."""
+        """Read the site key. Fails if other users can read it or the recovery key."""
         require_private_file(self.recovery_key_path)
         return self._read_key(self.site_key_path)
 
     def recovery_key(self) -> SiteKey:
-        """Read the recovery key, if its owner left it here."""
+        """Read the recovery key. Raises IdentityError if it is no longer in the home."""
         return self._read_key(self.recovery_key_path)
 
     def write_site_key(self, seed: bytes) -> SiteKey:
-        """Keep a new site key; an unfinished founding's key, where there is one, is kept and returned instead."""
+        """Store and return a new site key, or return the one left by an interrupted initialization."""
         return self._write_key(self.site_key_path, seed)
 
     def write_recovery_key(self, seed: bytes) -> SiteKey:
-        """Keep a new recovery key, or return the unfinished founding's."""
+        """Store and return a new recovery key, or return the one left by an interrupted initialization."""
         return self._write_key(self.recovery_key_path, seed)
 
     def incarnation(self) -> bytes | None:
-        """The incarnation beside the key; None where the file is absent. Raises IdentityError when it is damaged."""
+        """Return the stored incarnation id, or None if the file is missing. Raises IdentityError if it is damaged."""
         try:
             text = self.incarnation_path.read_text(encoding="ascii").strip()
             incarnation = bytes.fromhex(text)
@@ -196,33 +196,33 @@ class Home:
         except (OSError, ValueError) as error:
             raise IdentityError(f"cannot read {self.incarnation_path}: {reason_of(error)}") from error
         if len(incarnation) != INCARNATION_BYTES:
-            raise IdentityError(f"{self.incarnation_path} is damaged: {INCARNATION_BYTES} bytes in hex belong there")
+            raise IdentityError(f"{self.incarnation_path} is damaged: expected {INCARNATION_BYTES} bytes in hex")
         return incarnation
 
     def write_incarnation(self, incarnation: bytes) -> None:
-        """Follow a new or renewed database."""
+        """Store the incarnation id of a new or renewed database."""
         write_private(self.incarnation_path, incarnation.hex().encode() + b"\n")
 
     def refuse_joining(self) -> None:
-        """Raise UsageError where joining was begun: a mesh is founded there only by somebody who says so."""
+        """Raise UsageError if a join is unfinished, so that a new mesh is not created here by accident."""
         try:
             begun = self.unfinished_path.read_bytes()
         except OSError:
             return
         if begun == JOINING:
             raise UsageError(
-                f"joining a mesh was begun in {self.path} and not finished: go on with `meshnode join INVITE`, "
-                "with the same invite or another one, or found a mesh of its own with `meshnode init`"
+                f"{self.path} has an unfinished join; run `meshnode join INVITE` with the same or a new invite, or "
+                "create a new mesh with `meshnode init`"
             )
 
     def begin(self, making: bytes = b"") -> None:
-        """From here on the home is being made: of nothing, by joining (`JOINING`) or of a device's file (`IMPORT`).
+        """Start initializing the home. `making` is empty for a new mesh, or `JOINING` or `IMPORT`.
 
-        Keys that an import had brought before it was cut short are of no mesh that is made here otherwise.
+        Keys left by an interrupted import are removed, because they belong to another identity.
         """
         self.refuse_founded()
         if self.encrypt:
-            sqlcipher()  # where it is missing that is said before anything is made
+            sqlcipher()  # fail before creating anything if it is not installed
         unfinished = self.unfinished_path.read_bytes() if self.unfinished_path.exists() else b""
         if IMPORT in (making, unfinished):
             self.site_key_path.unlink(missing_ok=True)
@@ -232,25 +232,25 @@ class Home:
         write_private(self.unfinished_path, making)
 
     def sweep(self) -> None:
-        """Remove drafts of what was being written when a process was killed, which may hold a key; under the lock."""
+        """Remove temporary files left by a killed process, which may contain keys. The caller must hold the lock."""
         whole = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
         for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
             for draft in leftover_temp_files(path):
                 draft.unlink(missing_ok=True)
 
     def finish(self) -> None:
-        """The home is whole: from here on it counts as founded."""
+        """Mark the initialization as complete."""
         self.unfinished_path.unlink()
         sync_folder(self.path)
 
     @property
     def moved_path(self) -> Path:
-        """There once this device was moved elsewhere (`identity export`)."""
+        """The marker file written when `identity export` moves this device elsewhere."""
         return self.path / "moved"
 
     @property
     def port(self) -> int:
-        """The UDP port of this node: what the settings say, else what was chosen when it was founded (profile §11)."""
+        """The UDP port: the `port` setting, or else the one chosen at initialization (profile §11)."""
         if self.config.port:
             return self.config.port
         try:
@@ -259,23 +259,23 @@ class Home:
             return 0
 
     def write_port(self, port: int) -> None:
-        """Keep a chosen port beside settings that their owner wrote without one."""
+        """Store the chosen port, unless the settings specify one."""
         if not self.config.port:
             write_private(self.port_path, f"{port}\n".encode())
 
     @property
     def renewed_key_path(self) -> Path:
-        """The key of the site that this home is about to become (`identity renew`)."""
+        """The file with the new site key during `identity renew`."""
         return self.path / "site.key.new"
 
     def renewed_key(self) -> SiteKey:
-        """Read it."""
+        """Read the new site key of a renewal in progress."""
         return self._read_key(self.renewed_key_path)
 
     def write_renewed_key(self, seed: bytes) -> SiteKey:
-        """Keep it, as the site key is kept; one that is there is returned instead."""
+        """Store and return a renewal's key, protected like the site key. An existing one is reused."""
         if not self.renewed_key_path.exists():
-            self.site_key()  # its passphrase, where it is under one, is known from here on
+            self.site_key()  # caches the passphrase, if there is one
             protected, entry = is_protected(self.site_key_path), keyring_entry_name(self.site_key_path)
             write_key(self.renewed_key_path, seed, self.passphrase.said() if protected else None, entry)
         return self.renewed_key()
@@ -288,24 +288,24 @@ class Home:
         if not path.exists():
             write_key(path, seed, self.passphrase.said())
         key = self._read_key(path)
-        if self.passphrase.said() is not None and not is_protected(path):  # an earlier attempt's
+        if self.passphrase.said() is not None and not is_protected(path):  # left by an earlier attempt
             write_key(path, key.seed, self.passphrase.said())
         return key
 
     def change_setting(self, setting: str, value: Any) -> Config:
-        """Say one setting otherwise, in the file too; ConfigError for what it cannot be."""
+        """Change a setting in `config.toml` and return the new config. Raises ConfigError if it is invalid."""
         self.config = change_settings(self.config_path, {setting: value}).after.config
         return self.config
 
     def write_config(self, config: Config) -> None:
-        """Keep the settings of a new node; a file that its owner wrote before is left alone."""
+        """Write the settings of a new node, unless a config file already exists."""
         if not self.config_path.exists():
             self.config = config
             write_private(self.config_path, config_text(config).encode())
 
 
 def choose_port() -> int:
-    """The UDP port of a new node: 4747 if free, else one that the system picks (profile §11)."""
+    """Return 4747 if that UDP port is free, otherwise a port picked by the system (profile §11)."""
     for port in (DEFAULT_PORT, 0):
         with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
             try:

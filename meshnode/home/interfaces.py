@@ -1,4 +1,4 @@
-"""Which interfaces the settings let this node use, and where others can reach it there (profile §11)."""
+"""The network interfaces and addresses that the settings allow (profile §11)."""
 
 from __future__ import annotations
 
@@ -13,18 +13,18 @@ from meshnode.net.host.wifi_guard import WifiGuard
 
 
 def select_interfaces(config: Config) -> Selection:
-    """The interfaces to announce and browse on as they are now, but for what a guard has against them."""
+    """Return the current interfaces for discovery, before the Wi-Fi policy is applied."""
     rules = Rules(tuple(config.allow_interfaces), tuple(config.deny_interfaces))
     return selection_at(config.listen, rules)
 
 
 def make_wifi_guard(config: Config) -> WifiGuard:
-    """What keeps a node with these settings quiet on networks that are not trusted."""
+    """Return the guard that suppresses discovery on untrusted networks."""
     return WifiGuard(wifi_policy_of(config), now=time.monotonic)
 
 
 def reachable_addresses(config: Config, port: int) -> list[str]:
-    """Where others can reach a node with these settings: every address of the interfaces that it uses, or the one."""
+    """Return the listen address or, if that is a wildcard, the addresses of all selected interfaces."""
     if not ip_address(config.listen).is_unspecified:
         return [Address(config.listen, port).text()]
     return [each.text() for each in invite_addresses(select_interfaces(config).used, port)]

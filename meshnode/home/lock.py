@@ -1,4 +1,4 @@
-"""The home's lock: one writer per node, and a name for whoever holds it."""
+"""The lock that allows one writing process per home and records who holds it."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ import msgspec
 
 from meshnode.errors import BusyError, ConfigError, reason_of
 
-LOCK_WAIT_S = 10.0  # seconds that a writing verb waits for the lock
-LOCK_POLL_S = 0.05  # seconds between two looks: flock cannot be waited for on an event loop
-_HOLDER_BYTES = 4096  # what is read of a lock file, whoever wrote it
+LOCK_WAIT_S = 10.0
+LOCK_POLL_S = 0.05  # an event loop cannot wait on flock
+_HOLDER_BYTES = 4096  # read limit for the lock file
 _WINDOWS_OFFSET = 1 << 30  # the byte locked on Windows, beyond the text so that others can read it
 
 T = TypeVar("T")
 
 
 class Holder(msgspec.Struct, frozen=True):
-    """Who holds the lock: written into it after taking it."""
+    """The process that holds the lock, as recorded in the lock file."""
 
     pid: int
     verb: str
@@ -32,7 +32,7 @@ class Holder(msgspec.Struct, frozen=True):
 
 
 class HomeLock:
-    """A lock that is held until `release`, or until the process ends in whatever way."""
+    """A lock held until `release` or until the process exits."""
 
     __slots__ = ("_descriptor",)
 
@@ -40,7 +40,7 @@ class HomeLock:
         self._descriptor: int | None = descriptor
 
     def release(self) -> None:
-        """Let the next one in. The file stays: removing it would let two processes lock two files."""
+        """Release the lock. The file stays, because removing it would let two processes lock different files."""
         if self._descriptor is not None:
             os.ftruncate(self._descriptor, 0)
             os.close(self._descriptor)
@@ -54,7 +54,7 @@ class HomeLock:
 
 
 def try_lock(path: Path, verb: str) -> HomeLock | None:
-    """Take the lock now, or return None because somebody has it."""
+    """Take the lock, or return None if it is held."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
     except OSError as error:
@@ -65,14 +65,14 @@ def try_lock(path: Path, verb: str) -> HomeLock | None:
         os.close(descriptor)
         return None
     holder = Holder(pid=os.getpid(), verb=verb, since_ms=time.time_ns() // 1_000_000)
-    with suppress(OSError):  # a full disk: the lock holds all the same, only without a name
+    with suppress(OSError):  # on a full disk the lock still works, without naming its holder
         os.ftruncate(descriptor, 0)
         os.write(descriptor, msgspec.json.encode(holder))
     return HomeLock(descriptor)
 
 
 def holder_of(path: Path) -> Holder | None:
-    """Who says in the lock file that it holds it; None where it says nothing."""
+    """Return the holder recorded in the lock file, or None."""
     try:
         with path.open("rb") as file:
             return msgspec.json.decode(file.read(_HOLDER_BYTES), type=Holder)
@@ -83,7 +83,7 @@ def holder_of(path: Path) -> Holder | None:
 async def acquire_lock_or(
     path: Path, verb: str, instead: Callable[[], Awaitable[T | None]], *, wait_s: float = LOCK_WAIT_S
 ) -> HomeLock | T:
-    """The lock, or what `instead` finds meanwhile (a running node's control socket); after `wait_s`, BusyError."""
+    """Wait for the lock or a result from `instead`, such as a running node. Raises BusyError after `wait_s`."""
     loop = asyncio.get_running_loop()
     end = loop.time() + wait_s
     while True:
@@ -99,7 +99,7 @@ async def acquire_lock_or(
 
 
 async def acquire_lock(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
-    """The lock; after `wait_s`, BusyError that names who holds it."""
+    """Wait for the lock. Raises BusyError naming its holder after `wait_s`."""
 
     async def nothing() -> None:
         return None
@@ -110,10 +110,10 @@ async def acquire_lock(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) ->
 
 
 def busy_text(path: Path) -> str:
-    """What to tell a person whose verb could not get the lock."""
+    """Return the error message for a lock that is held."""
     holder = holder_of(path)
     who = f"process {holder.pid} ({_named(holder.verb)})" if holder else "another process"
-    return f"{who} holds the node in {path.parent}: wait for it to finish, or stop it"
+    return f"{who} is using the node in {path.parent}; wait for it to finish, or stop it"
 
 
 def _named(verb: str) -> str:

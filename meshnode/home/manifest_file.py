@@ -26,7 +26,7 @@ class ManifestFile:
     """Implements `engine.core.manifest_writer.ManifestStore`."""
 
     path: Path
-    encrypted: bool = False  # whether the database is
+    encrypted: bool = False  # whether the database is encrypted
 
     def load(self, key: SiteKey) -> Manifest | None:
         """Return the manifest, or None if it is missing, damaged or another device's."""

@@ -1,6 +1,6 @@
-"""A key as words that can be read out and written down: five letters for each two bytes, with check bytes (profile §9).
+"""Encoding a key as words: five letters per two bytes, plus a checksum (profile §9).
 
-The words alternate consonants and vowels, so they can be spoken in most languages; nothing in them means anything.
+The words are meaningless. They alternate consonants and vowels to be pronounceable in most languages.
 """
 
 from __future__ import annotations
@@ -16,20 +16,20 @@ _WORDS = (_SEED_BYTES + _CHECK_BYTES) // 2
 
 
 def encode_mnemonic(seed: bytes) -> list[str]:
-    """The words of a key's seed; the last one is a check."""
+    """Encode a seed as words. The last word is a checksum."""
     data = seed + blake3_256(seed)[:_CHECK_BYTES]
     return [_word(int.from_bytes(data[at : at + 2], "big")) for at in range(0, len(data), 2)]
 
 
 def decode_mnemonic(text: str) -> bytes:
-    """The seed behind words as a person types them; raises IdentityError that says which word is wrong."""
+    """Decode typed words into a seed. Raises IdentityError if a word or the checksum is invalid."""
     words = text.lower().replace("-", " ").split()
     if len(words) != _WORDS:
-        raise IdentityError(f"a key is {_WORDS} words, and these are {len(words)}")
+        raise IdentityError(f"expected {_WORDS} words, got {len(words)}")
     data = b"".join(_number(word, at).to_bytes(2, "big") for at, word in enumerate(words, 1))
     seed, check = data[:_SEED_BYTES], data[_SEED_BYTES:]
     if blake3_256(seed)[:_CHECK_BYTES] != check:
-        raise IdentityError("the words do not fit together: one of them is another word, or two changed places")
+        raise IdentityError("the checksum does not match: a word is mistyped or out of order")
     return seed
 
 
@@ -51,6 +51,6 @@ def _number(word: str, at: int) -> int:
     for letter, alphabet in zip(word, alphabets, strict=True):
         place = alphabet.find(letter)
         if place < 0:
-            raise IdentityError(f"word {at} has a letter in a place where it cannot be")
+            raise IdentityError(f"word {at} contains an invalid letter")
         number = number * len(alphabet) + place
     return number

@@ -1,7 +1,7 @@
-"""The mark of a home whose device was moved elsewhere: nothing is written or sent from it until its owner chose anew.
+"""The marker that keeps a home from writing or syncing after its identity has been exported.
 
-It is on disk before the file that the device goes on from has its name. A crash between the two leaves the draft of
-that file and no file: the device was not moved, and the next start takes draft and mark away.
+It is on disk before the export file gets its final name. After a crash between the two, only the temporary file exists:
+the device has not moved, and the next start removes both that file and the marker.
 """
 
 from __future__ import annotations
@@ -14,52 +14,52 @@ from meshnode.errors import IdentityError
 from meshnode.home.directory import Home
 from meshnode.util.private_files import sync_folder, write_private
 
-COPY = ".moving.database."  # how the name of a copy begins that goes into the file, or came out of it
+COPY = ".moving.database."  # prefix of temporary database copies during export and import
 
 
 class MoveMarker(msgspec.Struct, frozen=True, kw_only=True):
-    """What the mark says."""
+    """Where and when the identity was exported."""
 
     file: str
     draft: str
-    day: str  # as a person writes it
+    day: str  # for display
 
 
 def read_move_marker(home: Home) -> MoveMarker | None:
-    """Where this home's device was moved to; None where it lives here."""
+    """Return the marker, or None if the device has not moved."""
     mark = _read(home)
-    return mark if mark is not None and not _cut_short(mark) else None
+    return mark if mark is not None and not _was_interrupted(mark) else None
 
 
 def moved_text(mark: MoveMarker) -> str:
-    """What a person has to know of it."""
+    """Return the message that explains a moved home and how to use it again."""
     return (
-        f"this device was moved on {mark.day or 'an unknown day'}: its keys and rows went into {mark.file}, and it "
-        "goes on where that is imported. If that has never run and never will, `meshnode identity resume` takes the "
-        "device back; `meshnode identity renew INVITE` makes this copy another device of the mesh"
+        f"this device was moved on {mark.day or 'an unknown day'}: its keys and rows were exported to {mark.file}. If "
+        "the exported copy has never run and never will, undo the move with `meshnode identity resume`. Otherwise, "
+        "run `meshnode identity renew INVITE` to rejoin as a new device"
     )
 
 
 def check_not_moved(home: Home) -> None:
-    """Raise IdentityError where the device lives elsewhere; the home is locked."""
-    for copy in home.path.glob(f"{COPY}*"):  # of a moving that was cut short
+    """Raise IdentityError if the device has moved, and clean up an interrupted move. Requires the home lock."""
+    for copy in home.path.glob(f"{COPY}*"):
         copy.unlink(missing_ok=True)
     mark = _read(home)
     if mark is None:
         return
-    if not _cut_short(mark):
+    if not _was_interrupted(mark):
         raise IdentityError(moved_text(mark))
-    clear_move_marker(home)  # first: without its draft the mark would count
+    clear_move_marker(home)  # first, because without the temporary file the move would look complete
     Path(mark.draft).unlink(missing_ok=True)
 
 
 def mark_moved(home: Home, mark: MoveMarker) -> None:
-    """From here on the device lives where the file is imported."""
+    """Write the marker."""
     write_private(home.moved_path, msgspec.json.encode(mark))
 
 
 def clear_move_marker(home: Home) -> None:
-    """The device lives here."""
+    """Remove the marker."""
     if home.moved_path.exists():
         home.moved_path.unlink()
         sync_folder(home.path)
@@ -70,10 +70,10 @@ def _read(home: Home) -> MoveMarker | None:
         return msgspec.json.decode(home.moved_path.read_bytes(), type=MoveMarker)
     except FileNotFoundError:
         return None
-    except (OSError, msgspec.MsgspecError):  # it is there: what it said does not matter for whether to stop
+    except (OSError, msgspec.MsgspecError):  # an unreadable marker still blocks the home
         return MoveMarker(file="a file", draft="", day="")
 
 
-def _cut_short(mark: MoveMarker) -> bool:
-    """Whether the file never got its name."""
+def _was_interrupted(mark: MoveMarker) -> bool:
+    """Return whether the export file never got its final name."""
     return bool(mark.draft) and Path(mark.draft).exists() and not Path(mark.file).exists()

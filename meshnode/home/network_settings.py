@@ -1,4 +1,4 @@
-"""Who a running node is on the network, and what it may do there."""
+"""The identity and settings that a node uses on the network."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ from meshnode.model.site import SiteKey
 
 @dataclass(frozen=True, slots=True)
 class NetworkSettings:
-    """Fixed for one start of the node."""
+    """Network parameters that are fixed at startup."""
 
     key: SiteKey
     mesh_id: bytes
     name: str
     software: str
-    config: Config  # its port is the chosen one
-    port_asked: bool  # whoever started the node named the port: another one will not do
-    publishing: bool  # False while it is not known which copy of the database this is (profile §8)
+    config: Config  # with the port resolved
+    port_asked: bool  # the port was set explicitly, so there is no fallback
+    publishing: bool  # False while the database may be a restored copy (profile §8.8)

@@ -1,6 +1,6 @@
-"""The keyring of the operating system, through the package `keyring`, which is imported where it is asked for.
+"""Storing passphrases in the system keyring, through the optional `keyring` package.
 
-An entry is named by the site: its text form is no secret, and two homes never have the same.
+Entries are named by site id, which is unique and not secret.
 """
 
 from __future__ import annotations
@@ -13,34 +13,34 @@ SERVICE = "meshnode"
 
 
 def save_passphrase(entry: str, passphrase: str) -> None:
-    """Keep a passphrase. UsageError where the package is missing, IdentityError where no keyring keeps it."""
+    """Store a passphrase. Raises UsageError if the package is missing, IdentityError if the keyring fails."""
     keyring = _keyring()
     try:
         keyring.set_password(SERVICE, entry, passphrase)
-        kept = keyring.get_password(SERVICE, entry) == passphrase
-    except Exception as error:  # a backend raises what its system does
+        stored = keyring.get_password(SERVICE, entry) == passphrase
+    except Exception as error:  # backends raise platform-specific errors
         raise _unusable(error) from error
-    if not kept:
-        raise _unusable("what was put there does not come back")
+    if not stored:
+        raise _unusable("the stored passphrase could not be read back")
 
 
 def load_passphrase(entry: str) -> str | None:
-    """The passphrase under this name; None where there is none."""
+    """Return the stored passphrase, or None."""
     keyring = _keyring()
     try:
-        kept: str | None = keyring.get_password(SERVICE, entry)
-    except Exception as error:  # a backend raises what its system does
+        stored: str | None = keyring.get_password(SERVICE, entry)
+    except Exception as error:
         raise _unusable(error) from error
-    return kept
+    return stored
 
 
 def delete_passphrase(entry: str) -> None:
-    """Keep it no longer."""
+    """Delete the stored passphrase, if any."""
     keyring = _keyring()
     try:
         if keyring.get_password(SERVICE, entry) is not None:
             keyring.delete_password(SERVICE, entry)
-    except Exception as error:  # a backend raises what its system does
+    except Exception as error:
         raise _unusable(error) from error
 
 
@@ -48,14 +48,10 @@ def _keyring() -> Any:
     try:
         import keyring
     except ImportError as error:
-        raise UsageError(
-            "the package that reaches this system's keyring is not here: `pip install 'meshnode[keyring]'`"
-        ) from error
+        raise UsageError("keyring support is not installed; run `pip install 'meshnode[keyring]'`") from error
     return keyring
 
 
 def _unusable(why: object) -> IdentityError:
     reason = " ".join(str(why).split()) or type(why).__name__
-    return IdentityError(
-        f"no keyring of this system can be used ({reason}): unlock or install one, or do without --keyring"
-    )
+    return IdentityError(f"cannot use the system keyring ({reason}); unlock or install one, or omit --keyring")

@@ -100,4 +100,4 @@ def check_output_path(home: Home, path: Path) -> None:
 
 
 def _exists(path: Path) -> UsageError:
-    return UsageError(f"{path} is there already: choose another name, or pass --force to replace it")
+    return UsageError(f"{path} already exists: choose another name, or pass --force to replace it")

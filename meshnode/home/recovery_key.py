@@ -1,4 +1,4 @@
-"""The recovery key as its owner kept it: the file that founding made, or its words written into one (profile §9)."""
+"""Reading the recovery key from a key file or from a file of its words (profile §9)."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from meshnode.util.file_guard import is_open_database
 
 
 def read_recovery(path: Path, passphrase: Passphrase) -> SiteKey:
-    """Read it; IdentityError says what is wrong with the file or with the words, and shows none of them."""
+    """Read the recovery key. Raises IdentityError, which never includes the key or its words."""
     if is_open_database(path):  # reading it would drop SQLite's locks
         raise IdentityError(f"{path} is part of the node's open database, not a recovery key")
     text = read_plain_text(path)

@@ -1,4 +1,4 @@
-"""SQLCipher, through the package `sqlcipher3`, which is imported where a database is encrypted."""
+"""Lazy import of the optional `sqlcipher3` package."""
 
 from __future__ import annotations
 
@@ -9,10 +9,8 @@ from meshnode.errors import UsageError
 
 
 def sqlcipher() -> ModuleType:
-    """The DB-API module. UsageError where the extra is not installed."""
+    """Return SQLCipher's DB-API module. Raises UsageError if it is not installed."""
     try:
         return importlib.import_module("sqlcipher3.dbapi2")
     except ImportError as error:
-        raise UsageError(
-            "the package that encrypts databases is not here: install the extra `meshnode[encrypted]`"
-        ) from error
+        raise UsageError("encryption support is missing; install the extra `meshnode[encrypted]`") from error

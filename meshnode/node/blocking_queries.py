@@ -1,4 +1,4 @@
-"""Typed tables and live queries for threads: `features.tables.service` that waits."""
+"""Blocking versions of the table and query methods in `features.tables.service`."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 class BlockingTables(Threaded[N], Generic[N]):
-    """These operations."""
+    """The table and query methods shared by blocking nodes and attached apps."""
 
     @overload
     def table(self, name: str) -> BlockingTable[dict[str, Any]]: ...
@@ -24,7 +24,7 @@ class BlockingTables(Threaded[N], Generic[N]):
     def table(self, name: str, row: type[T]) -> BlockingTable[T]: ...
 
     def table(self, name: str, row: type[Any] = dict) -> BlockingTable[Any]:
-        """A table with its rows as a dataclass or msgspec.Struct; without one, as dicts."""
+        """Return a handle to a table. `row` is a dataclass or msgspec.Struct; rows are dicts by default."""
         return BlockingTable(self, Table(self._node, name, row))
 
     @overload
@@ -34,7 +34,7 @@ class BlockingTables(Threaded[N], Generic[N]):
     def live(self, sql: str, params: Params = ..., *, row: type[T]) -> BlockingIterator[list[T]]: ...
 
     def live(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> BlockingIterator[list[Any]]:
-        """The rows of one SELECT, at once and again whenever they are others."""
+        """Iterate over the results of a SELECT: the current one, then a new one whenever it changes."""
         return self.follow(lambda node: live_rows(node, sql, params, row))
 
     @overload
@@ -44,7 +44,7 @@ class BlockingTables(Threaded[N], Generic[N]):
     def query(self, sql: str, params: Params = ..., *, row: type[T]) -> list[T]: ...
 
     def query(self, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
-        """The rows of one SELECT now."""
+        """Run a SELECT and return its rows."""
         return self.run(lambda node: query_rows(node, sql, params, row))
 
     @overload
@@ -77,7 +77,10 @@ class BlockingTables(Threaded[N], Generic[N]):
         when: Callable[[list[Any]], object] = bool,
         timeout_s: float | None = None,
     ) -> list[Any]:
-        """The rows of one SELECT as soon as there are any, or `when` says yes to them, on the node's own thread."""
+        """Wait until a SELECT returns rows, or until `when(rows)` is true, and return the rows.
+
+        `when` runs on the node's thread. Raises BehindError after `timeout_s` seconds.
+        """
         return self.run(lambda node: rows_until(node, sql, params, row, when, timeout_s))
 
     @overload
@@ -110,5 +113,5 @@ class BlockingTables(Threaded[N], Generic[N]):
         row: type[Any] = dict,
         failed: ErrorCallback | None = None,
     ) -> Subscription[list[Any]]:
-        """The same as calls of `callback`."""
+        """Call `callback` with the result of a SELECT, now and whenever it changes. Errors go to `failed`."""
         return self.subscribe(lambda node: live_rows(node, sql, params, row), callback, failed)

@@ -1,4 +1,4 @@
-"""One table of a blocking node: `features.tables.table.Table` for threads."""
+"""The blocking version of `Table`."""
 
 from __future__ import annotations
 
@@ -15,11 +15,11 @@ from meshnode.node.threaded import BlockingIterator, ErrorCallback, Threaded
 
 T = TypeVar("T")
 
-_ROWS_AT_ONCE: Final = 256  # fetched from the node's thread together
+_ROWS_AT_ONCE: Final = 256  # rows per round trip to the node's thread
 
 
 class BlockingTable(Generic[T]):
-    """Rows of type `T`. Every method is that of `Table`, and waits."""
+    """A replicated table for code without asyncio. See `Table` for arguments and errors."""
 
     def __init__(self, node: Threaded[Any], table: Table[T]) -> None:
         self._node = node
@@ -27,68 +27,68 @@ class BlockingTable(Generic[T]):
 
     @property
     def name(self) -> str:
-        """`name`, or `schema.name`."""
+        """The table's name, as `name` or `schema.name`."""
         return self._table.name
 
     def create(self, *, key: str | Sequence[str], own_numbers: bool = False, table_class: str | None = None) -> Self:
-        """Make the SQL table of the type's fields if there is none, and let it take part in the mesh."""
+        """Create the SQL table from the row type if it is missing, register it for replication, and return self."""
         self._node.run(lambda _: self._table.create(key=key, own_numbers=own_numbers, table_class=table_class))
         return self
 
     def upsert(self, *rows: T) -> Receipt:
-        """Let these rows be as given, all of them or none; only columns that differ are written."""
+        """Insert or update rows atomically, writing only the columns that differ."""
         return self._node.write([self._table.upserting(row) for row in rows])
 
     def patch(self, key: Key, /, **columns: Any) -> Receipt:
-        """Give these columns of a row these values."""
+        """Set the given columns of a row. Raises NotFoundError if the row does not exist."""
         return self._node.write([self._table.patching(key, columns)])
 
     def delete(self, key: Key, /) -> Receipt:
-        """Delete a row."""
+        """Delete a row. Raises NotFoundError if it does not exist."""
         return self._node.write([self._table.deleting(key)])
 
     def delete_where(self, where: Where | Mapping[str, Any], /) -> Receipt:
-        """Delete every row that this is true of."""
+        """Delete all rows that match `where`. Pass `{}` to delete every row."""
         return self._node.write([self._table.deleting_where(where)])
 
     def get(self, key: Key, /) -> T | None:
-        """One row, None where there is none."""
+        """Return the row with this key, or None."""
         return self._node.run(lambda _: self._table.get(key))
 
     def rows(
         self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
     ) -> BlockingIterator[T]:
-        """The rows, in the order of their keys, fetched some hundred at a time."""
+        """Iterate over the rows, or those that match `where`, in key order."""
         return self._node.follow(lambda _: self._table.rows(where, misfit=misfit), at_once=_ROWS_AT_ONCE)
 
     def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
-        """How many rows there are, or of how many this is true."""
+        """Return the number of rows, or of those that match `where`."""
         return self._node.run(lambda _: self._table.count(where))
 
     def changes(self, *, since: int | None = None) -> BlockingIterator[Change[T]]:
-        """Changes of the table as they happen; the iterator waits for the next."""
+        """Iterate over the changes after `since`, or from now on, blocking until each arrives."""
         since = self._node.beginning(since)
         return self._node.follow(lambda _: self._table.changes(since=since))
 
     def on_changes(
         self, callback: Callable[[Change[T]], object], *, since: int | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[Change[T]]:
-        """The same as calls of `callback`, until it is cancelled or the node ends."""
+        """Call `callback` for each change, until the subscription is cancelled or the node closes."""
         since = self._node.beginning(since)
         return self._node.subscribe(lambda _: self._table.changes(since=since), callback, failed)
 
-    # --- as a transaction wants it
+    # --- building writes for Transaction
 
     def upserting(self, row: T) -> Write:
-        """What `upsert` writes."""
+        """Build the write for `upsert` without applying it."""
         return self._table.upserting(row)
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
-        """What `patch` writes."""
+        """Build the write for `patch` without applying it."""
         return self._table.patching(key, columns)
 
     def deleting(self, key: Key) -> Write:
-        """What `delete` writes."""
+        """Build the write for `delete` without applying it."""
         return self._table.deleting(key)
 
     def __repr__(self) -> str:

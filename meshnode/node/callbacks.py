@@ -1,4 +1,4 @@
-"""How a blocking node hands what happens to the program: on a thread of its choice, one at a time, until cancelled."""
+"""Delivering a blocking node's callbacks, one at a time, on a thread that the application chooses."""
 
 from __future__ import annotations
 
@@ -19,24 +19,25 @@ logger = logging.getLogger("meshnode.callbacks")
 
 Call: TypeAlias = Callable[[], object]
 Deliver: TypeAlias = Callable[[Call], object] | Executor
-"""Runs a call soon, on the thread that callbacks belong to: an executor, or a function such as `CallQueue.put`."""
+"""Schedules callbacks on the application's thread: an executor, or a function such as `CallQueue.put`."""
 
 
 class CallQueue:
-    """Calls that wait for a thread to run them, such as a toolkit's: `put` from any thread, `run` on that one.
+    """A queue for running callbacks on a particular thread, such as a GUI's.
 
-    With Tk: `def look(): calls.run(); root.after(20, look)`.
+    Pass `deliver=calls.put` to the node and call `run` regularly on that thread.
+    With Tk: `def poll(): calls.run(); root.after(20, poll)`.
     """
 
     def __init__(self) -> None:
         self._calls: queue.SimpleQueue[Call] = queue.SimpleQueue()
 
     def put(self, call: Call) -> None:
-        """Let it be run."""
+        """Queue a call. Thread-safe."""
         self._calls.put(call)
 
     def run(self, most: int = 100) -> int:
-        """Run those that wait, at most so many, and say how many; what one of them raises is raised here."""
+        """Run up to `most` queued calls and return how many ran. Their exceptions propagate."""
         for count in range(most):
             try:
                 call = self._calls.get_nowait()
@@ -47,13 +48,13 @@ class CallQueue:
 
 
 class Subscription(Generic[T]):
-    """Hands each item of an iterator to a callback, the next only after the last: a slow one makes nothing pile up."""
+    """A registered callback. The next item is fetched only after it returns, so a slow one builds no backlog."""
 
     def __init__(
         self, deliver: Callable[[Call], object], callback: Callable[[T], object], failed: Callable[[MeshError], object]
     ) -> None:
         self.error: MeshError | None = None
-        """What ended it by itself, such as a table that is not there."""
+        """The error that ended the subscription, such as a missing table, or None."""
         self._deliver = deliver
         self._callback = callback
         self._failed = failed
@@ -62,14 +63,14 @@ class Subscription(Generic[T]):
         self._loop: asyncio.AbstractEventLoop | None = None
 
     def cancel(self) -> None:
-        """No further call begins: on the thread of the callbacks from now on, on others but for one that just does."""
+        """Stop the callbacks. If called from another thread than theirs, one that is just starting may still run."""
         self._cancelled = True
         if self._loop is not None and self._task is not None:
             with suppress(RuntimeError):  # the loop was closed
                 self._loop.call_soon_threadsafe(self._task.cancel)
 
     async def run(self, items: AsyncIterator[T]) -> None:
-        """On the node's loop, until the items end or it is cancelled."""
+        """Deliver items until they end or the subscription is cancelled. The node runs this on its event loop."""
         self._loop, self._task = asyncio.get_running_loop(), asyncio.current_task()
         if self._cancelled:
             return
@@ -77,17 +78,17 @@ class Subscription(Generic[T]):
             async for item in items:
                 if self._cancelled:
                     return
-                await self._hand(self._loop, lambda item=item: self._callback(item))  # type: ignore[misc]
+                await self._dispatch(self._loop, lambda item=item: self._callback(item))  # type: ignore[misc]
         except MeshError as error:
             self.error = error
-            await self._hand(self._loop, lambda error=error: self._failed(error))  # type: ignore[misc]
+            await self._dispatch(self._loop, lambda error=error: self._failed(error))  # type: ignore[misc]
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, work="a subscription", trace=True)
         finally:
             with suppress(AttributeError):
                 await items.aclose()  # type: ignore[attr-defined]
 
-    async def _hand(self, loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
+    async def _dispatch(self, loop: asyncio.AbstractEventLoop, call: Callable[[], object]) -> None:
         done = asyncio.Event()
 
         def run() -> None:
@@ -100,22 +101,22 @@ class Subscription(Generic[T]):
 
         try:
             self._deliver(run)
-        except Exception:  # the toolkit has ended, the executor was shut down
-            log_event(logger, logging.WARNING, LogEvent.FAULT, work="handing a change to the program", trace=True)
+        except Exception:  # the GUI has exited or the executor was shut down
+            log_event(logger, logging.WARNING, LogEvent.FAULT, work="delivering a callback", trace=True)
             self._cancelled = True
             return
         await done.wait()
 
 
 def make_dispatcher(deliver: Deliver) -> Callable[[Call], object]:
-    """As a function. What a callback raises on an executor, which would keep it to itself, is logged."""
+    """Return `deliver` as a function. Exceptions that an executor would swallow are logged."""
     if not isinstance(deliver, Executor):
         return deliver
     return lambda call: deliver.submit(_logged, call)
 
 
 def log_failure(error: MeshError) -> None:
-    """What becomes of a subscription's error where nobody asked to hear of it."""
+    """Log the error that ended a subscription without a `failed` callback."""
     log_event(logger, logging.ERROR, LogEvent.FAULT, work=f"a subscription ended: {error}")
 
 
@@ -123,4 +124,4 @@ def _logged(call: Call) -> None:
     try:
         call()
     except Exception:
-        log_event(logger, logging.ERROR, LogEvent.FAULT, work="a callback of the program", trace=True)
+        log_event(logger, logging.ERROR, LogEvent.FAULT, work="an application callback", trace=True)

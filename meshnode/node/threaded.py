@@ -1,4 +1,4 @@
-"""What a blocking node and its tables are made of: calls onto the node's thread, iterators, callbacks."""
+"""Calls, iterators and subscriptions that cross from application threads to a node's thread."""
 
 from __future__ import annotations
 
@@ -24,11 +24,11 @@ T = TypeVar("T")
 N = TypeVar("N", bound=Host)
 
 ErrorCallback: TypeAlias = Callable[[MeshError], object]
-"""Told, as a callback, of the error that ended a subscription."""
+"""Called with the error that ended a subscription."""
 
 
 class Threaded(Generic[N]):
-    """A node, or an attached app, that runs on a thread of its own, as others reach it."""
+    """A blocking interface to a node or attached app that runs on its own thread."""
 
     def __init__(self, node: N, loop: LoopThread, deliver: Deliver | None) -> None:
         self._own: ThreadPoolExecutor | None = None
@@ -37,10 +37,10 @@ class Threaded(Generic[N]):
         self._node = node
         self._loop = loop
         self._deliver = make_dispatcher(deliver)
-        self._collecting: set[int] = set()  # threads in the middle of a transaction
+        self._collecting: set[int] = set()  # threads inside a transaction block
 
     def close(self) -> None:
-        """Leave it: what is under way ends, iterators end, no callback begins any more. Again is nothing more."""
+        """Shut down, ending pending calls, iterators and subscriptions. Idempotent."""
         self._loop.close()
         if self._own is not None:
             self._own.shutdown(wait=False, cancel_futures=True)
@@ -53,7 +53,7 @@ class Threaded(Generic[N]):
         self.close()
 
     def run(self, operation: Callable[[N], Awaitable[T]]) -> T:
-        """Wait for any operation of the node: `run(lambda node: node.verify("lap"))`."""
+        """Run an async operation on the node's thread and return its result: `run(lambda node: node.status())`."""
         node = self._node
 
         async def work() -> T:
@@ -62,21 +62,22 @@ class Threaded(Generic[N]):
         return self._loop.call(work)
 
     def follow(self, items: Callable[[N], AsyncIterator[T]], *, at_once: int = 1) -> BlockingIterator[T]:
-        """Any iterator of the node as a plain one; `at_once` are fetched together, of one that does not wait.
+        """Wrap one of the node's async iterators in a blocking iterator.
 
-        ClosedError where the node was closed already, or is before such a one has come to its end.
+        `at_once` items are fetched together; use more than 1 only if the iterator never waits for new items. Raises
+        ClosedError if the node is closed, or closes before such a batched iterator is exhausted.
         """
         self._loop.check_open()
         return BlockingIterator(self._loop, items(self._node), at_once)
 
     def seq(self) -> int:
-        """How far the change sequence is: `changes(since=…)` goes on from there without a gap."""
+        """Return the current position in the change feed. `changes(since=…)` resumes from it without a gap."""
         return self.run(lambda node: node.storage.read(queries.last_change))
 
     def beginning(self, since: int | None) -> int | None:
-        """Where to follow from: with None from now on, though the node's own thread begins a little later.
+        """Resolve `since=None` to the current position, so that no write is missed while a subscription starts.
 
-        On that thread nobody can wait: there None stays, and what is written until it begins is not told.
+        The node's own thread cannot block, so there None is returned and writes before the start are not reported.
         """
         return self.seq() if since is None and not self._loop.on_loop_thread else since
 
@@ -86,13 +87,14 @@ class Threaded(Generic[N]):
         callback: Callable[[T], object],
         failed: ErrorCallback | None = None,
     ) -> Subscription[T]:
-        """Any iterator of the node as calls of `callback`; an error that ends it goes to `failed`, else to the log.
+        """Call `callback` for each item of one of the node's async iterators.
 
-        UsageError where the callback cannot be called: nobody would hear of that.
+        An error that ends the iterator is passed to `failed`, or logged. Raises UsageError if `callback` is not
+        callable.
         """
         if not callable(callback):
             raise UsageError(
-                f"a callback is what can be called, not {quoted(str(callback))}: it comes first, then what it follows"
+                f"the callback must be callable, got {quoted(str(callback))}; check the order of the arguments"
             )
         node, subscription = self._node, Subscription(self._deliver, callback, failed or log_failure)
 
@@ -103,15 +105,15 @@ class Threaded(Generic[N]):
         return subscription
 
     def write(self, writes: Sequence[Write]) -> Receipt:
-        """Write them together."""
+        """Apply prepared writes atomically."""
         self._check_no_transaction()
         return self.run(lambda node: node.write_rows(writes))
 
     @contextmanager
     def transaction(self) -> Iterator[Transaction]:
-        """Write several rows of several tables at the end of the block: all of them, or none and an error.
+        """Collect writes in a `with` block and commit them atomically when it ends.
 
-        As `Node.transaction`, with threads in place of tasks.
+        Inside the block, this thread must write through the yielded `Transaction`.
         """
         self._check_no_transaction()
         here, transaction = threading.get_ident(), Transaction()
@@ -125,11 +127,14 @@ class Threaded(Generic[N]):
 
     def _check_no_transaction(self) -> None:
         if threading.get_ident() in self._collecting:
-            raise UsageError("this is in the middle of a transaction: write by the object that `transaction()` gave")
+            raise UsageError("cannot write directly inside a transaction; use the object returned by `transaction()`")
 
 
 class BlockingIterator(Iterator[T], Generic[T]):
-    """Items as they come; `cancel`, from any thread, or the end of a `with` block, ends it. One thread iterates."""
+    """An iterator that blocks until the next item arrives.
+
+    Iterate from one thread. To stop it, call `cancel` from any thread or use it in a `with` block.
+    """
 
     def __init__(self, loop: LoopThread, source: AsyncIterator[T], at_once: int) -> None:
         self._loop = loop
@@ -137,11 +142,11 @@ class BlockingIterator(Iterator[T], Generic[T]):
         self._at_once = at_once
         self._ready: deque[T] = deque()
         self._pending: Future[list[T]] | None = None
-        self._error: MeshError | None = None  # comes after what is ready
+        self._error: MeshError | None = None  # raised after the buffered items
         self._ended = False
 
     def cancel(self) -> None:
-        """There are no more; a thread that waits for the next goes on."""
+        """End the iteration and wake a thread that is waiting for an item."""
         self._ended, self._error = True, None
         self._ready.clear()
         if self._pending is not None:
@@ -173,8 +178,8 @@ class BlockingIterator(Iterator[T], Generic[T]):
         if self._ended:
             return
         try:
-            self._pending = self._loop.begin(self._some)
-            if self._ended:  # by another thread, just now
+            self._pending = self._loop.begin(self._next_items)
+            if self._ended:  # just cancelled by another thread
                 self._pending.cancel()
             found = self._loop.wait_for_result(self._pending)
             self._ready.extend(found)
@@ -184,7 +189,7 @@ class BlockingIterator(Iterator[T], Generic[T]):
                 raise
             self._ended = True
 
-    async def _some(self) -> list[T]:
+    async def _next_items(self) -> list[T]:
         items: list[T] = []
         try:
             while len(items) < self._at_once:
@@ -200,5 +205,5 @@ class BlockingIterator(Iterator[T], Generic[T]):
 
     async def _close(self) -> None:
         source: Any = self._source
-        with suppress(RuntimeError):  # it is in the middle of being cancelled
+        with suppress(RuntimeError):  # the generator is still being cancelled
             await source.aclose()

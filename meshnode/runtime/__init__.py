@@ -1,1 +1,1 @@
-"""What all features run on: storage threads, the engine and signature verification workers."""
+"""Infrastructure shared by all features: storage threads, the engine and signature verification workers."""

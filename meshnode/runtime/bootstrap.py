@@ -1,4 +1,4 @@
-"""Making a home: founding a mesh, or settling in one that this device was paired into (profile §9, §10)."""
+"""Initializing a home, for a new mesh or for one that this device has joined (profile §9, §10)."""
 
 from __future__ import annotations
 
@@ -27,14 +27,14 @@ MESH_ID_BYTES = 16  # profile §3
 
 
 async def create_mesh(home: Home, *, name: str) -> MeshCreatedView:
-    """Found a mesh in a home that is locked and not founded: keys, database, records, settings, in that order."""
+    """Create a mesh in a locked, uninitialized home. Writes keys, database, records and config, in that order."""
     check_name(name)
     if home.passphrase.may_ask:
-        return _found(home, name)
-    return await run_in_thread_shielded(lambda: _found(home, name))
+        return _create_mesh(home, name)
+    return await run_in_thread_shielded(lambda: _create_mesh(home, name))
 
 
-def _found(home: Home, name: str) -> MeshCreatedView:
+def _create_mesh(home: Home, name: str) -> MeshCreatedView:
     home.begin()
     recovery = home.write_recovery_key(secrets.token_bytes(SEED_BYTES))
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
@@ -44,7 +44,7 @@ def _found(home: Home, name: str) -> MeshCreatedView:
         with engine.context.transaction() as tx:
             issue_initial_records(engine.context, tx, recovery, name)
 
-    settled = settle(home, key, mesh_id, recovery.public_key, name, first_records)
+    chosen_port = settle(home, key, mesh_id, recovery.public_key, name, first_records)
     return MeshCreatedView(
         site=site_text(key.site),
         short=short_text(key.site),
@@ -52,36 +52,36 @@ def _found(home: Home, name: str) -> MeshCreatedView:
         mesh_tag=mesh_tag(mesh_id).hex(),
         home=str(home.path),
         recovery_key=str(home.recovery_key_path),
-        port=settled,
+        port=chosen_port,
     )
 
 
 @dataclass(frozen=True, slots=True)
 class JoinedMesh:
-    """The mesh that lets this device in, as the ceremony ended."""
+    """The result of a successful pairing handshake."""
 
     mesh_id: bytes
-    founder: bytes  # its public key
+    founder: bytes  # the founder's public key
     inviter: bytes
     records: tuple[bytes, ...]
-    address: str  # where the inviter answers (profile §11)
+    address: str  # the inviter's address (profile §11)
 
 
 def initialize_joined_home(home: Home, key: SiteKey, mesh: JoinedMesh, name: str) -> int:
-    """Settle in a mesh with the records that the inviter gave."""
+    """Initialize a home with the inviter's records and return its port."""
 
-    def brought(engine: Engine) -> None:
+    def store_records(engine: Engine) -> None:
         with engine.context.transaction() as tx:
             add_records(engine.context, tx, mesh.records, peer=mesh.inviter)
             if not engine.context.membership.is_peer(key.site, key.public_key):
                 raise PairingError("the inviter's records do not make this device a member: ask for another invite")
             peers.save_address(tx, mesh.inviter, mesh.address, engine.context.env.wall_ms())
 
-    return settle(home, key, mesh.mesh_id, mesh.founder, name, brought)
+    return settle(home, key, mesh.mesh_id, mesh.founder, name, store_records)
 
 
 def settle(home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, fill: Callable[[Engine], None]) -> int:
-    """Make the database of a home that was begun, fill it, and finish the home; returns its port."""
+    """Create the database after `Home.begin`, populate it with `fill`, and finish the home. Return its port."""
     _remove_unfinished(home, key)
     incarnation = secrets.token_bytes(INCARNATION_BYTES)
     file = _new_database(home, key)
@@ -107,16 +107,13 @@ def settle(home: Home, key: SiteKey, mesh_id: bytes, founder: bytes, name: str, 
 
 
 def check_name(name: str) -> None:
-    """UsageError for a device name that a record could not carry."""
+    """Raise UsageError if a membership record cannot carry this device name."""
     if not name or len(name.encode("utf-8", "replace")) > LABEL_BYTES or not name.isprintable():
-        raise UsageError(f"a device name has 1 to {LABEL_BYTES} bytes and no control characters")
+        raise UsageError(f"a device name must have 1 to {LABEL_BYTES} bytes and no control characters")
 
 
 def _remove_unfinished(home: Home, key: SiteKey) -> None:
-    """What an earlier attempt at this home left in its database: nobody was told of any of it.
-
-    A database of the application's own keeps everything that is not the node's.
-    """
+    """Remove the unpublished state of an interrupted attempt, keeping any application tables."""
     if home.database_path == home.path / DATABASE:
         for suffix in ("", "-wal", "-shm"):
             home.database_path.with_name(home.database_path.name + suffix).unlink(missing_ok=True)
@@ -131,9 +128,9 @@ def _remove_unfinished(home: Home, key: SiteKey) -> None:
 
 
 def _new_database(home: Home, key: SiteKey) -> DatabaseFile:
-    """The file that the node's tables are made in: a new one, or the application's as that is."""
+    """Return the file for the node's tables, creating it unless the application already has."""
     path = home.database_path
     if home.encrypt and path.exists() and not is_encrypted(path):
-        raise UsageError(f"the database {path} is there already and not encrypted: encrypt it first, or take a new one")
+        raise UsageError(f"the database {path} already exists and is not encrypted; encrypt it first or use a new file")
     create_private(path)
     return replace(encrypted_file(path, key), manifest=home.manifest_path) if home.encrypt else database_of(home)

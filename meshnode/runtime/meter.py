@@ -1,7 +1,4 @@
-"""The one object in which a node counts and measures what it does; `features/status/metrics.py` shows it.
-
-Made with the node's storage and handed down from there: no part knows of any other, and nothing is measured per event.
-"""
+"""A node's counters and histograms, exposed by `features/status/metrics.py`. Nothing is measured per event."""
 
 from __future__ import annotations
 
@@ -27,7 +24,7 @@ EVENTS: Final = (1.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1024.0, 4096.0)
 
 
 class Meter:
-    """`now` is a monotonic clock in seconds."""
+    """All metrics of one node, owned by its storage. `now` is a monotonic clock in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
@@ -42,11 +39,11 @@ class Meter:
         self.applies = Histogram(SECONDS)
         self.waits = Histogram(SECONDS)
         self.batches = Histogram(EVENTS)
-        self.reads = 0  # queries that wait or run
+        self.reads = 0  # queued or running queries
 
     @property
     def timing(self) -> Timing:
-        """For the database that it measures."""
+        """The hooks through which the database reports transaction times."""
         return Timing(self.now, self._committed, time.sleep)
 
     def _committed(self, worked_s: float, synced_s: float) -> None:
@@ -54,7 +51,7 @@ class Meter:
         self.commits.observe(synced_s)
 
     def judged(self, judged: Counter[ValidationResult], seconds: float) -> None:
-        """One job that took in events, or wrote some."""
+        """Record the verdicts and duration of a job that ingested or wrote events."""
         if not judged:
             return
         self.applies.observe(seconds)
@@ -63,12 +60,12 @@ class Meter:
             self.verdicts.add(judgement.verdict.value, judgement.reason or "", number=number)
 
     def surfaced(self, notices: Iterable[Notice]) -> None:
-        """Conditions that were stored."""
+        """Count recorded notices."""
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)
 
     def counted(self, dial: Dial) -> Dial:
-        """The same, with how it ended counted."""
+        """Wrap a dial function so that its outcomes are counted."""
 
         async def counting(address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
             try:

@@ -1,4 +1,4 @@
-"""Surfaced conditions in the log: the first of a kind at once, what follows it within a minute as one line."""
+"""Rate-limited logging of notices."""
 
 from __future__ import annotations
 
@@ -9,33 +9,33 @@ from meshnode.model.site import short_text
 from meshnode.store.log.notices import Notice
 from meshnode.util.log_events import LogEvent, log_event
 
-EVERY_S = 60.0  # seconds between two lines about one kind and site: a member can cause notices without end
-NEWS = frozenset({"joined"})  # kinds that nobody has to be warned of
-SUBJECTS = 1024  # (kind, site) pairs remembered; beyond them all share one
+EVERY_S = 60.0  # minimum interval per kind and site, because a member can cause unlimited notices
+NEWS = frozenset({"joined"})  # logged as INFO instead of WARNING
+SUBJECTS = 1024  # (kind, site) pairs tracked; further pairs share one rate limit
 
 logger = logging.getLogger("meshnode.notices")
 
 
 class NoticeLog:
-    """One per node. `now` is a monotonic clock in seconds."""
+    """Logs a node's notices. `now` is a monotonic clock in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self._now = now
-        self._told: dict[tuple[str, bytes], tuple[float, int]] = {}  # when last, and how many since
+        self._logged: dict[tuple[str, bytes], tuple[float, int]] = {}  # time of the last line, and the count since
 
     def tell(self, surfaced: Iterable[Notice]) -> None:
-        """Log what is worth a line now."""
+        """Log each notice, or count it toward the next line if its kind and site were logged recently."""
         for notice in surfaced:
             subject = (notice.kind, notice.site)
-            if subject not in self._told and len(self._told) >= SUBJECTS:
+            if subject not in self._logged and len(self._logged) >= SUBJECTS:
                 subject = ("", b"")
             now = self._now()
-            last, since = self._told.get(subject, (-EVERY_S, 0))
+            last, since = self._logged.get(subject, (-EVERY_S, 0))
             since += notice.count
             if now - last < EVERY_S:
-                self._told[subject] = (last, since)
+                self._logged[subject] = (last, since)
                 continue
-            self._told[subject] = (now, 0)
+            self._logged[subject] = (now, 0)
             log_event(
                 logger,
                 logging.INFO if notice.kind in NEWS else logging.WARNING,

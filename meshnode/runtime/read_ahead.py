@@ -1,7 +1,7 @@
-"""What a subscriber waits to read is read by the writer, right after a small commit.
+"""Running a waiting subscriber's query on the writer thread, right after a small commit.
 
-That spares a live write the way from the writer over the event loop to the reading thread and back. Nothing depends on
-it: whoever finds nothing read ahead reads as usual, and meets there whatever error there is.
+This saves a live write the round trip through the event loop and the reader thread. It is only an optimization: a
+subscriber that finds no result runs the query itself, and sees any error then.
 """
 
 from __future__ import annotations
@@ -15,27 +15,27 @@ from meshnode.store.sqlite.database import Database, Tx
 
 T = TypeVar("T")
 
-FEW_CHANGES: Final = 8  # of one commit; against readers that take the writer's time where much comes in
-FEW_READERS: Final = 4  # served after one commit; likewise
+FEW_CHANGES: Final = 8  # larger commits are skipped, so that readers do not slow a busy writer
+FEW_READERS: Final = 4  # queries run per commit, for the same reason
 
 
 @dataclass(slots=True, eq=False)
 class Standing(Generic[T]):
-    """One query that waits for the next change, and what it found."""
+    """A query waiting for the next change, and its result."""
 
     query: Callable[[Tx], T]
     found: T | None = None
 
 
 class ReadAhead:
-    """The event loop says who waits, the writer thread serves them."""
+    """Queries registered by the event loop and run by the writer thread."""
 
     def __init__(self) -> None:
-        self._standing: tuple[Standing[Any], ...] = ()  # replaced whole, so that the other thread needs no lock
+        self._standing: tuple[Standing[Any], ...] = ()  # replaced, never mutated, so no lock is needed
 
     @contextmanager
     def standing(self, query: Callable[[Tx], T]) -> Iterator[Standing[T]]:
-        """Within this the query may be run, once."""
+        """Register a query that the writer may run once while the block is active."""
         standing = Standing(query)
         self._standing += (standing,)
         try:
@@ -44,7 +44,7 @@ class ReadAhead:
             self._standing = tuple(each for each in self._standing if each is not standing)
 
     def serve(self, database: Database, changes: int) -> None:
-        """So many changes were committed just now. Never raises: the job that wrote them has succeeded."""
+        """Run waiting queries after a commit of `changes` changes. Never raises, because the write succeeded."""
         if not 0 < changes <= FEW_CHANGES:
             return
         for each in self._standing[:FEW_READERS]:

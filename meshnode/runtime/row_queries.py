@@ -1,4 +1,4 @@
-"""Queries as views: what `get`, `rows`, `digest`, `tables` and `status` show (profile §5)."""
+"""The queries behind `get`, `rows`, `digest`, `tables` and `status` (profile §5)."""
 
 from __future__ import annotations
 
@@ -25,13 +25,13 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 
-NOTICES_SHOWN = 50  # of the latest, in a status
+NOTICES_SHOWN = 50  # in a status report
 
 
 def table_views(tx: Tx) -> list[TableView]:
-    """Every registered table; one that cannot be used shows no columns, and says why.
+    """Describe every registered table. An unusable one has a reason instead of columns.
 
-    Rows are counted up to a bound, so that an answer does not take as long as the tables are.
+    Row counts are capped, so that large tables do not slow the answer.
     """
     views = []
     left = queries.ROWS_COUNTED
@@ -70,36 +70,36 @@ def table_views(tx: Tx) -> list[TableView]:
 
 
 def table_classes(tx: Tx) -> dict[str, str]:
-    """The tables that are not simply shared, by name."""
+    """Map table names to their classes, omitting shared tables."""
     return {table_text(*name): each.value for name, each in sorted(policies.classes(tx).items())}
 
 
 def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
-    """One live row."""
+    """Return a live row, or None."""
     row = queries.Table(tx, schema, name).get(key)
     return None if row is None else row_view(row)
 
 
 def rows_of(tx: Tx, found: Sequence[ChangeView]) -> list[RowView | None]:
-    """Of each of these changes the row as it is now."""
+    """Return the current row for each change, or None if it is gone."""
     tables = {name: queries.Table(tx, *parse_table(name)) for name in {each.table for each in found}}
     return [_row_of(tables[each.table], each) for each in found]
 
 
 def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -> list[RowView]:
-    """Live rows in key-bytes order, from beyond `after` on."""
+    """Return a page of live rows after a key, in encoded key order."""
     found = queries.Table(tx, schema, name).rows(cbor.encode(after) if after is not None else b"")
     return [row_view(row) for row in _page(found, limit)]
 
 
 def row_page_back(tx: Tx, schema: str, name: str, limit: int, before: Values) -> list[RowView]:
-    """The live rows next below a key, in key-bytes order."""
+    """Return the page of live rows just before a key, in encoded key order."""
     found = queries.Table(tx, schema, name).rows_back(cbor.encode(before))
     return [row_view(row) for row in _page(found, limit)][::-1]
 
 
 def _page(found: Iterator[queries.Row], limit: int) -> Iterator[queries.Row]:
-    """At most `limit` rows, and no more than fill a page; a row that is larger than one is a page."""
+    """Yield up to `limit` rows, stopping after the one that reaches the page size."""
     room = PAGE_BYTES
     for row in islice(found, limit):
         yield row
@@ -109,19 +109,19 @@ def _page(found: Iterator[queries.Row], limit: int) -> Iterator[queries.Row]:
 
 
 def table_digest(tx: Tx, schema: str, name: str) -> TableDigest:
-    """The digest of one table's live rows."""
+    """Return the digest of a table's live rows."""
     digest, rows = queries.Table(tx, schema, name).digest()
     return TableDigest(table=table_text(schema, name), digest=digest.hex(), rows=rows)
 
 
 def table_names(tx: Tx) -> list[tuple[str, str]]:
-    """Every registered table that can be read, as (schema, name)."""
+    """Return (schema, name) for every usable registered table."""
     usable = [entry for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)]
     return sorted((entry.schema, entry.name) for entry in usable)
 
 
 def notice_views(tx: Tx) -> list[NoticeView]:
-    """The latest surfaced conditions that nobody acknowledged."""
+    """Return the latest unacknowledged notices."""
     return [notice_view(each) for each in notices.latest(tx, NOTICES_SHOWN)]
 
 
@@ -133,12 +133,12 @@ def _row_of(table: queries.Table, change: ChangeView) -> RowView | None:
 
 
 def row_view(row: queries.Row) -> RowView:
-    """One live row."""
+    """Convert a stored row to its API view."""
     return RowView(key=row.key, columns=row.columns, cleared=row.cleared, unmaterialized=row.unmaterialized)
 
 
 def notice_view(notice: Notice) -> NoticeView:
-    """One surfaced condition."""
+    """Convert a stored notice to its API view."""
     return NoticeView(
         id=notice.no,
         kind=notice.kind,

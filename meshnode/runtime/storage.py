@@ -1,4 +1,4 @@
-"""The node's database behind two threads: one writes, one reads; nothing on the event loop waits for the disk."""
+"""The node's database behind a writer thread and a reader thread, so that the event loop never waits for disk."""
 
 from __future__ import annotations
 
@@ -34,18 +34,18 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-CLOSED_MESSAGE = "this node was left: open its home again to go on"
+CLOSED_MESSAGE = "this node is closed; open it again to use it"
 
 logger = logging.getLogger("meshnode.storage")
 
 
 def wall_ms() -> int:
-    """The wall clock in milliseconds since the Unix epoch."""
+    """Return the wall clock in milliseconds since the Unix epoch."""
     return time.time_ns() // 1_000_000
 
 
 def environment(file: DatabaseFile) -> Environment:
-    """The world outside, as a node in production sees it."""
+    """Return the production environment, with the real clock and randomness."""
     from meshnode.home.manifest_file import ManifestFile  # readers do not load libsodium
 
     manifests = ManifestFile(file.manifest, encrypted=file.key is not None) if file.manifest else None
@@ -53,13 +53,13 @@ def environment(file: DatabaseFile) -> Environment:
 
 
 def _verifiers() -> VerifierPool:
-    from meshnode.runtime.verifier_pool import VerifierPool  # of no use to who only reads
+    from meshnode.runtime.verifier_pool import VerifierPool  # read-only commands do not need it
 
     return VerifierPool()
 
 
 class Storage:
-    """Reads on one thread, writes on another; `changed` rings after every write."""
+    """Runs reads on one thread and writes on another. `changed` is notified after every write."""
 
     def __init__(self, file: DatabaseFile, engine: Engine | None, meter: Meter | None = None) -> None:
         self.file = file
@@ -67,20 +67,20 @@ class Storage:
         self.changed = ChangeNotifier()
         self.ahead = ReadAhead()
         self._closing = False
-        self._following = False  # rows are being brought up to a changed schema or membership
+        self._following = False  # a schema or membership change is being applied to rows
         self._notices = NoticeLog(time.monotonic)
         self._engine = engine
         self._reader = file.reader(immutable=engine is None and file.stands_alone)
         self._readers: Executor = ThreadPoolExecutor(max_workers=1, thread_name_prefix="meshnode-reader")
         self._verifiers = _verifiers() if engine is not None else None
-        self._writer: Writer | None = Writer(writer_executor(), self._together) if engine is not None else None
+        self._writer: Writer | None = Writer(writer_executor(), self._run_group) if engine is not None else None
 
     @classmethod
     def open(cls, file: DatabaseFile, key: SiteKey | None) -> Storage:
-        """The database of a node; without a site key it is only read. StoreError where it cannot be used."""
+        """Open a node's database, read-only if `key` is None. Raises StoreError if it is unusable."""
         if not file.path.exists():
             raise StoreError(
-                f"the database {file.path} is missing: if it was moved, set `database` of config.toml to its path; "
+                f"the database {file.path} is missing: if it was moved, set `database` in config.toml to its path; "
                 "otherwise run `meshnode check --repair`, or `meshnode restore FILE`"
             )
         if key is None:
@@ -92,7 +92,7 @@ class Storage:
                 storage._close()
                 raise
             return storage
-        from meshnode.runtime.engine import Engine  # of no use to who only reads
+        from meshnode.runtime.engine import Engine  # read-only commands do not need it
 
         meter = Meter(time.monotonic)
         database = file.writer(meter.timing)
@@ -104,7 +104,7 @@ class Storage:
 
     @property
     def engine(self) -> Engine:
-        """What writes; UsageError where this storage only reads."""
+        """The apply engine. Raises UsageError if the storage is read-only."""
         if self._engine is None:
             raise UsageError("the node was opened for reading only")
         return self._engine
@@ -126,11 +126,11 @@ class Storage:
         return result
 
     def last_change(self) -> int | None:
-        """The end of the change sequence; None where another process writes it, so that only a look can tell."""
+        """Return the end of the change feed, or None if read-only, since another process may be writing."""
         return None if self._engine is None else self._engine.context.last_change
 
     async def read_isolated(self, query: Callable[[Tx], T]) -> T:
-        """Run one long query over one snapshot, on a thread and a connection of its own."""
+        """Run a long query over one snapshot, on its own thread and connection."""
         if self._closing:
             raise ClosedError(CLOSED_MESSAGE)
 
@@ -140,27 +140,29 @@ class Storage:
 
         return await asyncio.to_thread(run)
 
-    def verify(self, events: Sequence[bytes], door: VerificationContext) -> Future[Sequence[VerificationResult]]:
-        """The door's first step for one batch, which needs no database."""
+    def verify(
+        self, events: Sequence[bytes], verification: VerificationContext
+    ) -> Future[Sequence[VerificationResult]]:
+        """Start verifying the signatures of a batch, which needs no database access."""
         verifiers = self._verifiers
         assert verifiers is not None
-        return _submitted(lambda: verifiers.verify(events, door))
+        return _submitted(lambda: verifiers.verify(events, verification))
 
     async def write(self, job: Callable[[Engine], T], lane: bytes | None = OWN) -> T:
-        """Run one job on the writer thread; what it committed is on disk when this returns.
+        """Run a job on the writer thread. Its commits are on disk when this returns.
 
-        `lane` is the site of the peer that it serves: peers take turns with each other and with this node's own work.
+        `lane` is the site of the peer that the job serves. Peers take turns with each other and with local work.
         """
         return await self.submit(job, lane)
 
     def submit(
         self, job: Callable[[Engine], T], lane: bytes | None = OWN, *, joinable: bool = False
     ) -> asyncio.Future[T]:
-        """As `write`, but the job has its turn when this returns; `joinable` is said in `engine.core.group_commit`.
+        """Queue a job like `write`, fixing its order at once. See `engine.core.group_commit` for `joinable`.
 
-        Cancelling the answer does not stop the job: the database decides, and the bell rings all the same.
+        Cancelling the future does not stop the job or the change notification.
         """
-        engine, writer, asked = self.engine, self._writer, self.meter.now()
+        engine, writer, queued_at = self.engine, self._writer, self.meter.now()
         assert writer is not None
         loop = asyncio.get_running_loop()
         answer: asyncio.Future[T] = loop.create_future()
@@ -171,7 +173,7 @@ class Storage:
 
         try:
             queued = writer.submit(
-                lambda: self._run(engine, job, OWN if joinable else lane, asked), lane, joinable=joinable
+                lambda: self._run(engine, job, OWN if joinable else lane, queued_at), lane, joinable=joinable
             )
         except RuntimeError:
             answer.set_exception(ClosedError(CLOSED_MESSAGE))
@@ -180,11 +182,11 @@ class Storage:
         return answer
 
     def _run(
-        self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, asked: float
+        self, engine: Engine, job: Callable[[Engine], T], source: bytes | None, queued_at: float
     ) -> tuple[T, list[Notice]]:
-        """On the writer thread; `source` is whose events it commits."""
+        """Run and measure a job on the writer thread. `source` is the peer that supplied its events."""
         context, begun = engine.context, self.meter.now()
-        self.meter.waits.observe(begun - asked)
+        self.meter.waits.observe(begun - queued_at)
         last_change = context.last_change
         result = job(engine)
         self._measure(engine, source, self.meter.now() - begun)
@@ -193,7 +195,7 @@ class Storage:
         self.meter.surfaced(surfaced)
         return result, surfaced
 
-    def _together(self, first: Job, waiting: Iterable[Job]) -> None:
+    def _run_group(self, first: Job, waiting: Iterable[Job]) -> None:
         def in_time() -> Iterator[Job]:
             end = self.meter.now() + JOIN_S
             for job in waiting:
@@ -226,18 +228,18 @@ class Storage:
             )
 
     def jobs_waiting(self) -> tuple[int, int]:
-        """How many writing jobs of this node wait for their turn, and how many of all peers together."""
+        """Return the number of queued local jobs and of queued jobs for all peers."""
         return (0, 0) if self._writer is None else self._writer.waiting()
 
     @property
     def is_free(self) -> bool:
-        """Whether a job of this node that the event loop submits now would be the next to begin."""
-        return not self._following and not any(self.jobs_waiting())  # what follows a schema submits itself
+        """Whether a local job submitted now would be the next to run."""
+        return not self._following and not any(self.jobs_waiting())  # `_follow_schema` requeues itself
 
     def _follow_schema(self, engine: Engine, writer: Writer, version: int | None = None) -> None:
-        """Where the schema or the membership changed, bring the rows up to it, one step between the other jobs.
+        """Apply a schema or membership change to the rows, in steps between other jobs.
 
-        `version` is the number of the schema that a reader saw: the writer looks by itself only when it has work.
+        `version` is the schema version that a reader saw; an idle writer does not check it.
         """
         noticed = version is not None and version != engine.context.schema_version
         if self._following or not (noticed or engine.context.is_behind):
@@ -247,15 +249,15 @@ class Storage:
 
         def run() -> None:
             if self._closing:
-                return  # the next start goes on
+                return  # resumed at the next start
             more, moved = False, True
             try:
                 more = engine.follow_schema()
             except MeshError as error:
                 moved = False
-                work = "bringing rows up to a changed schema or membership"
+                work = "applying a schema or membership change to rows"
                 log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
-            with suppress(RuntimeError):  # the node was left meanwhile
+            with suppress(RuntimeError):  # the node was closed meanwhile
                 if more:
                     writer.submit(run)
                 loop.call_soon_threadsafe(self._followed, more, moved)
@@ -269,7 +271,7 @@ class Storage:
             self.changed.ring()
 
     async def close(self) -> None:
-        """Finish what is queued and close both connections."""
+        """Finish queued jobs and close both connections."""
         await asyncio.to_thread(self._close)
 
     def _close(self) -> None:
@@ -286,5 +288,5 @@ class Storage:
 def _submitted(submit: Callable[[], Future[T]]) -> Future[T]:
     try:
         return submit()
-    except RuntimeError as error:  # what an executor says after its shutdown
+    except RuntimeError as error:  # the executor was shut down
         raise ClosedError(CLOSED_MESSAGE) from error

@@ -1,6 +1,4 @@
-"""The node's end of the process that verifies (`runtime.verifier_worker`): started, asked one batch at a time,
-ended.
-"""
+"""Starting, querying and stopping a signature verification process (`runtime.verifier_worker`)."""
 
 from __future__ import annotations
 
@@ -20,25 +18,25 @@ import meshnode
 from meshnode.model.event import Event
 from meshnode.runtime.verifier_worker import HEAD_BYTES, VerifyRequest, decode_results, encode
 
-ANSWER_S: Final = 30.0  # for one batch, which takes a twentieth of a second: against a process that hangs
-IDLE_S: Final = 10.0  # without a batch, until the process ends
-LOOK_S: Final = 1.0  # between two looks at whether either is over
+ANSWER_S: Final = 30.0  # timeout for a hung process; a batch normally takes 50 ms
+IDLE_S: Final = 10.0  # an idle process is stopped after this long
+LOOK_S: Final = 1.0  # how often both timeouts are checked
 
-_GROWTH: Final = 4  # times the bytes of a question that an answer may have: keys come twice, floats at full width
+_GROWTH: Final = 4  # limit on response size over request size: keys appear twice, floats at full width
 _START: Final = "import sys; sys.path[:] = sys.argv[1:]; from meshnode.runtime.verifier_worker import main; main()"
 _FLAGS: Final = ("CREATE_NEW_PROCESS_GROUP", "CREATE_NO_WINDOW")  # on Windows
-_KEPT: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # of the environment: what Python starts by
+_INHERITED_ENV: Final = ("LD_LIBRARY_PATH", "DYLD_LIBRARY_PATH", "SYSTEMROOT")  # Python may need these to start
 
 
 class VerifierProcess:
-    """One process; OSError from `opened` means that it is of no use any more."""
+    """A worker process. It must be discarded after `opened` raises OSError."""
 
     def __init__(self, command: Sequence[str], *, answer_s: float = ANSWER_S, idle_s: float = IDLE_S) -> None:
-        """Start it; OSError where that cannot be."""
+        """Start the process. Raises OSError on failure."""
         self.ended = False
         self._answer_s, self._idle_s = answer_s, idle_s
-        self._since = time.monotonic()  # a batch came, or was answered
-        self._asked = False  # a batch is there
+        self._since = time.monotonic()  # the last request or response
+        self._busy = False
         self._over = threading.Event()
         self._lock = threading.Lock()
         self._process = subprocess.Popen(  # noqa: S603 - this Python, and no shell
@@ -46,9 +44,9 @@ class VerifierProcess:
             stdin=subprocess.PIPE,
             stdout=subprocess.PIPE,
             stderr=subprocess.DEVNULL,
-            env={name: os.environ[name] for name in _KEPT if name in os.environ},
-            # Ctrl-C in a terminal is for the node, which ends this process in its own time. A session of its own
-            # would have a share of the processor of its own too, however nice it is (Linux, autogroup).
+            env={name: os.environ[name] for name in _INHERITED_ENV if name in os.environ},
+            # Keep Ctrl-C from reaching the worker; the node stops it. A new session would also do that, but Linux
+            # autogroups would then give it a full CPU share regardless of its niceness.
             process_group=0,
             creationflags=sum(getattr(subprocess, name, 0) for name in _FLAGS),
         )
@@ -59,37 +57,37 @@ class VerifierProcess:
 
     @property
     def pid(self) -> int:
-        """The number of the process."""
+        """The process id."""
         return self._process.pid
 
     def opened(self, asked: VerifyRequest) -> list[Event | None]:
-        """The events that pass, None for each other one. OSError: it died, hangs or answers what is no answer."""
-        question = encode(asked)
+        """Verify a batch, returning None for each invalid event. Raises OSError if the worker fails or hangs."""
+        request = encode(asked)
         self._turn(asked=True)
         try:
-            self._requests.write(question)
+            self._requests.write(request)
             self._requests.flush()
             length = int.from_bytes(self._answers.read(HEAD_BYTES))
-            return decode_results(asked, self._answers.read(min(length, _GROWTH * len(question))))
-        except (ValueError, msgspec.DecodeError):  # a pipe that is closed too
-            raise OSError("it ended, or what it answers is no answer") from None
+            return decode_results(asked, self._answers.read(min(length, _GROWTH * len(request))))
+        except (ValueError, msgspec.DecodeError):  # a closed pipe raises ValueError too
+            raise OSError("the worker exited or sent an invalid response") from None
         finally:
             self._turn(asked=False)
 
     def close(self) -> None:
-        """End it, and wait until it is gone."""
+        """Stop the process and wait for it to exit."""
         with self._lock:
             self._end()
 
     def _turn(self, *, asked: bool) -> None:
         with self._lock:
-            self._since, self._asked = time.monotonic(), asked
+            self._since, self._busy = time.monotonic(), asked
 
     def _watch(self) -> None:
-        """End it where a batch takes too long, or none comes; waking this thread for every batch would cost more."""
+        """Stop a hung or idle process. Polling is cheaper than waking this thread for every batch."""
         while not self._over.wait(min(LOOK_S, self._answer_s, self._idle_s)):
             with self._lock:
-                if time.monotonic() - self._since > (self._answer_s if self._asked else self._idle_s):
+                if time.monotonic() - self._since > (self._answer_s if self._busy else self._idle_s):
                     self._end()
 
     def _end(self) -> None:
@@ -97,7 +95,7 @@ class VerifierProcess:
             return
         self.ended = True
         self._over.set()
-        self._process.kill()  # it keeps nothing, and its input does not end while a fork of the program has it
+        self._process.kill()  # it has no state, and would see no EOF while a fork holds the pipe
         with suppress(OSError):
             self._requests.close()
         self._process.wait()
@@ -105,10 +103,10 @@ class VerifierProcess:
 
 
 def command() -> list[str] | None:
-    """What starts it: this Python, with the paths of this program; None where it is no Python of the ordinary kind."""
-    # A frozen or embedding program is its own `sys.executable`: another one of it must not start.
+    """Return the command line for a worker, or None if this is not a regular Python interpreter."""
+    # In a frozen or embedding program, `sys.executable` would start the application again.
     if getattr(sys, "frozen", False) or not Path(sys.executable or "").stem.lower().startswith("python"):
         return None
-    # An editable installation is found by a hook and not by a path; a relative path is the working directory's.
+    # An editable install is not on sys.path, and relative entries depend on the working directory.
     own = str(Path(meshnode.__file__ or "").parent.parent)
     return [sys.executable, "-I", "-S", "-c", _START, own, *(path for path in sys.path if os.path.isabs(path))]

@@ -1,7 +1,7 @@
-"""Signatures are verified off the event loop and off the writer: on a thread, in processes where many events wait.
+"""Signature verification on threads, and in worker processes during bursts.
 
-A process (`runtime.verifier_client`) takes nothing over but work: where it cannot start, dies, hangs or talks nonsense,
-a thread does the same with the same result, the log says so, and none is started for some minutes.
+Workers are only an optimization. If one fails to start, dies, hangs or sends an invalid response, a thread verifies the
+batch instead, a warning is logged, and no worker is started for a few minutes.
 """
 
 from __future__ import annotations
@@ -24,20 +24,20 @@ from meshnode.runtime.verifier_client import VerifierProcess, command
 from meshnode.runtime.verifier_worker import VerifyRequest
 from meshnode.util.log_events import LogEvent, log_event
 
-MOST_PROCESSES: Final = 2  # the one writer commits no more than two of them verify
-AGAIN_S: Final = 300.0  # seconds until another one is started, after one was of no use
-MANY_EVENTS: Final = BATCH_EVENTS + 1  # in RUSH_S: worth a process, whose start takes as long as verifying them
-RUSH_S: Final = 1.0  # seconds
-SOME_EVENTS: Final = 32  # in a batch: worth asking the process that runs
-FEW_EVENTS: Final = 4  # verified in place, sooner than a thread would begin
-FEW_BYTES: Final = 16 * 1024  # of those: hashing more would hold the event loop up
+MOST_PROCESSES: Final = 2  # two are enough to saturate the writer
+AGAIN_S: Final = 300.0  # delay before starting a worker after a failure
+MANY_EVENTS: Final = BATCH_EVENTS + 1  # events within RUSH_S that justify a worker's startup time
+RUSH_S: Final = 1.0
+SOME_EVENTS: Final = 32  # the smallest batch worth sending to a running worker
+FEW_EVENTS: Final = 4  # verified inline, which is faster than a thread handoff
+FEW_BYTES: Final = 16 * 1024  # size limit for inline verification, which blocks the event loop
 
 logger = logging.getLogger("meshnode.storage")
 
 
 @dataclass(frozen=True, slots=True)
 class VerificationContext:
-    """What events are verified against."""
+    """The mesh and keys against which events are verified."""
 
     mesh_id: bytes
     keyring: Keyring
@@ -45,14 +45,14 @@ class VerificationContext:
 
 
 def start() -> VerifierProcess | None:
-    """The process; None where this program cannot start another Python. OSError where it fails."""
+    """Start a worker, or return None if this program cannot have one. Raises OSError on failure."""
     line = command()
     return None if line is None else VerifierProcess(line)
 
 
 @dataclass(slots=True)
-class _Seat:
-    """Room for one process, which one thread at a time asks."""
+class _Slot:
+    """Holds one worker, used by one thread at a time."""
 
     process: VerifierProcess | None = None
 
@@ -63,7 +63,7 @@ class _Seat:
 
 
 class VerifierPool:
-    """A thread and, in a rush, a process for each core; `verify` is called from one thread."""
+    """Verifies batches on up to `MOST_PROCESSES` cores. Call `verify` from one thread only."""
 
     def __init__(
         self,
@@ -73,73 +73,75 @@ class VerifierPool:
     ) -> None:
         self._start = start
         self._now = now
-        self._rush = 0  # events since `_rush_begun`
-        self._rush_begun = self._usable_from = now()
-        self._seats = [_Seat() for _ in range(min(cores or os.cpu_count() or 1, MOST_PROCESSES))]
-        self._free: LifoQueue[_Seat] = LifoQueue()  # where one process keeps up, no second one is started
-        for seat in self._seats:
-            self._free.put(seat)
-        self._alone = threading.Lock()  # threads that verify side by side only take the GIL from each other
+        self._burst = 0  # events since `_burst_start`
+        self._burst_start = self._usable_from = now()
+        self._seats = [_Slot() for _ in range(min(cores or os.cpu_count() or 1, MOST_PROCESSES))]
+        self._free: LifoQueue[_Slot] = LifoQueue()  # LIFO, so that no second worker starts while one keeps up
+        for slot in self._seats:
+            self._free.put(slot)
+        self._local_lock = threading.Lock()  # parallel threads would only contend for the GIL
         self._threads: Executor = ThreadPoolExecutor(len(self._seats), thread_name_prefix="meshnode-verifier")
 
     @property
     def pids(self) -> list[int]:
-        """The numbers of the processes that there are."""
-        return [process.pid for seat in self._seats if (process := seat.running) is not None]
+        """The process ids of the running workers."""
+        return [process.pid for slot in self._seats if (process := slot.running) is not None]
 
-    def verify(self, events: Sequence[bytes], door: VerificationContext) -> Future[Sequence[VerificationResult]]:
-        """Begin; RuntimeError after `close`."""
+    def verify(self, events: Sequence[bytes], context: VerificationContext) -> Future[Sequence[VerificationResult]]:
+        """Start verifying a batch. Raises RuntimeError after `close`."""
         if len(events) <= FEW_EVENTS and sum(map(len, events)) <= FEW_BYTES:
-            return finished(_here(events, door))
-        if self._now() - self._rush_begun > RUSH_S:
-            self._rush, self._rush_begun = 0, self._now()
-        self._rush += len(events)
-        return self._threads.submit(self._verify, events, door)
+            return finished(_verify_locally(events, context))
+        if self._now() - self._burst_start > RUSH_S:
+            self._burst, self._burst_start = 0, self._now()
+        self._burst += len(events)
+        return self._threads.submit(self._verify, events, context)
 
     def close(self) -> None:
-        """Finish what is begun."""
+        """Finish pending batches and stop the workers."""
         self._threads.shutdown()
-        for seat in self._seats:
-            if seat.process is not None:
-                seat.process.close()
+        for slot in self._seats:
+            if slot.process is not None:
+                slot.process.close()
 
-    def _verify(self, events: Sequence[bytes], door: VerificationContext) -> Sequence[VerificationResult]:
-        seat = self._free.get()
+    def _verify(self, events: Sequence[bytes], context: VerificationContext) -> Sequence[VerificationResult]:
+        slot = self._free.get()
         try:
-            process = seat.running
+            process = slot.running
             if process is not None and len(events) >= SOME_EVENTS:
-                return _there(process, events, door)
-            if process is None and self._rush >= MANY_EVENTS and self._now() >= self._usable_from:
-                seat.process = self._start()  # the batch at hand does not wait for it
+                return _verify_in_worker(process, events, context)
+            if process is None and self._burst >= MANY_EVENTS and self._now() >= self._usable_from:
+                slot.process = self._start()  # the current batch does not wait for it
         except OSError as error:
-            self._give_up(seat, error)
+            self._give_up(slot, error)
         finally:
-            self._free.put(seat)
-        with self._alone:
-            return _here(events, door)
+            self._free.put(slot)
+        with self._local_lock:
+            return _verify_locally(events, context)
 
-    def _give_up(self, seat: _Seat, error: OSError) -> None:
+    def _give_up(self, slot: _Slot, error: OSError) -> None:
         self._usable_from = self._now() + AGAIN_S
-        if seat.process is not None:
-            seat.process.close()
-        work = "verifying in a process of its own"
+        if slot.process is not None:
+            slot.process.close()
+        work = "verifying signatures in a worker process"
         log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))
 
 
-def _there(
-    process: VerifierProcess, events: Sequence[bytes], door: VerificationContext
+def _verify_in_worker(
+    process: VerifierProcess, events: Sequence[bytes], context: VerificationContext
 ) -> Sequence[VerificationResult]:
-    keys = [(site, key) for site in signers_untrusted(events) if (key := door.keyring.key_of(site)) is not None]
-    opened = process.opened(VerifyRequest(door.mesh_id, keys, list(events)))
-    return accept_worker_results(events, opened, mesh_id=door.mesh_id, keyring=door.keyring, generation=door.generation)
+    keys = [(site, key) for site in signers_untrusted(events) if (key := context.keyring.key_of(site)) is not None]
+    opened = process.opened(VerifyRequest(context.mesh_id, keys, list(events)))
+    return accept_worker_results(
+        events, opened, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation
+    )
 
 
-def _here(events: Sequence[bytes], door: VerificationContext) -> Sequence[VerificationResult]:
-    return verify_untrusted(events, mesh_id=door.mesh_id, keyring=door.keyring, generation=door.generation)
+def _verify_locally(events: Sequence[bytes], context: VerificationContext) -> Sequence[VerificationResult]:
+    return verify_untrusted(events, mesh_id=context.mesh_id, keyring=context.keyring, generation=context.generation)
 
 
 def finished(checked: Sequence[VerificationResult]) -> Future[Sequence[VerificationResult]]:
-    """What was found already."""
+    """Wrap results in a completed future."""
     done: Future[Sequence[VerificationResult]] = Future()
     done.set_result(checked)
     return done

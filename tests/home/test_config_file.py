@@ -104,9 +104,9 @@ def test_a_file_that_its_owner_made_read_only_stays(path: Path) -> None:
 
 def test_a_file_of_any_size_is_not_read(path: Path) -> None:
     path.write_bytes(b"#" * (CONFIG_BYTES + 1))
-    with pytest.raises(ConfigError, match="no configuration"):
+    with pytest.raises(ConfigError, match="too large"):
         load_config(path)
-    with pytest.raises(ConfigError, match="would have more than"):
+    with pytest.raises(ConfigError, match="would exceed"):
         replace_settings(path.with_name("other"), "#" * (CONFIG_BYTES + 1))
 
 

@@ -31,7 +31,7 @@ def test_every_setting_has_a_line_of_what_it_is_in_a_fresh_file() -> None:
         assert lines[at - 1] == f"# {setting_description(name)}"
         assert lines[at].startswith("#") == (name != "name")
         assert len(lines[at - 1]) <= 120
-        assert ("next start" in lines[at - 1]) != setting.live
+        assert ("restart" in lines[at - 1]) != setting.live
 
 
 def test_all_faults_are_told_with_their_lines() -> None:
@@ -46,7 +46,7 @@ def test_all_faults_are_told_with_their_lines() -> None:
         (9, "tabel"),
     ]
     assert "did you mean 'port'?" in find_config_errors(text)[0].reason
-    assert 'a list of texts, such as ["a", "b"], not' in find_config_errors(text)[1].reason
+    assert 'a list of strings, such as ["a", "b"], not' in find_config_errors(text)[1].reason
     with pytest.raises(ConfigError, match=r"^here: line 1: there is no setting 'prot'"):
         parse_config_text(text, "here")
 
@@ -54,7 +54,7 @@ def test_all_faults_are_told_with_their_lines() -> None:
 @pytest.mark.parametrize(("text", "line"), [("\n\nport = ", 3), ("a = 1\nb = '''\n\n", 4)])
 def test_what_is_no_toml_is_one_fault_at_its_line(text: str, line: int) -> None:
     (fault,) = find_config_errors(text)
-    assert (fault.line, fault.reason.startswith("not TOML"), "line" in fault.reason) == (line, True, False)
+    assert (fault.line, fault.reason.startswith("invalid TOML"), "line" in fault.reason) == (line, True, False)
 
 
 def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> None:
@@ -62,7 +62,7 @@ def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> N
     assert (fault.line, fault.setting, fault.reason) == (
         2,
         "port",
-        "port is set a second time: one of the two lines has to go",
+        "port is set twice; remove one of the lines",
     )
     with pytest.raises(ConfigError, match=r"line 1: port .*; line 2: there is no setting 'prt'"):
         parse_config("port = -1\nprt = 1")
@@ -95,14 +95,14 @@ def test_a_value_that_is_refused_is_not_shown_at_length() -> None:
 )
 def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], after: str | None) -> None:
     if after is None:
-        with pytest.raises(ConfigError, match="set port there"):
+        with pytest.raises(ConfigError, match="edit the file to set port"):
             update_config_text(before, values)
         return
     assert update_config_text(before, values) == after
 
 
 def test_a_text_that_cannot_be_used_is_not_changed() -> None:
-    with pytest.raises(ConfigError, match="line 2: port is set a second time"):
+    with pytest.raises(ConfigError, match="line 2: port is set twice"):
         update_config_text("port = 1\nport = 2\n", {"port": 3})
 
 

@@ -137,18 +137,18 @@ def test_settings_are_read_and_written(home: Home) -> None:
         ("peers = 'x'", "peers"),
         ("peers = [1]", "peers"),
         ("name = '" + "x" * 129 + "'", "128 bytes"),
-        ('name = "a\\u0007"', "cannot be shown"),
-        ("port = ", "not TOML"),
-        ("listen = '256.0.0.1'", "listen is an IP address"),
+        ('name = "a\\u0007"', "unprintable"),
+        ("port = ", "invalid TOML"),
+        ("listen = '256.0.0.1'", "listen must be an IP address"),
         ("peers = ['nonsense']", "nonsense"),
-        ("a = " + "[" * 5000, "not TOML"),
+        ("a = " + "[" * 5000, "invalid TOML"),
         ("scope = ['notes']", "scope"),
         ("replicate_raw_ingress = 1", "replicate_raw_ingress"),
         ("replay_budget_days = 91", "replay_budget_days"),
         ("replay_budget_days = -1", "replay_budget_days"),
         ("announce_on_untrusted_wifi = 'no'", "announce_on_untrusted_wifi"),
         ("trusted_ssids = 'Home'", "trusted_ssids"),
-        ("trusted_ssids = ['']", "has 1 to 32 bytes, unlike ''"),
+        ("trusted_ssids = ['']", "1 to 32 bytes, got ''"),
         (f"trusted_ssids = ['{'é' * 17}']", "has 1 to 32 bytes"),
         (f"trusted_ssids = {['x'] * 65}", "at most 64 names, not 65"),
     ],
@@ -167,7 +167,7 @@ def test_a_settings_file_that_is_no_text_is_named(home: Home) -> None:
 
 
 def test_the_command_line_stands_before_the_file() -> None:
-    with pytest.raises(ConfigError, match="port is a number"):
+    with pytest.raises(ConfigError, match="port must be a number"):
         with_overrides(Config(), port=65536)
     assert with_overrides(Config(port=1, name="a"), port=2, name=None) == Config(port=2, name="a")
 
@@ -220,7 +220,7 @@ def test_a_policy_in_a_home_without_settings_gets_a_file(home: Home) -> None:
         ("replicate_raw_ingress", "yes", "replicate_raw_ingress"),
         ("replay_budget_days", 91, "replay_budget_days"),
         ("replay_budget_days", True, "replay_budget_days"),
-        ("trusted_ssids", ["\udcff"], "trusted_ssids: '.udcff' is no text"),
+        ("trusted_ssids", ["\udcff"], "trusted_ssids: '.udcff' is not valid Unicode"),
     ],
 )
 def test_a_policy_that_cannot_be_changes_nothing(home: Home, setting: str, value: object, says: str) -> None:
@@ -240,7 +240,7 @@ async def test_the_lock_names_its_holder(home: Home) -> None:
     lock = try_lock(home.lock_path, "import")
     assert lock is not None
     assert try_lock(home.lock_path, "put") is None
-    with pytest.raises(BusyError, match=rf"process {os.getpid()} \(`meshnode import`\) holds the node"):
+    with pytest.raises(BusyError, match=rf"process {os.getpid()} \(`meshnode import`\) is using the node"):
         await acquire_lock_or(home.lock_path, "put", nothing, wait_s=0)
     lock.release()
     assert holder_of(home.lock_path) is None

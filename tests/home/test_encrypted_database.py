@@ -145,7 +145,7 @@ async def test_reading_takes_the_key_where_no_node_runs(tmp_path: Path) -> None:
     assert (await meshnode("put", "notes", "id=1", "t=x", *fd, home=home, stdin=word)).code == 0
     shown = await meshnode("rows", "notes", "--output", "json", *fd, home=home, stdin=word)
     assert shown.json == [{"id": "1", "t": "x"}]
-    for stdin, says in ((b"", "no passphrase to read"), (b"wrong", "another passphrase")):
+    for stdin, says in ((b"", "no passphrase to read"), (b"wrong", "wrong passphrase")):
         refused = await meshnode("rows", "notes", *fd, home=home, stdin=stdin)
         assert (refused.code > 0, says in refused.err, refused.out) == (True, True, ""), refused
     refused = await meshnode("status", home=home)
@@ -209,7 +209,7 @@ async def test_an_application_opens_its_tables_through_the_package(tmp_path: Pat
                 connection.execute("INSERT INTO own VALUES (2)")
     with pytest.raises(NotFoundError, match="meshnode init"):
         open_database(tmp_path / "nowhere")
-    with pytest.raises(IdentityError, match="another passphrase"):
+    with pytest.raises(IdentityError, match="wrong passphrase"):
         open_database(Home(tmp_path / "e", passphrase="other"))
     with closing(open_database(tmp_path / "p")) as connection:  # nothing is opened by a key
         assert connection.execute("SELECT a FROM own").fetchall() == [(1,)]

@@ -58,11 +58,11 @@ async def test_where_joining_was_begun_no_mesh_is_founded_by_the_way(tmp_path: P
     for folder in ("b", "c"):
         with pytest.raises(PairingError, match="cannot be reached"):
             await join(tmp_path / folder, invite, timeout_s=0.5)
-    with pytest.raises(UsageError, match="go on with `meshnode join INVITE`"):
+    with pytest.raises(UsageError, match="`meshnode join INVITE`"):
         async with Node(tmp_path / "b", config=loopback()):
             pass
     refused = await meshnode("up", "--no-mdns", home=tmp_path / "b")
-    assert (refused.code, "joining a mesh was begun" in refused.err) == (2, True), refused
+    assert (refused.code, "unfinished join" in refused.err) == (2, True), refused
     assert not (tmp_path / "b" / "recovery.key").exists()
     key = Home(tmp_path / "b").site_key()
     async with Node(tmp_path / "a", config=loopback(port=port)) as a:
@@ -91,7 +91,7 @@ async def test_a_home_that_lost_a_file_is_never_made_over(tmp_path: Path, lost: 
     home = await founded(tmp_path)
     before = query(home.database_path, "SELECT value FROM meshnode_meta WHERE name = 'mesh_id'")
     (tmp_path / lost).unlink()
-    with pytest.raises(UsageError, match="there is a node"):
+    with pytest.raises(UsageError, match="already a node"):
         await founded(tmp_path)
     assert query(home.database_path, "SELECT value FROM meshnode_meta WHERE name = 'mesh_id'") == before
 

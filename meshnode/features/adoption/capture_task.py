@@ -1,7 +1,7 @@
-"""What an application writes into adopted tables is signed soon after, and costs next to nothing while it does not.
+"""The background task that signs writes to adopted tables.
 
-A commit writes the WAL first and counts a moment later, after an fsync perhaps. So once the WAL was written the
-database is asked a few times, less and less often, whether anything was captured; and now and then whatever happens.
+It watches the WAL, so it costs little while idle. A commit becomes visible some time after the WAL is written, possibly
+after an fsync, so each write is followed by polls that back off to a steady interval.
 """
 
 from __future__ import annotations
@@ -24,16 +24,16 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.node")
 
-_LOOKS_S: Final = (0.005, 0.01, 0.02, 0.04, 0.08, 0.16, CAPTURE_RETRY_S)
+_POLL_INTERVALS_S: Final = (0.005, 0.01, 0.02, 0.04, 0.08, 0.16, CAPTURE_RETRY_S)
 
 
 async def adoptable_tables(storage: Storage, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
-    """The names of tables of the node's database that can be adopted, of all that are there where none is named.
+    """Check these tables, or all application tables if none are given, and return their parsed names.
 
-    Raises RegistrationError with all that is wrong with any of them.
+    Raises RegistrationError listing every problem found.
     """
     if storage.file.key is not None:
-        raise UsageError("the tables of an encrypted database are written through the node alone")
+        raise UsageError("cannot adopt tables in an encrypted database; write them through the node")
 
     def read(tx: Tx) -> list[tuple[str, str]]:
         named = [parse_table(table) for table in tables or application_tables(tx)]
@@ -46,33 +46,33 @@ async def adoptable_tables(storage: Storage, tables: Sequence[str], *, own_numbe
 
 
 async def sign_captured(storage: Storage, grew: Callable[[], None]) -> None:
-    """Until it is cancelled; `grew` is told whenever there are new events."""
+    """Sign captured writes until cancelled, calling `grew` after logging new events."""
     wal = storage.file.path.with_name(storage.file.path.name + "-wal")
     while True:
-        rung = storage.changed.listen()
+        notified = storage.changed.listen()
         if storage.engine.context.adopted:
             break
-        await rung.wait()
+        await notified.wait()
     with FileWatch(wal) as watch:
-        looks = 0
+        polls = 0
         while True:
             await _sign(storage, grew)
-            if await watch.written(_LOOKS_S[looks]):
-                looks = 0
+            if await watch.written(_POLL_INTERVALS_S[polls]):
+                polls = 0
                 await asyncio.sleep(CAPTURE_POLL_S / 4)  # one commit writes the WAL many times
             else:
-                looks = min(looks + 1, len(_LOOKS_S) - 1)
+                polls = min(polls + 1, len(_POLL_INTERVALS_S) - 1)
 
 
 async def _sign(storage: Storage, grew: Callable[[], None]) -> None:
     context = storage.engine.context
     try:
-        looking = any(place is not None for place in context.adopted.values())
-        more = looking or await storage.read(any_pending)
+        scanning = any(place is not None for place in context.adopted.values())
+        more = scanning or await storage.read(any_pending)
         while more:
             before = context.next_position
             more = await storage.write(Engine.sign_captured)
             if context.next_position != before:
                 grew()
-    except MeshError as error:  # the database is locked, or full: what was captured waits there
-        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="signing what was written by SQL", reason=str(error))
+    except MeshError as error:  # the database is locked or full; the writes stay queued
+        log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="signing captured SQL writes", reason=str(error))

@@ -14,9 +14,9 @@ from meshnode.store.tables.eligibility import find_problems
 
 
 def application_tables(tx: Tx) -> list[str]:
-    """The tables of the application: no views or virtual tables, none of SQLite's or the node's.
+    """List the application's tables, excluding views, virtual tables, and SQLite's and the node's own.
 
-    RegistrationError where no event can say the name of one.
+    Raises RegistrationError if a name is not UTF-8, because no event could carry it.
     """
     found = tx.execute("SELECT name FROM pragma_table_list WHERE schema = 'main' AND type = 'table' ORDER BY name")
     names = [name for (name,) in found.fetchall()]

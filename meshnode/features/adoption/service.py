@@ -1,8 +1,8 @@
-"""An application's database becomes the node's own, and is given back: `adopt` and `release` (profile §5).
+"""`adopt` and `release`: moving the node's tables into and out of an application's database (profile §5).
 
-While nothing runs here. The node's tables are copied into the other file, the settings name that, and only then are
-they taken out of the first one, so a stop anywhere leaves one whole node; done again, it goes on. The application may
-run meanwhile: it waits for one transaction, which is short unless the node's own log is long.
+The node must be stopped. Its tables are copied, the config is switched to the new file, and only then are the originals
+removed. An interruption therefore leaves a complete node, and running the command again finishes the job. The
+application may keep running: it waits for one transaction, which is short unless the node's log is long.
 """
 
 from __future__ import annotations
@@ -32,15 +32,15 @@ from meshnode.runtime.storage import environment
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Database, Timing, Tx
 
-Tell: TypeAlias = Callable[[int, int], None]
-"""How many rows are signed, and of how many."""
+ProgressCallback: TypeAlias = Callable[[int, int], None]
+"""Called with the number of rows signed and the total."""
 
 
 class UnfitError(RegistrationError):
     """Some tables cannot be adopted; each of `problems` names the table, the column and the reason."""
 
     def __init__(self, path: Path, problems: Sequence[str]) -> None:
-        super().__init__(f"nothing of {path} was adopted: " + "; ".join(problems))
+        super().__init__(f"nothing was adopted from {path}: " + "; ".join(problems))
         self.problems = list(problems)
 
 
@@ -51,40 +51,40 @@ async def adopt(
     *,
     own_numbers: bool = False,
     table_class: str | None = None,
-    tell: Tell = lambda _signed, _rows: None,
+    tell: ProgressCallback = lambda _signed, _rows: None,
 ) -> AdoptedView:
-    """Make these tables of a database sync, or all that it has; `home` is locked and its node does not run.
+    """Replicate these tables of a database, or all of them. `home` must be locked and its node stopped.
 
-    Raises UnfitError, with nothing changed, where one cannot. `tell` hears on another thread how far signing is.
+    `tell` receives progress on another thread. Raises UnfitError, changing nothing, if a table is unsuitable.
     """
     return await asyncio.to_thread(_adopt, home, path, tables, own_numbers, table_class, tell)
 
 
 async def release(home: Home, path: Path | None = None) -> ReleasedView:
-    """Take the node's tables out of an adopted database and leave the application's as they are."""
+    """Remove the node's tables from an adopted database, leaving the application's unchanged."""
     return await asyncio.to_thread(_release, home, path)
 
 
 def _adopt(
-    home: Home, path: Path, tables: Sequence[str], own_numbers: bool, table_class: str | None, tell: Tell
+    home: Home, path: Path, tables: Sequence[str], own_numbers: bool, table_class: str | None, tell: ProgressCallback
 ) -> AdoptedView:
     path = path.absolute()
     wanted = None if table_class is None else parse_class(table_class)
-    _refuse_strange(home, path)
-    names = _fit_tables(path, tables, own_numbers=own_numbers)
+    _check_adoptable(home, path)
+    names = _select_tables(path, tables, own_numbers=own_numbers)
     if not _is_same(path, home.database_path):
         if home.config.database:
             raise UsageError(
-                f"the node's tables are in {home.database_path}: adopt that, or `meshnode release` it first"
+                f"this node already uses {home.database_path}; adopt tables there, or run `meshnode release` first"
             )
         _move_in(home, path)
     _remove_leftover(home)
     with _engine(home) as engine:
         before = engine.context.next_position
         engine.adopt_tables([TableSpec(*name, own_numbers=own_numbers, table_class=wanted) for name in names])
-        rows = _rows_of(engine, names)
+        rows = _count_rows(engine, names)
         tell(0, rows)
-        engine.context.db.commit_early()  # nobody was told of these events: what a power cut undoes is signed anew
+        engine.context.db.commit_early()  # these events are unsent, so they can be signed again after a power failure
         while engine.follow_schema():
             tell(engine.context.next_position - before, rows)
         engine.context.db.commit_durably()
@@ -98,17 +98,17 @@ def _adopt(
     )
 
 
-def _refuse_strange(home: Home, path: Path) -> None:
+def _check_adoptable(home: Home, path: Path) -> None:
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     if is_encrypted(path):
         raise UsageError(
-            f"{path} is an encrypted database, or none at all: tables of an encrypted one cannot be adopted, since "
-            "the node has no key to it; let the node keep a copy of them in its own database (`meshnode table add`)"
+            f"{path} is encrypted or is not a database, and cannot be adopted; to replicate encrypted data, copy it "
+            "into tables in the node's own database (`meshnode table add`)"
         )
     if is_encrypted(home.database_path):
         raise UsageError(
-            "a node whose own database is encrypted cannot adopt tables: whoever writes them by plain SQL has no key; "
+            "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
             "register them with `meshnode table add` and write through the node"
         )
     check_not_moved(home)
@@ -118,11 +118,11 @@ def _is_same(path: Path, other: Path) -> bool:
     return other.exists() and path.samefile(other)
 
 
-# --- which tables
+# --- selecting tables
 
 
-def _fit_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
-    """The names of those to adopt; UnfitError with all that is wrong with any of them."""
+def _select_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
+    """Return the tables to adopt. Raises UnfitError listing every problem."""
     with closing(DatabaseFile(path).reader()) as reader, reader.snapshot() as tx:
         named = [parse_table(table) for table in tables] or [parse_table(name) for name in application_tables(tx)]
         problems = find_all_problems(tx, named, own_numbers=own_numbers)
@@ -133,8 +133,7 @@ def _fit_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list
     return named
 
 
-def _rows_of(engine: Engine, names: Sequence[tuple[str, str]]) -> int:
-    """How many rows there are to look at."""
+def _count_rows(engine: Engine, names: Sequence[tuple[str, str]]) -> int:
     with engine.context.transaction() as tx:
         return sum(
             int(tx.execute(f"SELECT count(*) FROM {destination.quoted} NOT INDEXED").fetchone()[0])  # noqa: S608
@@ -144,13 +143,13 @@ def _rows_of(engine: Engine, names: Sequence[tuple[str, str]]) -> int:
         )
 
 
-# --- in
+# --- adopting
 
 
 def _move_in(home: Home, path: Path) -> None:
-    """The node's tables go into the application's file; there is one copy that the settings name, at any moment."""
+    """Copy the node's tables into the application's file, then point the config at it."""
     old = home.database_path
-    with _engine(home) as engine:  # brings its format up to date
+    with _engine(home) as engine:  # migrates the format
         site = engine.context.site
         tables = [entry.text for entry, destination in engine.tables() if destination is not None]
     journal = _journal_of(path)
@@ -158,28 +157,29 @@ def _move_in(home: Home, path: Path) -> None:
         _clear(tx, path, site)
         table_transfer.copy_tables(tx, tables)
         meta.write(tx, table_transfer.JOURNAL, journal)
-    home.change_setting("database", str(path))  # from here on the file that it had is a leftover
+    home.change_setting("database", str(path))  # the commit point: the old file is now unused
 
 
 def _clear(tx: Tx, path: Path, site: bytes) -> None:
-    """What an attempt that was cut short left there; nothing of an application's, whatever its name."""
+    """Remove what an interrupted attempt copied, but never an application's table of the same name."""
     if not migrations.is_present(tx):
         if names := migrations.names_in_use(tx):
             raise StoreError(
-                f"{path} has {', '.join(map(repr, names))}: tables of the node are named so, rename or drop yours first"
+                f"{path} has {', '.join(map(repr, names))}: these names are reserved for the node; rename or drop them "
+                "first"
             )
         return
-    _refuse_copy(tx, path)
+    _check_not_attached(tx, path)
     found = table_transfer.read_site(tx)
     if found not in (None, site):
         raise StoreError(f"the database {path} belongs to another node: release it there first")
     table_transfer.clear(tx)
 
 
-def _refuse_copy(tx: Tx, path: Path) -> None:
-    """The file of an attached app has tables of the same names."""
+def _check_not_attached(tx: Tx, path: Path) -> None:
+    """Reject an attached app's file, which has the same internal tables as a node's."""
     if migrations.is_present(tx) and meta.read(tx, meta.PROJECTION) is not None:
-        raise StoreError(f"{path} is the copy that an attached app has of this mesh: it is not adopted, nor released")
+        raise StoreError(f"{path} is the database of an attached app and cannot be adopted or released")
 
 
 def _journal_of(path: Path) -> str:
@@ -193,13 +193,13 @@ def _unlink(path: Path) -> None:
 
 
 def _remove_leftover(home: Home) -> None:
-    """The node's own file, where it is not the one that counts any more."""
+    """Delete the database in the home if the config names another one."""
     own = home.path / DATABASE
     if home.database_path != own:
         _unlink(own)
 
 
-# --- out
+# --- releasing
 
 
 def _release(home: Home, path: Path | None) -> ReleasedView:
@@ -207,7 +207,7 @@ def _release(home: Home, path: Path | None) -> ReleasedView:
     adopted = home.config.database != ""
     path = path.absolute() if path is not None else used if adopted else None
     if path is None:
-        raise UsageError("no database is adopted here: name the one to take the node's tables out of")
+        raise UsageError("no database is adopted; give the path of the database to release")
     if not path.is_file():
         raise NotFoundError(f"there is no database {path}")
     tables: list[str] = []
@@ -222,7 +222,7 @@ def _release(home: Home, path: Path | None) -> ReleasedView:
 
 
 def _move_out(home: Home, path: Path) -> tuple[bytes, list[str]]:
-    """The node's tables go back into a file of their own; what the application wrote until now is signed first."""
+    """Sign pending writes, then copy the node's tables back into a file in the home."""
     with _engine(home) as engine:
         while engine.sign_captured():
             pass
@@ -241,12 +241,12 @@ def _move_out(home: Home, path: Path) -> tuple[bytes, list[str]]:
 def _take_out(database: Database, site: bytes) -> None:
     database.overwrite_deleted()
     with database.transaction() as tx:
-        _refuse_copy(tx, database.path)
+        _check_not_attached(tx, database.path)
         if table_transfer.read_site(tx) not in (None, site):
             raise StoreError(f"the database {database.path} belongs to another node: release it there")
         journal = meta.read(tx, table_transfer.JOURNAL) if table_transfer.read_site(tx) is not None else None
         table_transfer.drop_node_tables(tx)
-    with suppress(StoreError):  # another program reads on: what was deleted is in the WAL until its next checkpoint
+    with suppress(StoreError):  # with an active reader, deleted data stays in the WAL until the next checkpoint
         database.empty_wal(0)
     if journal is not None:
         database.keep_journal(str(journal))
@@ -256,8 +256,8 @@ def _take_out(database: Database, site: bytes) -> None:
 def _engine(home: Home) -> Iterator[Engine]:
     key = home.site_key()
     file = database_of(home, key)
-    turns = Timing(time.monotonic, sleep=time.sleep)  # the application has its own between two transactions
-    engine = Engine.open(file.writer(turns), environment(file), key)
+    timing = Timing(time.monotonic, sleep=time.sleep)  # lets the application write between our transactions
+    engine = Engine.open(file.writer(timing), environment(file), key)
     try:
         yield engine
     finally:

@@ -1,8 +1,7 @@
-"""The node's tables go from one SQLite file into another one: into an application's, and out of it again.
+"""Copying the node's tables between SQLite files.
 
-One transaction of the file that they go to; the one that they come from is only read. Whoever calls it lets the copy
-count, and takes the tables out of the other file, in that order: wherever that is cut short, one of the two is whole
-and is the one that the settings name.
+A copy is one transaction on the target and only reads the source. The caller must switch the config to the target
+before dropping the originals, so that the config names a complete copy at all times.
 """
 
 from __future__ import annotations
@@ -17,13 +16,13 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.capture_triggers import is_trigger
 from meshnode.store.tables.definition import quote
 
-_BROUGHT: Final = "adopted_with"
+_COPIED_TABLES: Final = "adopted_with"
 JOURNAL: Final = "adopted_journal"
-"""In `meshnode_meta`: how the application's file kept its journal before."""
+"""The `meshnode_meta` key for the file's journal mode before adoption."""
 
 
 def read_site(tx: Tx) -> bytes | None:
-    """The site whose tables the file holds."""
+    """Return the site whose tables are in this file, or None."""
     if not migrations.is_present(tx):
         return None
     site = meta.read(tx, meta.SITE)
@@ -31,11 +30,11 @@ def read_site(tx: Tx) -> bytes | None:
 
 
 def copy_tables(tx: Tx, tables: Collection[str]) -> None:
-    """Copy the node's tables, and these that the mesh has, from `source`; StoreError where one is there already."""
+    """Copy the node's internal tables and `tables` from `source`. Raises StoreError on a name clash."""
     for name in tables:
         if tx.execute("SELECT 1 FROM main.sqlite_master WHERE name = ? COLLATE NOCASE", (name,)).fetchone():
             raise StoreError(
-                f"both databases have a table {name!r}, and the mesh has the node's: rename or drop one of them first"
+                f"both databases have a table {name!r}, and the node's is replicated; rename or drop one of them first"
             )
     found = tx.execute(
         "SELECT type, name, tbl_name, sql FROM source.sqlite_master WHERE sql IS NOT NULL "
@@ -56,19 +55,19 @@ def copy_tables(tx: Tx, tables: Collection[str]) -> None:
             tx.execute(copied)
         elif kind in ("index", "trigger"):
             tx.execute(sql)
-    meta.write(tx, _BROUGHT, json.dumps(list(tables)))
+    meta.write(tx, _COPIED_TABLES, json.dumps(list(tables)))
 
 
 def clear(tx: Tx) -> None:
-    """Take out all that `bring` brought: the copy does not count."""
+    """Undo `copy_tables`."""
     if migrations.is_present(tx):
-        for name in json.loads(meta.read(tx, _BROUGHT) or "[]"):
+        for name in json.loads(meta.read(tx, _COPIED_TABLES) or "[]"):
             tx.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
     drop_node_tables(tx)
 
 
 def drop_node_tables(tx: Tx) -> None:
-    """Drop the node's tables and the triggers that capture; everything else stays."""
+    """Drop the node's internal tables and the capture triggers."""
     for (name,) in tx.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
         if is_trigger(name):
             tx.execute(f"DROP TRIGGER main.{quote(name)}")
@@ -76,7 +75,7 @@ def drop_node_tables(tx: Tx) -> None:
 
 
 def unregister(tx: Tx, tables: Collection[str]) -> None:
-    """These are tables of the mesh no longer; events about them are held, and their clocks are kept."""
+    """Unregister these tables. Their row clocks are kept, and later events for them are held."""
     tx.execute("DELETE FROM meshnode_captured")
     tx.execute("DELETE FROM meshnode_adopted")
     for name in tables:

@@ -1,7 +1,7 @@
-"""What SQL says of a row and no event says yet: the columns that somebody wrote by plain SQL (profile §5).
+"""Finding the columns of a row that plain SQL changed and no event records yet (profile §5).
 
-A state names the event of every value by its rank, so the value that was signed last is in the log; what the row shows
-otherwise is unsigned. Nothing is written here.
+A row's state identifies the event behind each value, so the last signed value can be read from the log and compared
+with the SQL table. This module changes no rows.
 """
 
 from __future__ import annotations
@@ -23,58 +23,58 @@ from meshnode.store.tables import shapes
 from meshnode.store.tables.affinity import Affinity, reads_as_number
 from meshnode.store.tables.definition import Column, ReplicatedTable
 
-_FRAME_BYTES: Final = 4 * KIB  # of an event besides its key and its values, with names of columns
+_FRAME_BYTES: Final = 4 * KIB  # reserved in an event for everything but the key and values
 VALUES_BYTES: Final = EVENT_BYTES - _FRAME_BYTES
 KIND: Final = "unsyncable"
-"""The notice of a value or a row that no event can carry: it stays on this device."""
+"""The notice kind for a row or value that no event can carry."""
 
 Payload = dict[str, Scalar]
 
 
 class UnsignedChanges:
-    """Looks at rows of one adopted table."""
+    """Compares the rows of one adopted table with their signed state."""
 
     def __init__(self, context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
         self._context = context
         self._tx = tx
         self._entry = entry
         self._table = destination
-        self._restater = Rematerializer(context, tx, entry, destination)
+        self._rematerializer = Rematerializer(context, tx, entry, destination)
         self._new = _new_columns(tx, destination)
         self.follows = self._new != frozenset() or shapes.read(tx, destination.no)[1] is not None
-        """Whether its rows are to be brought up to a changed schema: what they show may be nobody's wish."""
+        """Whether a schema change is still being applied, so that a difference need not be a local write."""
 
     def key(self, values: Sequence[Any], *, surface: bool = True) -> Mapping[str, KeyValue] | None:
-        """The row key; None, and surfaced, where no event can have it (profile §4)."""
+        """Return the row key, or None if no event can carry it (profile §4). `surface` records a notice then."""
         key = {column.name: value for column, value in zip(self._table.key, values, strict=False)}
         plain = all(type(value) in (int, str, bytes) for value in key.values())
         if plain and sum(map(_size, key.values())) <= VALUES_BYTES // 2 and self._table.resolves(key):
             return key
         if surface:
-            self.report_unsignable_row(key, "a key is an integer, text or a byte string, of at most 512 KiB")
+            self.report_unsignable_row(key, "a key must be an integer, text or a blob of at most 512 KiB")
         return None
 
     def report_unsignable_row(self, key: Mapping[str, Any], why: str) -> None:
-        """A row that no event can carry stays on this device."""
-        self._record_notice(f"row {str(dict(key))[:100]} stays on this device: {why}")
+        """Record a notice that a row cannot be replicated."""
+        self._record_notice(f"row {str(dict(key))[:100]} is not replicated: {why}")
 
     def report_forgotten_row(self) -> None:
-        """Nothing of such a row is kept, nor sent."""
-        self._record_notice("a row that was forgotten here was written again: it stays on this device")
+        """Record a notice that a forgotten row was written, without revealing its key."""
+        self._record_notice("a forgotten row was written again and is not replicated")
 
     def row_exists(self, key: Mapping[str, KeyValue]) -> bool:
-        """Whether SQL has the row."""
-        return self._restater.shown(self._ordered(key)) is not None
+        """Return whether the SQL table has the row."""
+        return self._rematerializer.shown(self._ordered(key)) is not None
 
     def payloads(
         self, key: Mapping[str, KeyValue], state: RowState | None, *, withheld: bool = False, sure: bool = True
     ) -> list[Payload] | None:
-        """The columns to sign, in as many events as their number and size take; None where SQL has no such row.
+        """Return the columns to sign, split to fit event limits, or None if the SQL table has no such row.
 
-        Where there is nothing to sign the list is empty; a new row without values is one empty event. A value whose
-        event is not in the log any more counts as another one only where somebody is `sure` to have written the row.
+        An unchanged row gives no payloads, and a new row without values gives an empty one. A value whose event has
+        left the log counts as changed only if the caller is `sure` that the row was written.
         """
-        shown = self._restater.shown(self._ordered(key))
+        shown = self._rematerializer.shown(self._ordered(key))
         if shown is None:
             return None
         existed = state is not None and state.exists
@@ -84,27 +84,27 @@ class UnsignedChanges:
         for name, column in self._table.columns.items():
             value, is_default = shown[name]
             if withheld:
-                differs = True  # nobody saw what it had: the row is what it says now
+                differs = True  # the application never saw the withheld values, so its row replaces them
             elif name not in ranks:
                 differs = value is not None and not (existed and is_default and self._is_filled(column))
             elif name in signed:
                 differs = not stored_alike(column, signed[name], value)
             else:
                 differs = sure
-            if differs and self._carries(key, name, value):
+            if differs and self._check_value(key, name, value):
                 changed[name] = value
         if not changed and existed and not withheld:
             return []
-        return list(_parted(changed, sum(map(_size, key.values()))))
+        return list(_split_payload(changed, sum(map(_size, key.values()))))
 
     def _is_filled(self, column: Column) -> bool:
-        """Whether a default in this column may be nobody's: shown for what was never written, or only just added."""
+        """Return whether a default value may be implicit: the column is unwritten or newly added."""
         return column.shows_default or column.name in self._new
 
-    def _carries(self, key: Mapping[str, KeyValue], name: str, value: Any) -> bool:
-        fault = _fault(name, value, sum(map(_size, key.values())))
+    def _check_value(self, key: Mapping[str, KeyValue], name: str, value: Any) -> bool:
+        fault = _value_problem(name, value, sum(map(_size, key.values())))
         if fault:
-            self._record_notice(f"column {name!r} of row {str(dict(key))[:100]}: {fault}, so it stays on this device")
+            self._record_notice(f"column {name!r} of row {str(dict(key))[:100]} is not replicated: {fault}")
         return not fault
 
     def _record_notice(self, sample: str) -> None:
@@ -115,7 +115,7 @@ class UnsignedChanges:
 
 
 def _new_columns(tx: Tx, destination: ReplicatedTable) -> frozenset[str]:
-    """The columns that the rows do not follow yet."""
+    """Return the columns whose schema change has not been applied to all rows yet."""
     shape, progress = shapes.read(tx, destination.no)
     names = None if shape is None else shapes.changed_columns(shape, shapes.shape_of(destination))
     if names is None or (progress is not None and progress.names is None):
@@ -123,17 +123,17 @@ def _new_columns(tx: Tx, destination: ReplicatedTable) -> frozenset[str]:
     return frozenset(names).union((progress and progress.names) or ())
 
 
-def _fault(name: str, value: Any, key_bytes: int) -> str:
+def _value_problem(name: str, value: Any, key_bytes: int) -> str:
     if isinstance(value, UnreadableText):
         return "its text is not UTF-8"
     if type(value) is float and not math.isfinite(value):
         return "it is infinite"
     if _size(value) + len(name.encode()) + key_bytes > VALUES_BYTES:
-        return f"with its key it is larger than an event can be ({EVENT_BYTES} bytes)"
+        return f"the value and its key exceed the event size limit of {EVENT_BYTES} bytes"
     return ""
 
 
-def _parted(columns: Payload, key_bytes: int) -> Iterator[Payload]:
+def _split_payload(columns: Payload, key_bytes: int) -> Iterator[Payload]:
     part: Payload = {}
     size = key_bytes
     for name, value in columns.items():
@@ -153,13 +153,13 @@ def _size(value: Any) -> int:
 
 
 def key_of(destination: ReplicatedTable, key_bytes: bytes) -> Mapping[str, KeyValue] | None:
-    """The row key behind its bytes, None where it is of an earlier primary key."""
+    """Decode a row key. Return None if it belongs to an earlier primary key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     return key if destination.resolves(key) else None
 
 
 def stored_alike(column: Column, signed: Scalar, shown: Any) -> bool:
-    """Whether SQL shows what the column makes of a signed value (https://www.sqlite.org/datatype3.html §3)."""
+    """Return whether the column's affinity turns `signed` into `shown` (https://www.sqlite.org/datatype3.html §3)."""
     if isinstance(signed, bool):
         signed = int(signed)
     if type(signed) is type(shown):
@@ -181,5 +181,5 @@ def _is_number(text: str) -> bool:
 
 
 def _equal(one: Any, other: Any) -> bool:
-    """As far as SQLite's own text of a number tells them apart: it has 15 digits."""
+    """Compare to 15 digits, the precision with which SQLite converts numbers to text."""
     return bool(one == other) or (isinstance(other, int | float) and f"{float(one):.15g}" == f"{float(other):.15g}")

@@ -1,8 +1,7 @@
-"""The database of an attached app: one schema of a node, copied, with the position up to which it is.
+"""An attached app's database: a copy of one schema of a node, and its position in the node's change feed.
 
-Each page of the node is one transaction, with the position that it leads to: whatever ends the app in between, the next
-page is the one that follows. The copy is not written to be on the disk at once: what a power cut takes, the node tells
-again. The tables beside those of the schema are the app's own.
+Each page is committed together with its position, so the app resumes correctly after a crash. Commits are not synced to
+disk, because the node resends whatever a power failure loses. Other tables in the file belong to the app.
 """
 
 from __future__ import annotations
@@ -23,38 +22,38 @@ from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
 
-IDLE_PAGES: Final = 256  # changes of other schemas that are passed over before the position is written
+IDLE_PAGES: Final = 256  # changes to other schemas that may pass before the position is saved
 
 _NAME: Final = meta.PROJECTION
 
 
 class Attachment(msgspec.Struct, frozen=True, kw_only=True):
-    """What the database is a copy of, and how far; without an epoch every row is to be told."""
+    """The source and position of the copy. An empty epoch means that it needs a snapshot of all rows."""
 
     schema: str
     mesh: str = ""
     site: str = ""
     epoch: str = ""
     seq: int = 0
-    erasing: bool = False  # a row was forgotten at the node, and which one shows only when all are told
+    erasing: bool = False  # the node erased a row, and only a snapshot reveals which one
     shapes: list[TableShape] = []
 
     def lost(self) -> Attachment:
-        """Every row is to be told."""
+        """Return this attachment with its position reset, which requests a snapshot."""
         return msgspec.structs.replace(self, epoch="", seq=0)
 
 
 class Projection:
-    """Writes the database. Used on one thread, but for `at`."""
+    """Writes the copy. Only `at` may be used from another thread."""
 
     def __init__(self, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> None:
-        """ConfigError for a database of something else; StoreError where it cannot be used."""
+        """Open the copy. Raises ConfigError if the file serves another purpose, StoreError if it is unusable."""
         self._database = file.writer()
         try:
             self._database.commit_early()
             self._database.overwrite_deleted()
             with self._database.transaction() as tx:
-                self.at = _opened(tx, file, schema_name, wall_ms)
+                self.at = _load_attachment(tx, file, schema_name, wall_ms)
         except BaseException:
             self._database.close()
             raise
@@ -62,12 +61,12 @@ class Projection:
         self._sweep: Sweep | None = None
 
     def apply(self, page: ProjectionPage) -> bool:
-        """Make it as the page says, all of it or nothing; whether the pages that follow can be applied.
+        """Apply a page atomically. Return False if the caller must resubscribe from `at`.
 
-        Otherwise the node has to be asked again, from `at`. ConfigError for a page of another mesh.
+        Raises ConfigError for a page from another mesh.
         """
         if self.at.mesh not in ("", page.mesh):
-            raise ConfigError("this database is a copy of another mesh: attach a database of its own to this node")
+            raise ConfigError("this database is a copy of another mesh; attach a different file to this node")
         if self._is_idle(page):
             self.at = msgspec.structs.replace(self.at, seq=page.seq)
             return True
@@ -75,7 +74,7 @@ class Projection:
         sweep = self._sweep
         try:
             with self._database.transaction() as tx:
-                now, sweep = self._applied(tx, page)
+                now, sweep = self._apply_page(tx, page)
                 meta.write(tx, meta.MESH_ID, bytes.fromhex(now.mesh))
                 meta.write(tx, meta.SITE, bytes.fromhex(now.site))
                 meta.write(tx, _NAME, msgspec.json.encode(now))
@@ -88,7 +87,7 @@ class Projection:
         return bool(now.epoch) or sweep is not None
 
     def close(self) -> None:
-        """Keep the position, and close the database."""
+        """Save the position and close the database."""
         with suppress(StoreError):
             if self.at != self._stored:
                 with self._database.transaction() as tx:
@@ -96,12 +95,12 @@ class Projection:
         self._database.close()
 
     def _is_idle(self, page: ProjectionPage) -> bool:
-        """Whether it only tells that other schemas changed."""
+        """Return whether the page only advances the position past changes to other schemas."""
         if page.changes or page.rows or page.tables is not None or page.site != self.at.site:
             return False
         return page.epoch == self.at.epoch and page.seq - self._stored.seq < IDLE_PAGES
 
-    def _applied(self, tx: Tx, page: ProjectionPage) -> tuple[Attachment, Sweep | None]:
+    def _apply_page(self, tx: Tx, page: ProjectionPage) -> tuple[Attachment, Sweep | None]:
         begins = page.rows in ("first", "all")
         now, known = self.at, {each.name: each for each in self.at.shapes}
         again = now.site not in ("", page.site) or (self._sweep is None and page.rows in ("more", "last"))
@@ -119,19 +118,19 @@ class Projection:
                 return msgspec.structs.replace(now.lost(), erasing=True), None
             return msgspec.structs.replace(now, epoch=page.epoch, seq=page.seq), None
         sweep = Sweep() if begins or self._sweep is None else self._sweep
-        return self._told(tx, feed, page, now, sweep)
+        return self._apply_snapshot(tx, feed, page, now, sweep)
 
-    def _told(
+    def _apply_snapshot(
         self, tx: Tx, feed: Feed, page: ProjectionPage, now: Attachment, sweep: Sweep
     ) -> tuple[Attachment, Sweep | None]:
-        """Rows in the place of changes: what differs is a change, and what is not told is not there any more."""
+        """Apply a snapshot page: record the differences as changes, and remove the rows that it omits."""
         if now.erasing and page.rows in ("first", "all"):
-            tx.execute("DELETE FROM meshnode_changes")  # they have what the row held
+            tx.execute("DELETE FROM meshnode_changes")  # they contain the erased values
         sweeping = feed.silent() if now.erasing else feed
         for name, group in groupby(page.changes, lambda each: each.change.table):
-            rows, told = Rows(tx, name), [IncomingChange.of(each) for each in group]
-            sweep.rows(tx, sweeping, name, rows, told)
-            rows.compare(feed, told)
+            rows, incoming = Rows(tx, name), [IncomingChange.of(each) for each in group]
+            sweep.rows(tx, sweeping, name, rows, incoming)
+            rows.compare(feed, incoming)
         if page.rows in ("first", "more"):
             feed.end()
             return now.lost(), sweep
@@ -140,34 +139,34 @@ class Projection:
         return msgspec.structs.replace(now, epoch=page.epoch, seq=page.seq, erasing=False), None
 
     def _erase(self) -> None:
-        """Leave nothing of what was forgotten in free pages and WAL; as far as others let it."""
+        """Remove erased data from free pages and the WAL, unless other connections prevent it."""
         with suppress(StoreError, BusyError):
             self._database.rewrite()
             self._database.empty_wal(wait_ms=0)
 
 
 def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> bool:
-    """Each with its row as it is now; whether a row was forgotten."""
+    """Record each change and write its row. Return whether the node erased a row."""
     tables: dict[str, tuple[Rows, list[IncomingChange]]] = {}
     for each in page.changes:
         name = each.change.table
         if name not in tables:
             tables[name] = Rows(tx, name), []
-        rows, told = tables[name]
-        told.append(change := IncomingChange.of(each))
-        feed.told(rows.number, change)
-    for rows, told in tables.values():
-        rows.write([each for each in told if each.change.op != changes.FORGET])
+        rows, incoming = tables[name]
+        incoming.append(change := IncomingChange.of(each))
+        feed.add_incoming(rows.number, change)
+    for rows, incoming in tables.values():
+        rows.write([each for each in incoming if each.change.op != changes.FORGET])
     return any(each.change.op == changes.FORGET for each in page.changes)
 
 
-def _opened(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> Attachment:
+def _load_attachment(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], int]) -> Attachment:
     if migrations.is_present(tx) and meta.read(tx, _NAME) is None:
-        raise ConfigError(f"{file.path} is a node's own database: attach another file, which the app keeps for itself")
+        raise ConfigError(f"{file.path} is a node's own database; attach a separate file for the app")
     migrations.migrate(tx)
     stored = meta.read(tx, _NAME)
     if stored is None:
-        # So high that a number from a copy that was lost is below, and whoever comes with it is told every row.
+        # Start above any position from a deleted copy, so that a subscriber holding one gets a snapshot.
         meta.write(tx, meta.NEXT_CHANGE, wall_ms() * 1000)
         fresh = Attachment(schema=schema_name)
         meta.write(tx, _NAME, msgspec.json.encode(fresh))
@@ -175,10 +174,8 @@ def _opened(tx: Tx, file: DatabaseFile, schema_name: str, wall_ms: Callable[[], 
     try:
         found = msgspec.json.decode(stored, type=Attachment)
     except msgspec.MsgspecError as error:
-        raise CorruptStateError(f"what {file.path} is a copy of cannot be read: remove it, and it is made again") from (
-            error
-        )
+        raise CorruptStateError(f"{file.path} has damaged sync state; remove it to rebuild the copy") from (error)
     if found.schema != schema_name:
-        raise ConfigError(f"{file.path} is a copy of schema {found.schema!r}: attach another file for {schema_name!r}")
-    there = [each for each in found.shapes if projection_tables.is_intact(tx, each.name)]
-    return found if len(there) == len(found.shapes) else msgspec.structs.replace(found.lost(), shapes=there)
+        raise ConfigError(f"{file.path} is a copy of schema {found.schema!r}; attach another file for {schema_name!r}")
+    intact = [each for each in found.shapes if projection_tables.is_intact(tx, each.name)]
+    return found if len(intact) == len(found.shapes) else msgspec.structs.replace(found.lost(), shapes=intact)

@@ -1,4 +1,4 @@
-"""Rows of an attached app's database, the changes that are told of them, and those that are not there any more."""
+"""Writing the rows and the change feed of an attached app's database."""
 
 from __future__ import annotations
 
@@ -17,25 +17,25 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import previous_values, queries, row_states
 from meshnode.store.tables.definition import quote
 
-_SOME: Final = b"\0"  # a clock: here it only says that there is one
-_AT_ONCE: Final = 256  # keys that are looked at together
+_PLACEHOLDER: Final = b"\0"  # stands in for a clock; only its presence matters here
+_AT_ONCE: Final = 256  # keys per read
 
 
 class IncomingChange(NamedTuple):
-    """One change, or one row, as the node tells it."""
+    """A change or snapshot row received from the node."""
 
     key_bytes: bytes
     change: ChangeView
     row: RowView | None
 
     @classmethod
-    def of(cls, told: ProjectedChange) -> IncomingChange:
-        """With the key as it is kept."""
-        return cls(cbor.encode(told.change.key), told.change, told.row)
+    def of(cls, incoming: ProjectedChange) -> IncomingChange:
+        """Wrap a received change, encoding its key."""
+        return cls(cbor.encode(incoming.change.key), incoming.change, incoming.row)
 
 
 class Feed:
-    """The change sequence of this database: what the node told, or what was found to differ."""
+    """The copy's own change feed: changes from the node, and differences found in snapshots."""
 
     def __init__(self, tx: Tx, *, keeps: bool = True) -> None:
         self._tx = tx
@@ -44,17 +44,17 @@ class Feed:
         self._rows: list[changes.ChangeRow] = []
 
     def silent(self) -> Feed:
-        """One that keeps nothing."""
+        """Return a feed that discards its changes."""
         return Feed(self._tx, keeps=False)
 
-    def told(self, table_no: int, told: IncomingChange) -> None:
-        """A change as the node has it."""
-        change = told.change
+    def add_incoming(self, table_no: int, incoming: IncomingChange) -> None:
+        """Queue a change received from the node."""
+        change = incoming.change
         physical, logical = change.hlc or (0, 0)
         gone = not change.exists and change.op not in changes.HIDES
         kept = RowChange(
             change.op,
-            told.key_bytes,
+            incoming.key_bytes,
             {name: value for name, value in change.columns.items() if name not in change.cleared},
             change.cleared,
             bytes.fromhex(change.site or ""),
@@ -68,13 +68,13 @@ class Feed:
         self.add(table_no, kept)
 
     def add(self, table_no: int, change: RowChange) -> None:
-        """One change."""
+        """Queue a change."""
         if self._keeps:
             self._rows.append(changes.row(self._next, table_no, change))
             self._next += 1
 
     def end(self) -> None:
-        """Write them."""
+        """Write the queued changes."""
         changes.append(self._tx, self._rows)
         meta.write(self._tx, meta.NEXT_CHANGE, self._next)
         self._rows = []
@@ -91,53 +91,53 @@ class Rows:
         self._columns = list(destination.columns)
         names = ", ".join(map(quote, [*self._keys, *self._columns]))
         marks = ", ".join("?" * (len(self._keys) + len(self._columns)))
-        news = ", ".join(f"{quote(each)} = excluded.{quote(each)}" for each in self._columns)
-        # No REPLACE: triggers and references of the app see a row that changes, and none that goes and comes.
-        conflict = f"({', '.join(map(quote, self._keys))}) DO {f'UPDATE SET {news}' if news else 'NOTHING'}"
+        updates = ", ".join(f"{quote(each)} = excluded.{quote(each)}" for each in self._columns)
+        # Avoid REPLACE: the app's triggers and foreign keys must see an update, not a delete and an insert.
+        conflict = f"({', '.join(map(quote, self._keys))}) DO {f'UPDATE SET {updates}' if updates else 'NOTHING'}"
         self._upsert = f"INSERT INTO {destination.quoted} ({names}) VALUES ({marks}) ON CONFLICT {conflict}"  # noqa: S608
         where = " AND ".join(f"{quote(each)} = ?" for each in self._keys)
         self._delete = f"DELETE FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
     @property
     def number(self) -> int:
-        """The number of the table here."""
+        """The table's number in this database."""
         return self._table.destination.no
 
-    def write(self, told: Sequence[IncomingChange]) -> None:
-        """Let these rows be as given, or not be there; of several of one row, as the last one says."""
+    def write(self, incoming: Sequence[IncomingChange]) -> None:
+        """Upsert or delete these rows. The last change to each row wins."""
         saved = []
-        for key_bytes, change, row in {each.key_bytes: each for each in told}.values():
+        for key_bytes, change, row in {each.key_bytes: each for each in incoming}.values():
             if not self._table.destination.resolves(change.key):
-                continue  # of an earlier primary key
+                continue  # written under an earlier primary key
             values = [change.key[name] for name in self._keys]
             if row is None:
                 self._tx.execute(self._delete, values)
-                state = RowState(_SOME)
+                state = RowState(_PLACEHOLDER)
             else:
                 self._tx.execute(self._upsert, [*values, *(row.columns.get(name) for name in self._columns)])
                 state = _state_of(row)
             saved.append((self.number, key_bytes, state.pack(), None))
         row_states.save(self._tx, saved)
 
-    def compare(self, feed: Feed, told: Sequence[IncomingChange]) -> None:
-        """Let these rows be as given, and what that changes be changes."""
-        told = [each for each in told if self._table.destination.resolves(each.change.key)]
-        known = row_states.load(self._tx, self.number, [each.key_bytes for each in told])
-        news = []
-        for each in told:
+    def compare(self, feed: Feed, incoming: Sequence[IncomingChange]) -> None:
+        """Write the snapshot rows that differ from the stored ones, and record the differences."""
+        incoming = [each for each in incoming if self._table.destination.resolves(each.change.key)]
+        known = row_states.load(self._tx, self.number, [each.key_bytes for each in incoming])
+        updates = []
+        for each in incoming:
             state, _ = known.get(each.key_bytes, (None, None))
             was = None if state is None or not state.exists else self._table.get(each.change.key)
             if state is not None and _same(was, each.row):
                 continue
-            news.append(each)
+            updates.append(each)
             if each.row is not None:
                 feed.add(self.number, _difference(each, was, each.row))
             elif was is not None:
                 feed.add(self.number, _gone(each.change.op, was))
-        self.write(news)
+        self.write(updates)
 
     def remove(self, feed: Feed, key_bytes: bytes) -> None:
-        """The node has no such row, and knows of none."""
+        """Remove a row that is unknown to the node."""
         key = queries.key_of(key_bytes)
         was = self._table.get(key) if self._table.destination.resolves(key) else None
         if was is not None:
@@ -147,22 +147,22 @@ class Rows:
 
 
 class Sweep:
-    """While every row is told, in the order of the keys of each table: what lies between and is not told is gone."""
+    """Removes the rows that a snapshot omits. Each table's rows must arrive in key order."""
 
     def __init__(self) -> None:
         self._table: str | None = None
         self._after = b""
         self._done: set[str] = set()
 
-    def rows(self, tx: Tx, feed: Feed, name: str, rows: Rows, told: Sequence[IncomingChange]) -> None:
-        """The next rows of one table."""
+    def rows(self, tx: Tx, feed: Feed, name: str, rows: Rows, incoming: Sequence[IncomingChange]) -> None:
+        """Remove the stored rows that this page of the snapshot skips."""
         if name != self._table:
             self._finish(tx, feed)
             self._table, self._after = name, b""
-        self._remove(tx, feed, rows, upto=told[-1].key_bytes, told={each.key_bytes for each in told})
+        self._remove(tx, feed, rows, upto=incoming[-1].key_bytes, incoming={each.key_bytes for each in incoming})
 
     def end(self, tx: Tx, feed: Feed, tables: Iterable[str]) -> None:
-        """There were no more, of these tables."""
+        """Remove all rows of these tables that the finished snapshot did not reach."""
         self._finish(tx, feed)
         for name in tables:
             if name not in self._done:
@@ -171,17 +171,17 @@ class Sweep:
 
     def _finish(self, tx: Tx, feed: Feed) -> None:
         if self._table is not None and entry_of(tx, self._table).registered:
-            self._remove(tx, feed, Rows(tx, self._table), upto=None, told=())
+            self._remove(tx, feed, Rows(tx, self._table), upto=None, incoming=())
             self._done.add(self._table)
         self._table = None
 
-    def _remove(self, tx: Tx, feed: Feed, rows: Rows, *, upto: bytes | None, told: Container[bytes]) -> None:
+    def _remove(self, tx: Tx, feed: Feed, rows: Rows, *, upto: bytes | None, incoming: Container[bytes]) -> None:
         while page := row_states.keys_after(tx, rows.number, self._after, _AT_ONCE):
             for key in page:
                 if upto is not None and key > upto:
                     self._after = upto
                     return
-                if key not in told:
+                if key not in incoming:
                     rows.remove(feed, key)
             self._after = page[-1]
         if upto is not None:
@@ -189,37 +189,37 @@ class Sweep:
 
 
 def _state_of(row: RowView) -> RowState:
-    """Clocks by which a reader tells written, cleared and unmaterialized columns apart (SSP/1 §13.6)."""
-    written = dict.fromkeys((name for name in row.columns if name not in row.cleared), _SOME)
-    return RowState(_SOME if row.cleared else None, _SOME, written)
+    """Build a state that distinguishes written, cleared and unmaterialized columns (SSP/1 §13.6)."""
+    written = dict.fromkeys((name for name in row.columns if name not in row.cleared), _PLACEHOLDER)
+    return RowState(_PLACEHOLDER if row.cleared else None, _PLACEHOLDER, written)
 
 
 def _same(was: queries.Row | None, row: RowView | None) -> bool:
     if was is None or row is None:
         return was is None and row is None
-    return _held(was.columns) == _held(row.columns) and set(was.cleared) == set(row.cleared)
+    return _with_types(was.columns) == _with_types(row.columns) and set(was.cleared) == set(row.cleared)
 
 
-def _held(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
-    """1 and 1.0 are two values."""
+def _with_types(columns: Mapping[str, Any]) -> dict[str, tuple[type, Any]]:
+    """Pair values with their types, so that 1 and 1.0 differ."""
     return {name: (type(value), value) for name, value in columns.items()}
 
 
-def _difference(told: IncomingChange, was: queries.Row | None, row: RowView) -> RowChange:
+def _difference(incoming: IncomingChange, was: queries.Row | None, row: RowView) -> RowChange:
     old = {} if was is None else was.columns
-    here, there = _held(row.columns), _held(old)
-    news = {name for name in here if here[name] != there.get(name)}
+    here, there = _with_types(row.columns), _with_types(old)
+    updates = {name for name in here if here[name] != there.get(name)}
     return RowChange(
-        told.change.op,
-        told.key_bytes,
-        {name: row.columns[name] for name in row.columns if name in news and name not in row.cleared},
+        incoming.change.op,
+        incoming.key_bytes,
+        {name: row.columns[name] for name in row.columns if name in updates and name not in row.cleared},
         [name for name in row.cleared if was is None or name not in was.cleared],
         b"",
         0,
         0,
-        told.change.partial,
+        incoming.change.partial,
         unmaterialized=tuple(name for name in row.unmaterialized if was is None or name in old),
-        old=previous_values.old_values(old.items(), news | (old.keys() - row.columns.keys())),
+        old=previous_values.old_values(old.items(), updates | (old.keys() - row.columns.keys())),
     )
 
 

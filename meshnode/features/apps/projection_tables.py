@@ -1,4 +1,4 @@
-"""The tables of an attached app's database, made as those of the node are."""
+"""Creating tables in an attached app's database to match the node's."""
 
 from __future__ import annotations
 
@@ -12,60 +12,60 @@ from meshnode.store.sqlite.id_maps import TableEntry, TableNumbers
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table, table_exists
 
-SCHEMA: Final = "main"  # of all of them here, whatever it is at the node
+SCHEMA: Final = "main"  # regardless of the schema on the node
 
 
 def entry_of(tx: Tx, name: str) -> TableEntry:
-    """What is stored of one table here."""
+    """Return a table's registry entry."""
     return TableNumbers().entry(tx, SCHEMA, name)
 
 
 def is_intact(tx: Tx, name: str) -> bool:
-    """Whether it is still as it was made: the file is the app's, too."""
+    """Return whether the table is still usable; the app may have altered or dropped it."""
     entry = entry_of(tx, name)
     return entry.registered and isinstance(open_replicated_table(tx, entry), ReplicatedTable)
 
 
-def sync_tables(tx: Tx, known: Mapping[str, TableShape], told: Iterable[TableShape]) -> bool:
-    """Make what is new, and anew what is another; whether rows of what was there already are to be told again.
+def sync_tables(tx: Tx, known: Mapping[str, TableShape], shapes: Iterable[TableShape]) -> bool:
+    """Create, extend or recreate tables to match. Return whether an existing table now needs a snapshot.
 
-    RegistrationError where the app has a table of its own under such a name.
+    Raises RegistrationError if the app has its own table of the same name.
     """
-    again = False
-    for shape in told:
+    needs_snapshot = False
+    for shape in shapes:
         before = known.get(shape.name)
         if before == shape:
             continue
-        again = again or before is not None
-        if before is not None and _only_gained(before, shape):
+        needs_snapshot = needs_snapshot or before is not None
+        if before is not None and _only_adds_columns(before, shape):
             for column in shape.columns[len(before.columns) :]:
                 tx.execute(f"ALTER TABLE main.{quote(shape.name)} ADD COLUMN {_declared(column)}")
         else:
-            _make(tx, shape)
-    return again
+            _recreate(tx, shape)
+    return needs_snapshot
 
 
-def _make(tx: Tx, shape: TableShape) -> None:
+def _recreate(tx: Tx, shape: TableShape) -> None:
     entry = entry_of(tx, shape.name)
     if entry.registered:
         tx.execute(f"DROP TABLE IF EXISTS main.{quote(shape.name)}")
         tx.execute("DELETE FROM meshnode_rows WHERE table_no = ?", (entry.no,))
     elif table_exists(tx, shape.name):
         raise RegistrationError(
-            f"the app's database has a table {shape.name!r} of its own, and the schema has one of that name: rename "
-            "the app's, or attach another database"
+            f"the app's database has a table {shape.name!r} of its own with the same name as a replicated table; "
+            "rename it or attach another database"
         )
     parts = [*(f"{_declared(each)} NOT NULL" for each in shape.key), *map(_declared, shape.columns)]
     parts.append(f"PRIMARY KEY ({', '.join(quote(each.name) for each in shape.key)})")
     options = ["STRICT"] if shape.strict else []
     if len(shape.key) == 1 and shape.key[0].type == "INTEGER" and not shape.rowid_key:
-        options.append("WITHOUT ROWID")  # else the key would be the rowid, which keeps integers alone
+        options.append("WITHOUT ROWID")  # a rowid key would accept only integers
     tx.execute(f"CREATE TABLE main.{quote(shape.name)} ({', '.join(parts)}) {', '.join(options)}")
     numbers = TableNumbers()
     numbers.mark_registered(tx, numbers.entry(tx, SCHEMA, shape.name), own_numbers=True)
 
 
-def _only_gained(before: TableShape, now: TableShape) -> bool:
+def _only_adds_columns(before: TableShape, now: TableShape) -> bool:
     same = (before.key, before.strict, before.rowid_key) == (now.key, now.strict, now.rowid_key)
     return same and now.columns[: len(before.columns)] == before.columns
 

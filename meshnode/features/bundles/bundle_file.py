@@ -1,8 +1,8 @@
-"""A bundle as a file: written whole or not at all, and read twice, since nothing is used before its seal was checked.
+"""Reading and writing bundle files.
 
-Everything read here is what somebody put into the file: lengths are bounded before bytes are, and every fault is one
-BundleError that names the file. Of a bundle of any size one frame is in memory, and the digests of its pieces, so that
-a stick which gives other bytes the second time is found out before those are used.
+A bundle is untrusted: lengths are checked before reading, and every defect is a BundleError that names the file. It is
+read twice, because nothing may be used before the seal is verified. Only one frame and a digest per chunk are kept in
+memory; the digests detect a drive that returns different bytes on the second pass.
 """
 
 from __future__ import annotations
@@ -25,60 +25,58 @@ from meshnode.model.site import mesh_tag
 
 _CHUNK_BYTES: Final = 256 * KIB
 _PREFIX_BYTES: Final = 4
-_SEAL: Final = b"\xa2atdseal"  # how the CBOR of a seal begins
+_SEAL: Final = b"\xa2atdseal"  # the CBOR prefix of a seal
 
 
 @dataclass(frozen=True, slots=True)
 class VerifiedBundle:
-    """What a bundle was found to be, once all of it was read."""
+    """A bundle whose seal has been verified."""
 
     head: Bundle
-    frames: int  # without head and seal
+    frames: int  # excluding header and seal
     digest: bytes
 
 
 class BundleReader:
-    """An open bundle; one thread at a time. NotFoundError, UsageError where it cannot be opened."""
+    """An open bundle. Not thread-safe. Raises NotFoundError or UsageError if the file cannot be opened."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._pieces: list[bytes] = []  # digests of what `check` read
+        self._chunk_digests: list[bytes] = []  # recorded by `check`
         self._file = open_input(path)
         self.size = os.fstat(self._file.fileno()).st_size
 
     def check(self, mesh_id: bytes) -> VerifiedBundle:
-        """Read all of it and check its seal: BundleError where anything of it is not what its writer sealed."""
+        """Read the whole file and verify its seal. Raises BundleError if it is damaged or from another mesh."""
         digest = Digest()
         digest.update(MAGIC)
         head: Bundle | None = None
         last, frames = b"", 0
         try:
-            for data in self._raw(self._pieces.append):
+            for data in self._raw(self._chunk_digests.append):
                 if head is None:
                     head = decode_head_untrusted(data)
                     if head.tag != mesh_tag(mesh_id):
-                        raise self.fault(f"it is of another mesh ({head.tag.hex()})")
+                        raise self.fault(f"it belongs to another mesh ({head.tag.hex()})")
                 if frames:
                     digest.update(len(last).to_bytes(_PREFIX_BYTES, "big"))
                     digest.update(last)
                 last, frames = data, frames + 1
             if head is None or not last.startswith(_SEAL):
-                raise self.fault("it is cut short, or something was added at its end: export it again")
+                raise self.fault("it is truncated or has trailing data; export it again")
             check_seal_untrusted(last, head, mesh_id, digest.value())
         except ProtocolError as error:
             raise self.damaged(error) from error
         return VerifiedBundle(head, frames - 2, digest.value())
 
     def parts(self) -> Iterator[bytes]:
-        """The CBOR of every frame between head and seal, which `check` found sound."""
+        """Yield the CBOR of each frame between header and seal. Call `check` first."""
         before: bytes | None = None
-        pieces = iter(self._pieces)
+        pieces = iter(self._chunk_digests)
 
         def compare(piece: bytes) -> None:
             if next(pieces, None) != piece:
-                text = (
-                    f"the bundle {self.path.name} became another one while it was read: what came before that was used"
-                )
+                text = f"bundle {self.path.name} changed while being read and was only partly imported"
                 raise BundleError(text)
 
         for number, data in enumerate(self._raw(compare)):
@@ -87,7 +85,7 @@ class BundleReader:
             before = data
 
     def tell(self) -> int:
-        """How many bytes were read."""
+        """Return the number of bytes read."""
         return self._file.tell()
 
     def close(self) -> None:
@@ -95,29 +93,29 @@ class BundleReader:
         self._file.close()
 
     def fault(self, what: str) -> BundleError:
-        """One line about the file."""
-        return BundleError(f"the bundle {self.path.name} cannot be used, and nothing of it was: {what}")
+        """Build the error for a bundle that is rejected as a whole."""
+        return BundleError(f"nothing was imported from bundle {self.path.name}: {what}")
 
     def damaged(self, error: ProtocolError) -> BundleError:
-        """Bytes that are not what was written: a length that no frame has is where other bytes begin."""
+        """Build the error for a decoding failure. An oversized frame length indicates foreign data."""
         if error.code is CloseCode.VERSION:
             return self.fault(str(error))
-        what = "other bytes are in it, or behind its end" if error.code is CloseCode.LIMIT else str(error)
-        return self.fault(f"it is damaged ({what}): export it again")
+        what = "unexpected data inside or after it" if error.code is CloseCode.LIMIT else str(error)
+        return self.fault(f"it is damaged ({what}); export it again")
 
-    def _raw(self, noted: Callable[[bytes], None]) -> Iterator[bytes]:
+    def _raw(self, on_chunk: Callable[[bytes], None]) -> Iterator[bytes]:
         reader = FrameReader(FRAME_BYTES)
         try:
             self._file.seek(0)
             if self._file.read(len(MAGIC)) != MAGIC:
-                raise self.fault("it is no bundle of meshnode")
+                raise self.fault("it is not a meshnode bundle")
             while chunk := self._file.read(_CHUNK_BYTES):
-                noted(blake3_256(chunk))
+                on_chunk(blake3_256(chunk))
                 yield from reader.feed(chunk)
         except OSError as error:
             raise self.fault(f"it cannot be read: {error.strerror}") from error
         if reader.pending_bytes:
-            raise self.fault("it is cut short, or something was added at its end: export it again")
+            raise self.fault("it is truncated or has trailing data; export it again")
 
 
 class BundleWriter:

@@ -1,8 +1,4 @@
-"""A bundle's own frames from its bytes: exact keys, types, sizes, and the signature over all of it
-(`features.bundles.bundle_format`).
-
-Everything here takes what somebody put into a file and raises ProtocolError alone.
-"""
+"""Strict decoding of bundle frames (see `bundle_format`). Input is untrusted; all failures are ProtocolError."""
 
 from __future__ import annotations
 
@@ -30,7 +26,7 @@ from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_
 from meshnode.wire.frames import EPOCH_BYTES, FEATURE_DEFLATE, EventFrame, Inbound, Introduce, Watermarks
 
 FEATURES: Final = frozenset({FEATURE_DEFLATE})
-"""What the frames of a bundle may have beyond the plain profile."""
+"""The protocol features that a bundle may use."""
 
 Part: TypeAlias = Introduce | BundleRequests | EventFrame | Watermarks
 
@@ -39,7 +35,7 @@ _EPOCH: Final = field_decoder.byte_string(EPOCH_BYTES)
 _LABEL: Final = field_decoder.text(LABEL_BYTES)
 
 
-def _few(read_array: FieldReader, most: int) -> FieldReader:
+def _bounded(read_array: FieldReader, most: int) -> FieldReader:
     def read(value: Any) -> Any:
         if type(value) is list and len(value) > most:
             raise ProtocolError(f"more than {most} entries", CloseCode.LIMIT)
@@ -48,9 +44,9 @@ def _few(read_array: FieldReader, most: int) -> FieldReader:
     return read
 
 
-def _stand(value: Any) -> tuple[bytes, int]:
+def _stream_position(value: Any) -> tuple[bytes, int]:
     if type(value) is not list or len(value) != 2:
-        raise ProtocolError("not an epoch and a frame number")
+        raise ProtocolError("expected an epoch and a frame number")
     return _EPOCH(value[0]), field_decoder.unsigned(0, FRAME_NUMBER_MAX)(value[1])
 
 
@@ -73,13 +69,16 @@ _READS: Final[Mapping[str, FieldReader]] = {
             "name": _LABEL,
             "software": _LABEL,
             "scope": field_decoder.array(field_decoder.text(HELLO_BYTES)),
-            "after": field_decoder.optional(_few(field_decoder.array(_stand), BUNDLE_CURSORS)),
+            "after": field_decoder.optional(_bounded(field_decoder.array(_stream_position), BUNDLE_CURSORS)),
             "holds": field_decoder.mapping(_SITE, _HELD, FRONTIER_SITES),
         },
     ),
     "asks": field_decoder.struct(
         BundleRequests,
-        {"site": _SITE, "requests": _few(lambda value: tuple(field_decoder.byte_strings(value)), REQUESTS_PER_PEER)},
+        {
+            "site": _SITE,
+            "requests": _bounded(lambda value: tuple(field_decoder.byte_strings(value)), REQUESTS_PER_PEER),
+        },
     ),
     "seal": field_decoder.struct(Seal, {"record": lambda value: field_decoder.byte_strings([value])[0]}),
 }
@@ -93,45 +92,45 @@ def _open(data: bytes, expected: str) -> dict[str, Any]:
         raise ProtocolError(f"a frame is not deterministic CBOR: {error}") from None
     tag = value.pop("t", None) if type(value) is dict else None
     if type(value) is not dict or tag != expected:
-        raise ProtocolError(f"not the frame that has to stand there: {expected}")
+        raise ProtocolError(f"expected a frame of type {expected}")
     return value
 
 
 def decode_head_untrusted(data: bytes) -> Bundle:
-    """The first frame; whose it is, the seal shows."""
+    """Decode the header. It is not authenticated until the seal is verified."""
     if len(data) > HELLO_BYTES:
-        raise ProtocolError(f"a head of {len(data)} bytes is larger than {HELLO_BYTES}", CloseCode.LIMIT)
+        raise ProtocolError(f"the header has {len(data)} bytes; the limit is {HELLO_BYTES}", CloseCode.LIMIT)
     value = _open(data, "bundle")
-    version = field_decoder.u64(value.pop("v", None))  # first: a later version may have other keys
+    version = field_decoder.u64(value.pop("v", None))  # checked first: later versions may have other keys
     if version != BUNDLE_VERSION:
         raise ProtocolError(
-            f"it has format {version}, this meshnode reads {BUNDLE_VERSION}: use the same version on both devices",
+            f"it has format {version}, but this meshnode reads {BUNDLE_VERSION}; use the same version on both devices",
             CloseCode.VERSION,
         )
     head: Bundle = _read("bundle", value)
     if site_id_of(head.public_key) != head.site:
-        raise ProtocolError("the public key of its writer is not that of its site")
+        raise ProtocolError("the writer's public key does not match its site id")
     return head
 
 
 def check_seal_untrusted(data: bytes, head: Bundle, mesh_id: bytes, digest: bytes) -> None:
-    """ProtocolError unless this last frame signs that digest for this mesh, by the writer of the head."""
+    """Raise ProtocolError unless the header's site signed this digest for this mesh."""
     seal: Seal = _read("seal", _open(data, "seal"))
     try:
         envelope = cose.split_untrusted(seal.record, SEAL_TYPE)
         cose.check_signature(envelope, mesh_id, head.public_key)
     except EnvelopeError as error:
-        raise ProtocolError(f"its seal does not hold: {error}", CloseCode.NOT_AUTHENTICATED) from None
+        raise ProtocolError(f"invalid seal: {error}", CloseCode.NOT_AUTHENTICATED) from None
     if envelope.kid != head.site or envelope.payload != cbor.encode({"digest": digest}):
-        raise ProtocolError("its bytes are not those that were sealed: it was damaged", CloseCode.NOT_AUTHENTICATED)
+        raise ProtocolError("the contents do not match the seal", CloseCode.NOT_AUTHENTICATED)
 
 
 def decode_part_untrusted(data: bytes) -> Part:
-    """Any frame between the head and the seal."""
+    """Decode a frame between the header and the seal."""
     tag = _tag_in_untrusted(data)
     if tag in ("introduce", "watermarks"):
-        told: Any = decode_control_untrusted(data)
-        return told  # type: ignore[no-any-return]
+        control: Any = decode_control_untrusted(data)
+        return control  # type: ignore[no-any-return]
     if tag == "asks":
         asks: BundleRequests = _read(tag, _open(data, tag))
         return asks
@@ -139,7 +138,7 @@ def decode_part_untrusted(data: bytes) -> Part:
 
 
 def _tag_in_untrusted(data: bytes) -> str:
-    """The tag with which a deterministic frame begins: no key sorts before `t`."""
+    """Read a frame's tag without decoding it. In deterministic CBOR, `t` is the first key."""
     length = data[3] - 0x60 if data[1:3] == b"\x61t" and len(data) > 3 else 0
     return data[4 : 4 + length].decode("ascii", "replace") if 0 < length < 24 else ""
 

@@ -1,9 +1,8 @@
-"""Writing a bundle: what it begins with, its frames one by one, and what is kept of it
-(`features.bundles.bundle_format`).
+"""Planning and producing the frames of a bundle (see `bundle_format`).
 
-Begun and finished by a transaction each; in between, every frame is read over a snapshot of its own, so that neither
-the writer nor the WAL waits for a million events. Up to which position, and what is claimed of it, is fixed at the
-beginning: an event that comes later may need a record that the bundle passed.
+`begin` and `finish` are one transaction each. In between, each frame is read from its own snapshot, so a large export
+blocks neither the writer nor checkpoints. The end position and watermarks are fixed at the start, because a later event
+might depend on a record that the bundle lacks.
 """
 
 from __future__ import annotations
@@ -43,23 +42,23 @@ from meshnode.wire.frames import (
     encode_frame,
 )
 
-_ITEM_HEAD = 3  # bytes of CBOR before one record
-_NOBODY = -1
+_ITEM_HEAD = 3  # CBOR overhead per record, in bytes
+_NO_AUTHOR = -1
 
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """What one bundle is to be, fixed when it was begun."""
+    """The contents of a bundle, fixed when the export begins."""
 
     head: Bundle
     introduce: tuple[bytes, ...]
     asks: tuple[BundleRequests, ...]
     epoch: bytes
     start: Start
-    last: int  # log position up to which it carries everything
+    last: int  # the last log position included
     offered: PeerFilter
     to_no: int  # ANY for any member
-    passed_author: int  # site number whose own events it leaves out
+    passed_author: int  # site number whose events are omitted
     clock: dict[bytes, int]
     answers: tuple[bytes, ...]
     watermarks: tuple[WatermarkEntry, ...]
@@ -67,7 +66,7 @@ class Plan:
     unsendable: frozenset[bytes]  # record ids
 
     def opening(self) -> bytes:
-        """Everything before the first numbered frame."""
+        """Encode everything before the first numbered frame."""
         parts: list[Frame] = [self.head]
         if self.introduce:
             parts.append(Introduce(self.introduce))
@@ -76,17 +75,17 @@ class Plan:
 
 
 def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Plan:
-    """Decide what goes into a bundle for one member, or for any; MembershipError where one of the two is out."""
+    """Plan a bundle for one member, or for any. Raises MembershipError unless both devices are active members."""
     with context.transaction() as tx:
         membership, own = context.membership, context.site
         public_key = membership.key_of(own)
         if membership.retired(own) is not None or public_key is None:
             raise MembershipError(
-                RETIRED_HERE if public_key else "this device is no member: nobody would take its bundle"
+                RETIRED_HERE if public_key else "cannot export a bundle: this device is not a member of the mesh"
             )
         others = [each.site for each in membership.members() if each.site != own and each.cutoff is None]
         if to is not None and to not in others:
-            raise MembershipError("that device is no member (any more): nobody would take a bundle that is for it")
+            raise MembershipError("cannot export a bundle for that device: it is retired or is not a member")
         start = start_for_all(context, tx, others) if to is None else start_for(context, tx, to)
         addressed = others if to is None else [to]
         offered = PeerFilter(peers.scope_of(tx, to) if to is not None else PeerFilter().scope, FEATURES)
@@ -109,13 +108,13 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
                 holds={each: state for each, state in held.items() if state is not None},
             ),
             introduce=_introduction(context, tx),
-            asks=_asks(context, tx, addressed),
+            asks=_open_requests(context, tx, addressed),
             epoch=context.env.random_bytes(EPOCH_BYTES),
             start=start,
             last=context.next_position - 1,
             offered=offered,
             to_no=to_no,
-            passed_author=_NOBODY if to is None or answers else to_no,
+            passed_author=_NO_AUTHOR if to is None or answers else to_no,
             clock=clock,
             answers=answers,
             watermarks=claimable(context, tx, offered, ()),
@@ -125,12 +124,12 @@ def begin(context: Context, to: bytes | None, *, name: str, software: str) -> Pl
 
 
 def _introduction(context: Context, tx: Tx) -> tuple[bytes, ...]:
-    """What makes this site a member, for who never heard of it; too large, it is left to the other paths."""
+    """Return the records that prove this site's membership, or none if they exceed the frame limit."""
     shown = tuple(load_introduction(context, tx, context.site))
     return shown if sum(len(each) + _ITEM_HEAD for each in shown) < INTRODUCE_BYTES else ()
 
 
-def _asks(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[BundleRequests, ...]:
+def _open_requests(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[BundleRequests, ...]:
     asked = [
         BundleRequests(each, inbound.requests(tx, stream_of(context, tx, each, BUNDLE_PATH))) for each in addressed
     ]
@@ -144,7 +143,7 @@ def _answers(context: Context, tx: Tx, addressed: Sequence[bytes]) -> tuple[byte
 
 @dataclass(slots=True)
 class Pages:
-    """The numbered frames of a bundle, one a step: records, then events, then what it answers."""
+    """Produces a bundle's numbered frames: records, then events, then answers to requests."""
 
     plan: Plan
     wall_ms: Callable[[], int]
@@ -163,9 +162,9 @@ class Pages:
         self.cursor, self.record_cursor = self.plan.start.cursor, self.plan.start.record_cursor
 
     def step(self, tx: Tx) -> bytes:
-        """The next frame over this snapshot; nothing where what was looked at does not go out.
+        """Return the next encoded frame, or no bytes if this step found nothing to send.
 
-        CorruptStateError where something cannot be read that it has to carry.
+        Raises CorruptStateError if a required event or record is unreadable.
         """
         if not self._records_out:
             return self._record_frame(tx)
@@ -212,13 +211,13 @@ class Pages:
 
 
 def finish(context: Context, pages: Pages, file_digest: bytes) -> bytes:
-    """Keep what was written, and seal it; UsageError where the policy became another meanwhile."""
+    """Record the export and return its seal. Raises UsageError if the policy changed meanwhile."""
     plan = pages.plan
     if context.key is None:
         raise StoreError("the node was opened for reading only, so it cannot sign")
     with context.transaction() as tx:
         if context.policy_generation != plan.policy_generation:
-            raise UsageError("the policy changed while the bundle was written: export again")
+            raise UsageError("the policy changed during the export; export again")
         written = ExportedBundle(
             plan.to_no,
             plan.epoch,

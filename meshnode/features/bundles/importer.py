@@ -1,6 +1,4 @@
-"""One bundle on its way in: its frames in the one order that they may have, what became of them
-(`features.bundles.bundle_format`).
-"""
+"""Reading a verified bundle: checking the order of its frames and counting the results (see `bundle_format`)."""
 
 from __future__ import annotations
 
@@ -22,12 +20,12 @@ from meshnode.wire.frames import Answered, Batch, Introduce, Open, Records, Wate
 from meshnode.wire.stream_state import ReceivedFrame
 
 Read: TypeAlias = tuple[Part, ReceivedFrame | None, Sequence[VerificationResult]]
-"""A frame, as the store takes it where it is a numbered one, and its events verified."""
+"""A decoded frame, its stored form if it is numbered, and the verification results of its events."""
 
 
 @dataclass(slots=True)
 class BundleImporter:
-    """One bundle on its way in; what reads the file runs on another thread, one call at a time."""
+    """One import in progress. The methods that read the file run on a worker thread, one at a time."""
 
     context: Context
     reader: BundleReader
@@ -35,10 +33,10 @@ class BundleImporter:
     total: Outcome = field(default_factory=Outcome)
     begun: ImportStart = field(default_factory=lambda: ImportStart(1, False, False))
     epoch: bytes = b""
-    number: int = 0  # of the last numbered frame that was read
+    number: int = 0  # the last frame number read
     frames: int = 0
     repeated: int = 0
-    _ended: bool = False  # watermarks came: no frame may follow them
+    _ended: bool = False  # watermarks were read, so no numbered frame may follow
     _parts: Iterator[bytes] = field(init=False)
 
     def __post_init__(self) -> None:
@@ -46,27 +44,27 @@ class BundleImporter:
 
     @property
     def head(self) -> Bundle:
-        """Who wrote it, and what it says first."""
+        """The bundle's header."""
         return self.sealed.head
 
     def preamble(self) -> tuple[Sequence[bytes], list[BundleRequests], Open]:
-        """Everything before the first numbered frame."""
-        shown: tuple[bytes, ...] = ()
+        """Read everything before the first numbered frame."""
+        introduction: tuple[bytes, ...] = ()
         asks: list[BundleRequests] = []
         for data in self._parts:
             part = self._decoded(data)
             if isinstance(part, Introduce):
-                shown = part.records
+                introduction = part.records
             elif isinstance(part, BundleRequests) and len(asks) < FRONTIER_SITES:
                 asks.append(part)
             elif isinstance(part, Open):
-                return shown, asks, part
+                return introduction, asks, part
             else:
                 break
-        raise self.fault("its frames are not in the order of a bundle")
+        raise self.fault("its frames are out of order")
 
     def read(self) -> Read | None:
-        """The next frame, verified; None at the end, and no `ReceivedFrame` for watermarks."""
+        """Read and verify the next frame. Return None at the end."""
         data = next(self._parts, None)
         if data is None:
             return None
@@ -76,16 +74,16 @@ class BundleImporter:
             self._ended = True
             return part, None, ()
         if self._ended or not isinstance(part, Batch | Records | Answered):
-            raise self.fault("its frames are not in the order of a bundle")
+            raise self.fault("its frames are out of order")
         if (part.epoch, part.no) != (self.epoch, self.number + 1):
-            raise self.fault("its frames are not numbered one after the other")
+            raise self.fault("its frames are not numbered consecutively")
         self.number = part.no
         frame = ReceivedFrame(part.no, digest(data), part)
         known = frame.no < self.begun.next
         return part, frame, () if known else verify_frame(self.context, frame)
 
     def repeat(self, frame: ReceivedFrame) -> None:
-        """A frame that was committed before: by an earlier import of this bundle."""
+        """Count a frame that an earlier import of this bundle committed."""
         self.repeated += 1
         if isinstance(frame.content, Batch):
             self.total.verdicts["duplicate"] += len(frame.content.events)
@@ -97,12 +95,12 @@ class BundleImporter:
             raise self.fault(str(error)) from error
 
     def fault(self, what: str) -> BundleError:
-        """One line about the file, which its writer sealed as it is."""
-        used = "nothing of it was" if not self.frames else f"the {self.frames - 1} frames before that were"
-        return BundleError(f"the bundle {self.reader.path.name} cannot be used to its end, and {used}: {what}")
+        """Build the error for a bundle that is correctly sealed but malformed."""
+        used = "nothing was" if not self.frames else f"only the first {self.frames - 1} frames were"
+        return BundleError(f"{used} imported from bundle {self.reader.path.name}: {what}")
 
     def view(self, *, done: bool = False) -> IntakeView:
-        """How far it is."""
+        """Return the progress of the import."""
         total, head = self.total, self.head
         return IntakeView(
             file=str(self.reader.path),

@@ -1,8 +1,7 @@
-"""Taking a bundle in: who wrote it, then frame by frame through the one door, then what it claims
-(`features.bundles.bundle_format`).
+"""Committing a bundle's header, frames and watermarks (see `bundle_format`).
 
-Its seal was checked before anything here is called; what is in it is a member's word all the same, and judged as what a
-link brings. Each call is one transaction; the mark of what is held moves with the frame that it is about.
+The seal has been verified, but the contents are validated like anything received on a connection. Each call is one
+transaction, and the cursor advances together with its frame.
 """
 
 from __future__ import annotations
@@ -45,27 +44,27 @@ _COVERING = frozenset({FEATURE_COVERING})
 
 @dataclass(frozen=True, slots=True)
 class ImportStart:
-    """Where the frames of a bundle go on from what is here."""
+    """Where a bundle's frames continue from this node's state."""
 
-    next: int  # those below are committed
-    gap: bool  # it goes on from what this node does not hold: that was asked for
-    membership_changed: bool  # by what its writer showed of itself
+    next: int  # earlier frames are already committed
+    gap: bool  # the bundle builds on missing events, which have now been requested
+    membership_changed: bool  # by the writer's introduction
 
 
 @dataclass(slots=True)
 class Outcome:
-    """What became of one frame, or of several."""
+    """The result of committing one or more frames."""
 
-    verdicts: Counter[str] = field(default_factory=Counter)  # of events, as notices spell them
-    records: int = 0  # kept that were not here
+    verdicts: Counter[str] = field(default_factory=Counter)  # event counts, keyed as in notices
+    records: int = 0  # newly stored
     records_dropped: int = 0
     records_rejected: int = 0
     membership_changed: bool = False
-    answered: int = 0  # requests of this node
-    settled: bool = True  # nothing of it has to come once more
+    answered: int = 0  # this node's requests
+    settled: bool = True  # nothing needs to be resent
 
     def add(self, other: Outcome) -> None:
-        """Count both together."""
+        """Add another outcome to this one."""
         self.verdicts.update(other.verdicts)
         self.records += other.records
         self.records_dropped += other.records_dropped
@@ -76,35 +75,37 @@ class Outcome:
 
 
 def check_head_untrusted(head: Bundle, mesh_id: bytes, own: bytes) -> None:
-    """BundleError where a bundle is not for this node."""
+    """Raise BundleError if the bundle is not meant for this node."""
     if head.tag != mesh_tag(mesh_id):
-        raise BundleError(f"this bundle is of another mesh ({head.tag.hex()}), nothing of it is used")
+        raise BundleError(f"this bundle belongs to another mesh ({head.tag.hex()}); nothing was imported")
     if head.site == own:
-        raise BundleError("this device wrote that bundle itself: import it on the other one")
+        raise BundleError("this bundle was exported by this device; import it on another one")
     if head.to not in (None, own):
-        raise BundleError(f"this bundle is for device {short_text(head.to or b'')}: import it there, or export for any")
+        raise BundleError(
+            f"this bundle is for device {short_text(head.to or b'')}; import it there, or export one for any member"
+        )
 
 
 def begin_untrusted(
-    context: Context, head: Bundle, shown: Sequence[bytes], asks: Sequence[BundleRequests], opened: Open
+    context: Context, head: Bundle, introduction: Sequence[bytes], asks: Sequence[BundleRequests], opened: Open
 ) -> ImportStart:
-    """Take its writer for a member, its word of what it holds and asks, and adopt the epoch.
+    """Check the writer's membership, record its acknowledgements and requests, and adopt the epoch.
 
-    MembershipError where its writer, or this device, is out; ProtocolError where the frontier is full.
+    Raises MembershipError unless both devices are active members, and ProtocolError if the frontier is full.
     """
     asked = [each for part in asks if part.site == context.site for each in _requests_untrusted(part)]
     if opened.next != 1:
-        raise ProtocolError("the frames of a bundle are numbered from 1")
+        raise ProtocolError("bundle frames must be numbered from 1")
 
     def work(tx: Tx) -> ImportStart:
         generation = context.generation
-        _admit_untrusted(context, tx, head, shown)
+        _admit_untrusted(context, tx, head, introduction)
         scope = parse_scope_untrusted(head.scope)
         peers.save_bundle_header(tx, PeerRow(head.site, head.name, head.software, context.env.wall_ms(), 0), scope)
         stream = stream_of(context, tx, head.site, BUNDLE_PATH)
         apply_report(context, tx, stream, head.holds.get(context.site))
         if not record_requests(tx, stream, asked):
-            context.record_notice(tx, "request-limit", head.site, "it asks for more than one node answers at a time")
+            context.record_notice(tx, "request-limit", head.site, "the peer's bundle has too many open requests")
         held = inbound.read_inbound(tx, stream)
         request_if_resumed(context, tx, stream.no, met=held is not None)
         if held is not None and held.epoch == opened.epoch:
@@ -122,24 +123,24 @@ def _requests_untrusted(asks: BundleRequests) -> Iterator[Request]:
     for body in asks.requests:
         request = decode_control_untrusted(body, _COVERING)
         if not isinstance(request, Request):
-            raise ProtocolError("what a bundle asks for is a request")
+            raise ProtocolError("an `asks` frame may contain only requests")
         yield request
 
 
-def _admit_untrusted(context: Context, tx: Tx, head: Bundle, shown: Sequence[bytes]) -> None:
-    """Its writer is a member by what is here, or by that and what it shows (profile §7)."""
+def _admit_untrusted(context: Context, tx: Tx, head: Bundle, introduction: Sequence[bytes]) -> None:
+    """Require the writer to be a member, according to the stored records and its introduction (profile §7)."""
     membership, name = context.membership, short_text(head.site)
     if membership.retired(context.site) is not None:
         raise MembershipError(RETIRED_HERE)
     if membership.retired(head.site) is not None:
-        raise MembershipError(f"device {name}, which wrote this bundle, was retired: nothing of it is used")
+        raise MembershipError(f"device {name}, which wrote this bundle, was retired; nothing was imported")
     known = membership.is_peer(head.site, head.public_key) or accept_introduction_untrusted(
-        context, tx, shown, site=head.site, public_key=head.public_key
+        context, tx, introduction, site=head.site, public_key=head.public_key
     )
     if not known:
-        raise MembershipError(f"device {name}, which wrote this bundle, is no member: nothing of it is used")
+        raise MembershipError(f"device {name}, which wrote this bundle, is not a member; nothing was imported")
     if not frontier.admit(tx, context.site, head.site):
-        raise ProtocolError(f"a mesh has at most {FRONTIER_SITES} nodes that ever linked, and this would be one more")
+        raise ProtocolError(f"the mesh has reached its limit of {FRONTIER_SITES} devices that have ever connected")
 
 
 def commit_frame(
@@ -151,13 +152,13 @@ def commit_frame(
     *,
     settle: bool,
 ) -> Outcome:
-    """Commit one frame; its number is that of the next one, unless an earlier one is to come once more (`settle`)."""
+    """Commit a frame. Pass `settle=False` to leave the cursor alone after a frame that must be resent."""
 
     def work(tx: Tx) -> Outcome:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         held = inbound.read_inbound(tx, stream)
         if held is None or held.epoch != epoch or (settle and held.next != frame.no):
-            raise BusyError("another bundle of the same device was imported meanwhile: import this one again")
+            raise BusyError("another bundle from the same device was imported meanwhile; import this one again")
         outcome = _commit(context, tx, stream, frame, checked)
         if settle and outcome.settled:
             inbound.record(tx, stream, [StoredAck(frame.no, frame.digest, b"")])
@@ -198,7 +199,7 @@ def _commit(
 
 
 def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[VerificationResult]:
-    """The door's first step for a frame; any thread may run it."""
+    """Verify the signatures of a frame's events. Safe on any thread."""
     snapshot = context.snapshot
     if snapshot is None or not isinstance(frame.content, Batch):
         return ()
@@ -210,24 +211,26 @@ def verify_frame(context: Context, frame: ReceivedFrame) -> Sequence[Verificatio
     )
 
 
-def apply_watermarks_untrusted(context: Context, peer: bytes, told: Sequence[WatermarkEntry]) -> bool:
-    """What its writer had applied, once all before is committed; whether anything here may be claimed by it now."""
+def apply_watermarks_untrusted(context: Context, peer: bytes, reported: Sequence[WatermarkEntry]) -> bool:
+    """Store the writer's watermarks once all frames are committed. Return whether they advanced this node's."""
     now_ms = context.env.wall_ms()
-    claims = [each for each in told if not beyond_skew(each.physical, now_ms)]
+    claims = [each for each in reported if not beyond_skew(each.physical, now_ms)]
 
     def work(tx: Tx) -> bool:
         stream = stream_of(context, tx, peer, BUNDLE_PATH)
         before = peer_watermarks.of_peer(tx, peer)
-        words = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
-        risen = {group: word for group, word in words.items() if group not in before or word.hlc > before[group].hlc}
+        watermarks = {each[:3]: PeerWatermark(Hlc(each.physical, each.logical), now_ms) for each in claims}
+        risen = {
+            group: mark for group, mark in watermarks.items() if group not in before or mark.hlc > before[group].hlc
+        }
         save_peer_watermarks_untrusted(context, tx, peer, risen, anew=False)
-        if len(claims) < len(told):
-            future = pluralize(len(told) - len(claims), "watermark")
+        if len(claims) < len(reported):
+            future = pluralize(len(reported) - len(claims), "watermark")
             context.record_notice(tx, "skew", peer, f"its bundle has {future} in the future")
         if own_ahead_untrusted(context, tx, claims) is not None:
             request_site(context, tx, stream.no, context.site)
             bundles.mark_exported(tx, context.next_position - 1)
-            text = "a bundle of it tells of later events of this device than are here: asked for them"
+            text = "the peer's bundle shows that this device is missing some of its own events; requested them"
             context.record_notice(tx, "rolled-back", peer, text)
         return apply_relay_watermarks_untrusted(context, tx, stream, claims, context.policy.scope)
 

@@ -1,6 +1,4 @@
-"""Where a peer stands for the next bundle: by what it said of bundles, or by its acks on links
-(`features.bundles.bundle_format`).
-"""
+"""Choosing where the next bundle starts, from what a peer has acknowledged (see `bundle_format`)."""
 
 from __future__ import annotations
 
@@ -21,12 +19,12 @@ from meshnode.wire.frames import Inbound, Request
 from meshnode.wire.stream_state import PATH
 
 Stand = tuple[bytes, int]
-"""An epoch, and the frame of it up to which, or beyond, a peer has to be."""
+"""An epoch, and a frame number in it that the peer must have reached."""
 
 
 @dataclass(frozen=True, slots=True)
 class Start:
-    """Where a bundle begins; a peer at any of `stands` holds everything before."""
+    """The start of a bundle. A peer that has reached any of `stands` has everything before it."""
 
     cursor: int = 0
     record_cursor: int = 0
@@ -37,18 +35,18 @@ GENESIS: Final = Start()
 
 
 def start_for(context: Context, tx: Tx, peer: bytes) -> Start:
-    """Where the next bundle for this peer begins."""
+    """Return where the next bundle for this peer starts."""
     stream = stream_of(context, tx, peer, BUNDLE_PATH)
     if resend_queue.answers(tx, stream, 1):
-        return GENESIS  # what it asked for may be anything, and a bundle is written for it anyway
+        return GENESIS  # an open request may concern any part of the log
     at = outbound_stream.read_outbound(tx, stream)
-    told = Start(at.cursor, at.record_cursor, ((at.epoch, at.settled_no),)) if at and at.cursor else GENESIS
-    linked = _by_links(tx, replace(stream, path=PATH))
-    start = max(told, linked, key=lambda each: each.cursor)
+    by_bundle = Start(at.cursor, at.record_cursor, ((at.epoch, at.settled_no),)) if at and at.cursor else GENESIS
+    by_connection = _acknowledged_start(tx, replace(stream, path=PATH))
+    start = max(by_bundle, by_connection, key=lambda each: each.cursor)
     if not start.cursor:
         return GENESIS
-    # A bundle that began no earlier: whoever took any of it held what was before. One that reaches as far: whoever took
-    # all of it holds that, and may have it by now, where bundles of both sides cross.
+    # The peer also has everything before `start` if it imported part of a bundle that starts no earlier, or all of one
+    # that reaches that far. It may have done so by now, because bundles can cross in transit.
     written = bundles.for_peer(tx, stream.no)
     begun = [(each.epoch, 0) for each in written if each.start >= start.cursor]
     ended = [(each.epoch, each.last_no) for each in reversed(written) if _reaches(each, start)]
@@ -60,7 +58,7 @@ def _reaches(written: bundles.ExportedBundle, start: Start) -> bool:
 
 
 def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> Start:
-    """Where a bundle for any of these begins."""
+    """Return a start that suits all of these peers."""
     starts = [start_for(context, tx, peer) for peer in peers]
     first = min(starts, key=lambda each: each.cursor, default=GENESIS)
     if not first.cursor:
@@ -70,32 +68,32 @@ def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> Start:
     return Start(first.cursor, records, tuple(stands)[:BUNDLE_CURSORS])
 
 
-def _by_links(tx: Tx, stream: Stream) -> Start:
-    """Up to where the peer acknowledged everything on links; genesis where that is not known."""
+def _acknowledged_start(tx: Tx, stream: Stream) -> Start:
+    """Return the position that the peer acknowledged on connections, or GENESIS if unknown."""
     try:
         at = outbound_stream.read_outbound(tx, stream)
         staged = outbound_stream.read_staged(tx, stream, at) if at else []
         if at is None or backfills.pending(tx, stream, 1):
             return GENESIS
     except CorruptStateError:
-        return GENESIS  # that stream stands still and said so
-    again = [each.items for each in staged if each.items.kind in (EVENTS_RESENT, RECORDS_RESENT)]
+        return GENESIS  # the stalled stream has already been reported
+    resent = [each.items for each in staged if each.items.kind in (EVENTS_RESENT, RECORDS_RESENT)]
     records_open = resend_queue.lowest(tx, stream, resend_queue.RECORD) is not None or any(
-        items.kind == RECORDS_RESENT for items in again
+        items.kind == RECORDS_RESENT for items in resent
     )
     cursors = [at.cursor] if at.offer_cursor is None else [at.cursor, at.offer_cursor]
     lowest = resend_queue.lowest(tx, stream, resend_queue.EVENT)
     cursors += [] if lowest is None else [lowest - 1]
-    cursors += [min(items.positions) - 1 for items in again if items.kind == EVENTS_RESENT and items.positions]
+    cursors += [min(items.positions) - 1 for items in resent if items.kind == EVENTS_RESENT and items.positions]
     stands = [(at.epoch, at.settled_no), *((each.epoch, each.no) for each in at.replaces)]
     return Start(min(cursors), 0 if records_open else at.record_cursor, tuple(stands))
 
 
 def apply_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None) -> None:
-    """What the peer says that it holds of our bundles: an ack of the one that it holds to its end.
+    """Apply the peer's report of our bundles, acknowledging one that it imported completely.
 
-    Where it holds nothing, it lost what it had: the next one begins at the start. So it does where it holds one that
-    this copy never wrote; then it is this one that was restored, and its own later events are asked for.
+    If it reports none, it has lost its state and the next bundle starts at the beginning. The same applies if it
+    reports an unknown bundle; this device must then have been restored, so its own later events are requested too.
     """
     known = {each.epoch: each for each in bundles.for_peer(tx, stream.no)}
     written = None if holds is None else known.get(holds.epoch)
@@ -104,14 +102,14 @@ def apply_report(context: Context, tx: Tx, stream: Stream, holds: Inbound | None
         if holds is not None:
             request_site(context, tx, stream.no, context.site)
             bundles.mark_exported(tx, context.next_position - 1)
-            text = "it holds a bundle that this copy of the device did not write: asked for the device's own events"
+            text = "the peer has a bundle that this copy of the device did not write; requested the missing events"
             context.record_notice(tx, "rolled-back", stream.peer, text)
     elif (holds.next - 1, holds.digest) == (written.last_no, written.digest):
         bundles.mark_received(tx, stream, written)
 
 
 def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
-    """Note all that the peer asks for: the next bundle for it answers. False past the bound."""
+    """Store the peer's requests for the next bundle to answer. Return False if they exceed the limit."""
     wanted = list(dict.fromkeys(request.id for request in asked))
     for request_id in resend_queue.answers(tx, stream):
         if request_id not in wanted:  # it was answered on another path
@@ -122,13 +120,13 @@ def record_requests(tx: Tx, stream: Stream, asked: Iterable[Request]) -> bool:
 
 
 def received_positions(context: Context, tx: Tx, peer: bytes) -> Inbound | None:
-    """What this node says that it holds of a peer's bundles."""
+    """Return this node's position in the peer's bundles, or None."""
     held = inbound.read_inbound(tx, stream_of(context, tx, peer, BUNDLE_PATH))
     return None if held is None or held.digest is None else Inbound(held.epoch, held.next, held.digest)
 
 
 def holds_any(context: Context, tx: Tx, peer: bytes, stands: Iterable[Stand]) -> bool:
-    """Whether this node holds everything before a bundle that goes on from any of these, by either path."""
+    """Return whether this node has reached any of these positions without gaps, on either path."""
     held: dict[bytes, int] = {}
     for path in (BUNDLE_PATH, PATH):
         stream = stream_of(context, tx, peer, path)

@@ -1,14 +1,12 @@
-"""Forgetting one row on this device: its events, its values and every trace of them in the file (NEOTH, content and
-privacy; profile §6, `forgotten`).
+"""Erasing a row and all traces of it from this device (NEOTH, content and privacy; profile §6, `forgotten`).
 
-One transaction takes the row out of its table, the bytes of its events out of the log, its changes and the frames in
-flight that carry it out of their tables, and blanks samples of notices that may name it. What stays: the ids of the
-events (receipts), and a hash of the key, by which later events of the row are acknowledged and not kept.
+One transaction removes the row, its events, its changes and the frames in flight that carry it, and blanks notices that
+may mention it. Only the event ids (receipts) and a hash of the key remain, so that later events for the row can be
+acknowledged and discarded.
 
-It also notes that an erasure is due: SQLite leaves what was deleted or moved in free space, so `erase` then writes the
-whole file anew, empties the WAL, and takes the note away. Where the process ends before, or another program reads on,
-the note stands, it is told (`erasure-due`), and the next start or look does the rest. Other devices keep what they
-have, and what the application copied elsewhere (a full-text index, an audit table) is the application's.
+SQLite leaves deleted data in free space, so the transaction also marks an erasure as due. `erase` rewrites the file,
+empties the WAL and clears the mark. If a crash or a reader prevents that, an `erasure-due` notice is recorded and the
+maintenance task retries. Other devices, and the application's own copies such as a full-text index, are not affected.
 """
 
 from __future__ import annotations
@@ -39,14 +37,14 @@ from meshnode.store.tables import capture_triggers, row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.table_writer import RowWrite, TableWriter
 
-ERASURE_DUE: Final = "erasure-due"  # a notice that stands until no file holds a trace of a forgotten row
+ERASURE_DUE: Final = "erasure-due"  # this notice stays active until the files are clean
 
 
 def forget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
-    """Forget one row until `unforget`; on disk, traces included, when this returns. Returns how many events it had.
+    """Erase a row and discard its events until `unforget`. Return the number of events removed.
 
-    UsageError for what is no key of the table, or where a trigger keeps the row; StoreError where the traces could not
-    be removed: the row is forgotten all the same, and they are due until `erase` has removed them.
+    Raises UsageError if the key is invalid or a trigger blocks the delete. Raises StoreError if traces remain on disk;
+    the row is still forgotten, and a later `erase` removes them.
     """
     count = context.transact(lambda tx: _forget(context, tx, schema, name, key))
     erase(context)
@@ -54,9 +52,9 @@ def forget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]
 
 
 def erase(context: Context, wait_ms: int | None = None) -> None:
-    """Do what a forgetting left to be done to the files, if anything, and tell it while that cannot be done.
+    """Remove the traces of forgotten rows from the database files, if an erasure is due.
 
-    StoreError where it cannot, for instance because another program reads on for `wait_ms`.
+    On failure, such as a reader that stays for `wait_ms`, records a notice and raises StoreError.
     """
     with context.transaction() as tx:
         due = erasure_store.erasure_due(tx)
@@ -68,8 +66,8 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
             context.transact(lambda tx: erasure_store.record_erasure(tx, erasure_store.EMPTY_WAL))
         context.db.empty_wal(wait_ms)
     except StoreError as error:
-        with suppress(StoreError):  # a disk that is full may not even take the notice
-            _tell_due(context, str(error))
+        with suppress(StoreError):  # a full disk may have no room for the notice
+            _record_due_notice(context, str(error))
         raise
     with context.transaction() as tx:
         erasure_store.erasure_done(tx)
@@ -77,22 +75,22 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
 
 
 def resume_erasure(context: Context, wait_ms: int) -> None:
-    """What an earlier run, or a reader in the way, left to be done; told until it is."""
+    """Retry an unfinished erasure, keeping a notice active until it succeeds."""
     with context.transaction() as tx:
         due = erasure_store.erasure_due(tx)
     if due is not None:
-        _tell_due(context, "a row was forgotten, and the files of the database may still hold traces of it")
+        _record_due_notice(context, "a row was forgotten, but the database files may still contain traces of it")
         erase(context, wait_ms)
 
 
-def _tell_due(context: Context, why: str) -> None:
+def _record_due_notice(context: Context, why: str) -> None:
     with context.transaction() as tx:
         if not notices.is_active(tx, ERASURE_DUE):
             context.record_notice(tx, ERASURE_DUE, None, why)
 
 
 def unforget(context: Context, schema: str, name: str, key: Mapping[str, KeyValue]) -> int:
-    """Take events of the row again, and ask for those that were not kept; returns how many peers are asked."""
+    """Accept the row's events again and request the discarded ones. Return the number of peers asked."""
     with context.transaction() as tx:
         entry, destination = require_table(context, tx, schema, name)
         if not held.unforget(tx, destination.no, _key_bytes(destination, key)):
@@ -107,15 +105,15 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     events = _remove_events(context, tx, destination.no, key_bytes)
     held.forget(tx, destination.no, key_bytes)
     entry.forgotten = True
-    shown = _take_out(context, tx, entry, destination, key_bytes, key)
+    shown = _remove_row(context, tx, entry, destination, key_bytes, key)
     capture_triggers.remove_row(tx, destination.no, [key[column.name] for column in destination.key])
     erasure_store.remove_changes(tx, destination.no, key_bytes)
     conflict_store.remove_row(tx, destination.no, key_bytes)
     if shown:
-        # Who follows the changes learns that a row of the table is gone, and has to look which.
+        # Subscribers learn that a row is gone, but not its key.
         gone = RowChange(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
         changes.append(tx, [changes.row(context.allocate_change(), destination.no, gone)])
-    erasure_store.blank_notices(tx, entry.text, _shown_as(key))
+    erasure_store.blank_notices(tx, entry.text, _key_texts(key))
     erasure_store.record_erasure(tx, erasure_store.REWRITE)
     return events
 
@@ -123,12 +121,12 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
 def _key_bytes(destination: ReplicatedTable, key: Mapping[str, KeyValue]) -> bytes:
     if not destination.resolves(key):
         named = ", ".join(column.name for column in destination.key)
-        raise UsageError(f"a key of table {destination.text!r} has exactly the columns {named}")
+        raise UsageError(f"a key of table {destination.text!r} must have exactly the columns {named}")
     return cbor.encode(dict(key))
 
 
 def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) -> int:
-    """Every event of the row goes, applied, held or unresolved; so do the frames in flight that carry one."""
+    """Remove the row's applied, held and unresolved events, and the frames in flight that carry them."""
     receipts: dict[int, bytes] = {}
     clocks: list[tuple[bytes, Hlc]] = []
     for position, site_no, state, data in erasure_store.events_about(tx, table_no, key_bytes):
@@ -148,7 +146,7 @@ def _remove_events(context: Context, tx: Tx, table_no: int, key_bytes: bytes) ->
     return len(receipts)
 
 
-def _take_out(
+def _remove_row(
     context: Context,
     tx: Tx,
     entry: TableEntry,
@@ -156,20 +154,20 @@ def _take_out(
     key_bytes: bytes,
     key: Mapping[str, KeyValue],
 ) -> bool:
-    """Remove the row from SQL, and its state; whether it was shown."""
+    """Remove the SQL row and its state. Return whether the row was visible."""
     before = row_states.load(tx, destination.no, [key_bytes]).get(key_bytes)
     fold = RowFold(RowState())
     fold.tombstone_moved = True
     write = RowWrite(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
     TableWriter(tx, context.env.sqlite, destination, context.sites, context.barred).write([write])
     if write.reason is not None:
-        raise UsageError(f"table {entry.text!r} does not let the row go: {write.reason}")
+        raise UsageError(f"cannot delete the row from table {entry.text!r}: {write.reason}")
     row_states.remove(tx, destination.no, [key_bytes])
     return before is not None and before[0].exists and before[1] is None
 
 
-def _shown_as(key: Mapping[str, Any]) -> list[str]:
-    """How the samples of notices write the key's values, as far as they do."""
-    forms = (value_text, repr)  # what notices said before they were written as they are now
-    said = [form(value)[:60].rstrip("'\"") for value in key.values() for form in forms]
-    return list(dict.fromkeys(said))
+def _key_texts(key: Mapping[str, Any]) -> list[str]:
+    """Return the forms in which the key's values may appear in notices."""
+    forms = (value_text, repr)  # older notices used repr
+    texts = [form(value)[:60].rstrip("'\"") for value in key.values() for form in forms]
+    return list(dict.fromkeys(texts))

@@ -1,19 +1,17 @@
-"""What a table keeps of its past: horizons and eviction, rehydration, compaction (profile §5; SSP/1 §13.4, §13.5).
+"""Eviction, rehydration and compaction of a table's history (profile §5.5, §5.6; SSP/1 §13.4, §13.5).
 
-**Eviction** sets the horizon at once and takes the events below it out of the log afterwards, in small transactions; an
-eviction that was interrupted goes on with `pending`. Each row's winners stay for joiners unless everything is to go. A
-withheld row's always stay: the row's values are nowhere else. Values and clocks of rows stay in any case; but a row
-that lost its winners to `everything`, and is withheld later, comes back without their values (surfaced as `partial`).
+**Eviction** sets the horizon at once, then removes older events in small transactions; `pending` resumes it after an
+interruption. Each row's winning events are kept for new members unless `everything` is set. Those of a withheld row are
+always kept, because its values exist nowhere else. Row values and clocks are never removed, but a row that lost its
+winners and is later withheld returns without their values (reported as `partial`).
 
-**Rehydration** drops the horizon and asks every peer for the table: what comes is judged like any other event. What is
-still in the log from below is folded in again (`growth`): a table or a column that was made anew under the horizon
-lacks it, and a peer that offers it again offers a duplicate.
+**Rehydration** drops the horizon and requests the table from every peer. Retained events below the old horizon are
+applied again: a table or column recreated since then lacks them, and a peer's copy would be dropped as a duplicate.
 
-**Compaction** takes out what no row can need any more; `merge/covering_set.py` has the proof that no state anywhere
-changes. It is off unless somebody asks for it, because of what it costs: the history of a row and whoever audits it,
-the duty of SSP/1 §2 to keep the bytes that were published, and that a later purge of revoked events (profile §9)
-depends on peers for what they had superseded (`refetch`). A peer that offers its whole log again brings compacted
-events back, to no effect.
+**Compaction** removes events that can no longer affect any row (`merge/covering_set.py` has the proof). It runs only on
+request, because it loses audit history, departs from the SSP/1 §2 duty to keep published bytes, and makes a later purge
+of revoked events (profile §9) depend on peers for the superseded values (`refetch`). A peer that resends its whole log
+brings compacted events back, which is harmless.
 """
 
 from __future__ import annotations
@@ -34,7 +32,7 @@ from meshnode.store.tables import shapes
 def evict(
     context: Context, schema: str, name: str, horizon: Hlc, *, everything: bool = False, warning: str = ""
 ) -> Sweep:
-    """Freeze the table below `horizon`; the sweep that is returned then takes the events below it out.
+    """Set the table's horizon and return the sweep that removes the events below it.
 
     `warning` is recorded as a notice together with the horizon, so that a crash cannot lose it.
     """
@@ -42,11 +40,11 @@ def evict(
         entry = _registered(context, tx, schema, name)
         if horizon < entry.horizon:
             raise UsageError(
-                f"the horizon of table {entry.text!r} is later already, at {tuple(entry.horizon)}: "
-                "`rehydrate` is what drops it"
+                f"table {entry.text!r} already has a later horizon, {tuple(entry.horizon)}; use `rehydrate` to remove "
+                "it"
             )
         if horizon.physical > context.env.wall_ms():
-            raise UsageError(f"a horizon lies in the past: this one would refuse what table {entry.text!r} gets now")
+            raise UsageError(f"the horizon of table {entry.text!r} must be in the past, or it would reject new writes")
         context.tables.set_horizon(tx, entry, horizon)
         pending_evictions.start(tx, context.tables.number(tx, entry), everything=everything)
         if warning:
@@ -55,31 +53,31 @@ def evict(
 
 
 def pending(context: Context) -> list[tuple[TableEntry, Sweep]]:
-    """The evictions that were not brought to their end."""
+    """Return the unfinished evictions."""
     with context.transaction() as tx:
-        open_ones = pending_evictions.pending(tx)
+        unfinished = pending_evictions.pending(tx)
         return [
-            (entry, _eviction(context, entry, everything=open_ones[entry.no]))
+            (entry, _eviction(context, entry, everything=unfinished[entry.no]))
             for entry in context.tables.registered(tx)
-            if entry.no is not None and entry.no in open_ones
+            if entry.no is not None and entry.no in unfinished
         ]
 
 
 def finish_eviction(context: Context, schema: str, name: str) -> None:
-    """The sweep came to its end."""
+    """Mark a table's eviction as complete."""
     with context.transaction() as tx:
         pending_evictions.finish(tx, context.tables.number(tx, _registered(context, tx, schema, name)))
 
 
 def compaction(context: Context, schema: str, name: str) -> Sweep:
-    """The sweep that takes out what no row of the table can need any more."""
+    """Return the sweep that removes a table's superseded events."""
     with context.transaction() as tx:
         number = context.tables.number(tx, _registered(context, tx, schema, name))
         return Sweep(context, number, lambda _event, row: not row.needed, removed_ranges.COMPACTED)
 
 
 def rehydrate(context: Context, schema: str, name: str) -> int:
-    """Drop the table's horizon to zero and ask for its history; returns how many peers are asked."""
+    """Drop the table's horizon and request its history. Return the number of peers asked."""
     with context.transaction() as tx:
         entry = _registered(context, tx, schema, name)
         drop_horizon(context, tx, entry)
@@ -103,7 +101,7 @@ def request_table_history(context: Context, tx: Tx, *entries: TableEntry) -> int
 
 
 def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep:
-    horizon = entry.horizon  # a later one has a sweep of its own
+    horizon = entry.horizon  # a later horizon gets its own sweep
 
     def choose(event: Event, row: Row) -> bool:
         keeps = row.needed and (row.withheld or not everything)

@@ -1,7 +1,4 @@
-"""What a node keeps of its past, driven from the event loop: sweeps a step at a time, so that other work goes on.
-
-And what it does by itself, at its start and for as long as it runs: it finishes what an earlier run did not.
-"""
+"""Running retention work in small steps from the event loop, and resuming it after an interruption."""
 
 from __future__ import annotations
 
@@ -32,33 +29,33 @@ RETRY_S = 5.0
 
 
 async def run_maintenance(storage: Storage) -> None:
-    """Until it is cancelled.
+    """Finish interrupted erasures and evictions, then keep retrying due erasures until cancelled.
 
-    Every read notices a schema that the application changed; while nothing else happens, the one here does.
+    The periodic read also lets an idle node notice the application's schema changes.
     """
     loop = asyncio.get_running_loop()
     await finish_erasure(storage)
     await finish_evictions(storage)
-    again = loop.time()
+    retry_at = loop.time()
     while True:
         await asyncio.sleep(SCHEMA_POLL_S)
         try:
             due = await storage.read(erasure_due)
         except MeshError as error:
-            _waits("reading the database", error)
+            _log_deferred("reading the database", error)
             continue
-        if due is not None and (due == EMPTY_WAL or loop.time() >= again):
+        if due is not None and (due == EMPTY_WAL or loop.time() >= retry_at):
             await finish_erasure(storage)
-            again = loop.time() + ERASURE_RETRY_S
+            retry_at = loop.time() + ERASURE_RETRY_S
 
 
 async def finish_erasure(storage: Storage) -> None:
-    """Remove from the files what a forgetting that was cut short, or had a reader in its way, left there."""
+    """Finish an erasure that a crash or a reader interrupted."""
     try:
         if await storage.read(erasure_due) is not None:
             await storage.write(lambda engine: resume_erasure(engine.context, ERASURE_WAIT_MS))
     except MeshError as error:
-        _waits("removing the traces of a forgotten row", error)
+        _log_deferred("removing the traces of a forgotten row", error)
 
 
 async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], offer: Callable[[], None]) -> None:
@@ -73,7 +70,7 @@ async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], of
                     offer()
                     followed = generation
             except MeshError as error:
-                _waits("requesting history after a purge", error)
+                _log_deferred("requesting history after a purge", error)
                 await asyncio.sleep(RETRY_S)
                 continue
         await changed.wait()
@@ -104,17 +101,17 @@ async def evict(
 
 
 async def finish_evictions(storage: Storage) -> None:
-    """Go on with the evictions that an earlier run of the node did not bring to their end."""
+    """Finish the evictions that an earlier run left incomplete."""
     try:
         for entry, sweep in await storage.write(lambda engine: eviction.pending(engine.context)):
             await _reclaim(storage, entry.schema, entry.name, sweep)
             await _shrink(storage, [(entry.schema, entry.name)], [sweep])
     except MeshError as error:
-        _waits("evicting, until the next start", error)
+        _log_deferred("eviction (resumes at the next start)", error)
 
 
 async def compact(storage: Storage, table: str | None) -> RetentionReport:
-    """Take out of one table's log, or of every one's, what no row can need any more."""
+    """Remove superseded events from one table, or from all, and shrink the file."""
     names = await storage.read(row_queries.table_names) if table is None else [parse_table(table)]
     size_before = await asyncio.to_thread(disk_space.size_on_disk, storage.file.path)
     sweeps = []
@@ -160,5 +157,5 @@ async def _run(storage: Storage, sweep: Sweep) -> None:
         await storage.write(lambda _engine: sweep.finish())
 
 
-def _waits(work: str, error: MeshError) -> None:
+def _log_deferred(work: str, error: MeshError) -> None:
     log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=work, reason=str(error))

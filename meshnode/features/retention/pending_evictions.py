@@ -1,4 +1,4 @@
-"""Evictions under way: they go on after a restart (profile §5)."""
+"""Stored evictions in progress, which resume after a restart (profile §5.5)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 def start(tx: Tx, table_no: int, *, everything: bool) -> None:
-    """The events of this table below its horizon are to be taken out; what was to go altogether stays so."""
+    """Record an eviction. A pending eviction of everything is never narrowed."""
     tx.execute(
         "INSERT INTO meshnode_reclaims VALUES (?, ?) "
         "ON CONFLICT (table_no) DO UPDATE SET everything = max(everything, excluded.everything)",
@@ -15,11 +15,11 @@ def start(tx: Tx, table_no: int, *, everything: bool) -> None:
 
 
 def pending(tx: Tx) -> dict[int, bool]:
-    """Table numbers, and whether everything is to go."""
+    """Map each table number with a pending eviction to its `everything` flag."""
     found = tx.execute("SELECT table_no, everything FROM meshnode_reclaims")
     return {table_no: bool(everything) for table_no, everything in found}
 
 
 def finish(tx: Tx, table_no: int) -> None:
-    """Done, or not wanted any more."""
+    """Remove the record of a completed or cancelled eviction."""
     tx.execute("DELETE FROM meshnode_reclaims WHERE table_no = ?", (table_no,))

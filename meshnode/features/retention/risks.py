@@ -66,7 +66,7 @@ def members_lacking(mesh: MeshSnapshot, schema: str, table: str, horizon: Hlc) -
 
 
 def _lacks(mesh: MeshSnapshot, member: bytes, schema: str, table: str, horizon: Hlc) -> bool:
-    """An event is confirmed by the member's watermark, or by its acknowledgement of our stream."""
+    """Return whether any event is covered by neither the member's watermark nor its acknowledgements."""
     try:
         wants = offered_to(mesh.tx, member, mesh.heard.get(member, PeerState())).scope.contains
         stream = backlog(mesh.tx, member, PATH, wants, mesh.now_ms)

@@ -1,9 +1,8 @@
-"""One pass over the log of a table that takes events out, in small transactions (profile §5, §8).
+"""A pass over a table's log that removes events in small transactions (profile §5, §8).
 
-Two phases: the table's events are brought together by row, and then, row by row from the highest rank down, those that
-`Choice` names are removed and their positions recorded. Other work may be done between two steps; what comes into the
-log meanwhile is not looked at, and what left it is passed over. A process that ends in the middle leaves less removed
-and nothing wrong.
+It first groups the events by row. It then visits each row's events from the highest rank down, removes those that
+`Choice` selects, and records their positions. Other work may run between steps; events added or removed meanwhile are
+skipped. An interrupted sweep leaves the log consistent.
 """
 
 from __future__ import annotations
@@ -24,24 +23,24 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.affinity import acceptance
 
-SCAN_ROWS: Final = 4096  # log rows looked at in one transaction
+SCAN_ROWS: Final = 4096  # log rows per transaction
 _NAME_BYTES: Final = 8
 
 
 @dataclass(frozen=True, slots=True)
 class Row:
-    """What a choice may know of the row that an event is about."""
+    """Facts about an event's row that a `Choice` can use."""
 
-    needed: bool  # some future of the row can still depend on this event
-    withheld: bool  # its values are in the log and nowhere else
+    needed: bool  # a future state of the row may depend on this event
+    withheld: bool  # the row's values exist only in the log
 
 
 Choice = Callable[[Event, Row], bool]
-"""Whether this event is to be removed."""
+"""Decides whether to remove an event."""
 
 
 class Sweep:
-    """Call `step` until it returns False; `finish` afterwards, or instead."""
+    """One pass over a table. Call `step` until it returns False, and always call `finish`."""
 
     def __init__(self, context: Context, table_no: int, choice: Choice, why: str) -> None:
         self.events = 0
@@ -52,13 +51,13 @@ class Sweep:
         self._why = why
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
-        self._scanned: int | None = 0  # None: everything is gathered
+        self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
-        self._needed: dict[bytes, CoveringSet] = {}  # by key, of the rows at `_place`
+        self._needed: dict[bytes, CoveringSet] = {}  # by key, for the rows at `_place`
         self._generation = context.generation
 
     def step(self) -> bool:
-        """One small transaction; whether there is more to do."""
+        """Run one small transaction. Return whether there is more to do."""
         if self._scanned is not None:
             with self._context.transaction() as tx:
                 scanned = self._gather(tx, self._scanned)
@@ -71,7 +70,7 @@ class Sweep:
         return more
 
     def finish(self) -> None:
-        """Drop what was gathered."""
+        """Drop the temporary row index."""
         if self._created:
             with self._context.transaction() as tx:
                 self._gathered.drop(tx)
@@ -108,7 +107,7 @@ class Sweep:
                 continue
             event = event_log.parse(data)
             if self._context.membership.judge(event.site, event.hlc) is not None:
-                continue  # it is being taken back (profile §9), and what it supersedes will be needed
+                continue  # it is being purged (profile §9.4), so the events that it supersedes are needed
             if event.hlc > future_limit(self._context.env.wall_ms()):
                 continue  # it may be reissued with an earlier date (profile §16)
             key = event.key_bytes
@@ -119,7 +118,7 @@ class Sweep:
             if self._choice(event, Row(self._needed[key].needs(event.columns), withheld[key])):
                 chosen[place.position] = len(data)
                 clocks[place.position] = event.site, event.hlc
-        # A peer that rejected an event waits for it: without it, its watermark of the author would stand for ever.
+        # Keep events that a peer rejected: its watermark for the author cannot advance until they are resent.
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)

@@ -10,7 +10,7 @@ def vacuum(context: Context) -> None:
     """Rewrite the database, preserving rowids. Raises StoreError on failure, with the data unchanged."""
     context.transact(space_queries.pin_rowids)
     try:
-        # Let the engine see each schema change separately: several at once make it compare every row (store/catalog).
+        # Let the engine see each schema change separately: several at once make it compare every row.
         context.transact(lambda _tx: None)
         context.db.rewrite()
     finally:

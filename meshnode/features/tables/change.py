@@ -1,4 +1,4 @@
-"""One change of a table as a program has it: a `ChangeView` whose values are the program's own (SSP/1 §2)."""
+"""A row change, with its values converted to the table's row type (SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ T = TypeVar("T")
 
 
 class Change(Generic[T]):
-    """What happened to one row. `seq` is where to go on from; `row` is the row as it was when this was told."""
+    """A change to one row, as yielded by `Table.changes`."""
 
     __slots__ = ("_now", "_row_type", "view")
 
@@ -20,11 +20,11 @@ class Change(Generic[T]):
         self._row_type = row_type
         self._now = now
         self.view = view
-        """The change as `Node.changes` tells it."""
+        """The untyped change, as `Node.changes` yields it."""
 
     @property
     def seq(self) -> int:
-        """Its place in the change sequence of this node: strictly increasing, durable, given as `since` to go on."""
+        """The position in this node's change feed. Durable and strictly increasing; pass it as `since` to resume."""
         return self.view.seq
 
     @property
@@ -34,58 +34,58 @@ class Change(Generic[T]):
 
     @property
     def key(self) -> dict[str, Any]:
-        """Which row: key columns by name. Empty where a row was forgotten, which one is not kept."""
+        """The row's primary key by column name. Empty for `forget`, because the key is erased too."""
         return self._row_type.read(self.view.key)
 
     @property
     def op(self) -> str:
-        """`upsert`, `delete`, `resurrect`, `withhold`, `show`, `taken-back` or `forget`."""
+        """The kind of change: `upsert`, `delete`, `resurrect`, `withhold`, `show`, `taken-back` or `forget`."""
         return self.view.op
 
     @property
     def exists(self) -> bool:
-        """Whether the row is in the table after this."""
+        """Whether the row is in the table after this change."""
         return self.view.exists
 
     @property
     def row(self) -> T | None:
-        """The row as it was when this change was told: as new as that, or newer. None where it is not there any more.
+        """The whole row when this change was read, or None if the row is gone.
 
-        RowError where the type has no place for what is there.
+        It may include later changes. Raises RowError if it does not fit the row type.
         """
         return None if self._now is None else self._row_type.row(self._now)
 
     @property
     def new(self) -> dict[str, Any]:
-        """The values of the columns that changed, None for a cleared one; of a row that is new here all it has."""
+        """The new values of the changed columns, or all values of a new row. A cleared column is None."""
         return self._row_type.read(self.view.columns)
 
     @property
     def old(self) -> dict[str, Any]:
-        """What those columns held before, of a row that went away all that it held.
+        """The previous values of the changed columns, or all values of a removed row.
 
-        A column is absent where it held nothing that anybody wrote, or more than 4 KiB.
+        A column is omitted if it had never been written or its value was larger than 4 KiB.
         """
         return self._row_type.read(self.view.old)
 
     @property
     def local(self) -> bool:
-        """Whether this node wrote it."""
+        """Whether this node made the change."""
         return self.view.local
 
     @property
     def site(self) -> str | None:
-        """The site id of who wrote it; None where rows are told instead of changes."""
+        """The author's site id, or None if the change is part of a snapshot of all rows."""
         return self.view.site
 
     @property
     def cleared(self) -> list[str]:
-        """Columns that a delete cleared, with nothing written into them since."""
+        """The columns that a delete cleared and that have not been written since."""
         return self.view.cleared
 
     @property
     def unmaterialized(self) -> list[str]:
-        """Columns that are as if nobody had ever written them."""
+        """The columns that have no written value."""
         return self.view.unmaterialized
 
     @property
@@ -100,12 +100,12 @@ class Change(Generic[T]):
 
     @property
     def withheld(self) -> bool:
-        """Whether the row exists and its own table does not allow it as it stands (profile §5)."""
+        """Whether the row is kept out of the SQL table because it violates a local constraint (profile §5)."""
         return self.view.op == changes.WITHHOLD
 
     @property
     def taken_back(self) -> bool:
-        """Whether writes of somebody who may not write were taken out of the row (profile §9)."""
+        """Whether this change reverted writes by a revoked device (profile §9)."""
         return self.view.op == changes.PURGED
 
     def __repr__(self) -> str:

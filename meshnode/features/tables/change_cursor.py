@@ -1,8 +1,8 @@
-"""A subscriber's way through the durable change sequence, one page over one snapshot at a time.
+"""Paging through the durable change feed, one read transaction per page.
 
-Whoever is further behind than the changes are kept is told every row instead, page by page, and goes on with the
-changes from where it began to be told them. Rows read later may be newer than that: what changed meanwhile is told once
-more, and each change stands for itself, so the end is the same. No page holds more than its rows in memory.
+A subscriber whose position is no longer retained gets a snapshot of all rows instead, then resumes the feed from where
+the snapshot began. Rows changed during the snapshot are reported twice, which is harmless because each change is
+self-contained. Only one page is in memory at a time.
 """
 
 from __future__ import annotations
@@ -20,77 +20,79 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 
-ROWS_AT_ONCE: Final = 16  # clocks of rows read at a time: their keys may be a megabyte each
-_ANOTHER_COPY: Final = -1
+ROWS_AT_ONCE: Final = 16  # row states per read; each key may be up to a megabyte
+_NEEDS_SNAPSHOT: Final = -1
 
 Wanted: TypeAlias = Callable[[str], bool]
-"""Whether the subscriber is told of the table of this name."""
+"""Selects the tables that a subscriber follows, by name."""
 
 
 class RowPlace(NamedTuple):
-    """In the middle of the rows."""
+    """A position within a snapshot of all rows."""
 
-    seq: int  # where the changes go on once all rows are told
-    table_no: int  # the rows up to this key of this table are told
+    seq: int  # where the feed resumes after the snapshot
+    table_no: int  # with `key_bytes`, the last row delivered
     key_bytes: bytes
 
 
 class ChangeCursor(NamedTuple):
-    """How far a subscriber is."""
+    """A subscriber's position."""
 
-    seq: int  # the changes up to here are told
+    seq: int  # the last change delivered
     rows: RowPlace | None = None
 
 
 def begin(tx: Tx, since: int | None) -> ChangeCursor:
-    """Beyond the changes up to `since`; with None, beyond those there are."""
+    """Return a cursor just after `since`, or at the end of the feed if it is None."""
     newest = queries.last_change(tx)
     if since is None:
         return ChangeCursor(newest)
-    # A number of another, newer copy of this node: everything may be news, and nothing goes beyond it.
-    return ChangeCursor(since if since <= newest else _ANOTHER_COPY)
+    # A position past the end comes from a newer copy of this node, so any row may differ.
+    return ChangeCursor(since if since <= newest else _NEEDS_SNAPSHOT)
 
 
 def snapshot_cursor() -> ChangeCursor:
-    """Where somebody begins who has nothing: with every row."""
-    return ChangeCursor(_ANOTHER_COPY)
+    """Return a cursor that starts with a snapshot of all rows."""
+    return ChangeCursor(_NEEDS_SNAPSHOT)
 
 
 def read_next_page(tx: Tx, place: ChangeCursor, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
-    """What comes next of these tables, and where to go on then; the same place where there is nothing."""
+    """Return the next page and the cursor after it. The cursor is unchanged at the end of the feed."""
     if place.rows is None and is_retained(tx, place.seq):
         page = queries.changes_since(tx, place.seq, limit, PAGE_BYTES)
         own = meta.read_bytes(tx, meta.SITE)
-        told = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
-        return told, ChangeCursor(page[-1].seq) if page else place
-    return _rows_on(tx, place.seq, place.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
+        page_views = [_change_view(each, own) for each in page if wanted(table_text(each.schema, each.table))]
+        return page_views, ChangeCursor(page[-1].seq) if page else place
+    return _next_snapshot_page(tx, place.seq, place.rows or RowPlace(queries.last_change(tx), 0, b""), wanted, limit)
 
 
 def is_retained(tx: Tx, seq: int) -> bool:
-    """Whether the change sequence still reaches back to what follows `seq`."""
+    """Return whether the feed still has every change after `seq`."""
     return queries.oldest_change(tx) <= seq + 1
 
 
-def _rows_on(tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int) -> tuple[list[ChangeView], ChangeCursor]:
-    """The next rows as if each had just changed, all under the number that the subscriber came with.
+def _next_snapshot_page(
+    tx: Tx, seq: int, rows: RowPlace, wanted: Wanted, limit: int
+) -> tuple[list[ChangeView], ChangeCursor]:
+    """Return the next rows as changes that carry the subscriber's old `seq`.
 
-    Only the last one carries the new number: whoever stops before it and goes on from what it saw gets all rows again.
+    Only the final row carries the new `seq`, so a subscriber that stops early restarts the snapshot.
     """
-    told: list[ChangeView] = []
+    page_views: list[ChangeView] = []
     room, place = PAGE_BYTES, rows
     for at, view in _rows(tx, seq, rows, wanted, ROWS_AT_ONCE):
-        if len(told) >= limit or room <= 0:
-            return told, ChangeCursor(seq, place)
-        told.append(view)
+        if len(page_views) >= limit or room <= 0:
+            return page_views, ChangeCursor(seq, place)
+        page_views.append(view)
         room -= len(at.key_bytes) + values_size(view.columns)
         place = at
-    if told:
-        told[-1] = msgspec.structs.replace(told[-1], seq=rows.seq)
-    return told, ChangeCursor(rows.seq)
+    if page_views:
+        page_views[-1] = msgspec.structs.replace(page_views[-1], seq=rows.seq)
+    return page_views, ChangeCursor(rows.seq)
 
 
 def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> Iterator[tuple[RowPlace, ChangeView]]:
-    """Every row that there ever was: what went away meanwhile, deleted or withheld, is told too."""
+    """Yield every known row, including deleted and withheld ones."""
     registered = [
         (found.no, entry) for entry, found in queries.registered_tables(tx) if isinstance(found, ReplicatedTable)
     ]

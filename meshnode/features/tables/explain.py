@@ -1,4 +1,4 @@
-"""Why one row is as it is: the clock behind every column, the clocks of its existence, and why nobody sees it (§5)."""
+"""Explaining a row: the clocks of its columns and its existence, and why it may be hidden (profile §5)."""
 
 from __future__ import annotations
 
@@ -13,13 +13,13 @@ from meshnode.model.site import site_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 
-_SITE: Final = slice(16, 32)  # of a rank
+_SITE: Final = slice(16, 32)  # byte ranges within a rank
 _EVENT: Final = slice(32, 64)
-_TAKEN_OUT: Final = "it is not in the table: something other than this node took it out"
+_TAKEN_OUT: Final = "the row is missing from the SQL table: another program removed it"
 
 
 def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation | None:
-    """One row, live, deleted or withheld; None where nothing was ever heard of it."""
+    """Explain a live, deleted or withheld row. Return None if the key is unknown."""
     table = queries.Table(tx, schema, name)
     stored = table.find(key)
     if stored is None:
@@ -42,7 +42,7 @@ def explain_row(tx: Tx, schema: str, name: str, key: Values) -> RowExplanation |
 
 
 def _cell(name: str, rank: Rank | None, tombstone: Rank | None, values: Mapping[str, Any]) -> CellView:
-    """A surviving winner, else cleared where there was any delete, else unmaterialized (profile §5)."""
+    """Classify a cell as written, cleared by a delete, or unmaterialized (profile §5)."""
     if rank is not None:
         return CellView(name=name, state="written", value=values.get(name, msgspec.UNSET), clock=_clock(rank))
     if tombstone is not None:

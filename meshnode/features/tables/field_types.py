@@ -1,7 +1,7 @@
-"""Python values as columns keep them, and back: what a typed row may hold (SSP/1 §2, profile §4).
+"""Conversion between Python field values and column values (SSP/1 §2, profile §4).
 
-SSP/1 §2 names the logical types beside CBOR's own: a timestamp is ISO-8601 text in UTC with a Z, a decimal is text,
-binary is a byte string. There are no others: a date, a UUID or an enumeration is what its program makes of it, text.
+SSP/1 §2 adds three logical types to CBOR's: timestamps (ISO-8601 text in UTC with a Z), decimals (text) and binary
+(byte strings). Applications store other types, such as dates, UUIDs and enums, as text.
 """
 
 from __future__ import annotations
@@ -19,22 +19,22 @@ from meshnode.model.event import Scalar
 from meshnode.store.tables.affinity import Affinity
 
 _DECIMAL: Final = re.compile(r"[+-]?(\d+(\.\d*)?|\.\d+)([eE][+-]?\d+)?", re.ASCII)
-_SHOWN_CHARACTERS: Final = 60  # of a value that does not fit
+_SHOWN_CHARACTERS: Final = 60  # of a value quoted in an error
 
 
 @dataclass(frozen=True, slots=True)
 class FieldCodec:
-    """One type of a field: how its values are kept. Both ways raise ValueError that says what is wrong."""
+    """The conversions for one field type. Both raise ValueError for an invalid value."""
 
-    name: str  # as a program writes it
-    sql: str  # the type of a column that is made for it
-    keeps: frozenset[Affinity]  # the affinities that give back what was written
+    name: str  # the Python type
+    sql: str  # the type declared for new columns
+    keeps: frozenset[Affinity]  # the affinities that preserve its values
     write: Callable[[Any], Scalar]
     read: Callable[[Any], Any]
 
 
 def to_column_value(value: Any) -> Scalar:
-    """Any value that a column can hold, by its own type; ValueError says why there is none."""
+    """Convert a value according to its own type. Raises ValueError if it cannot be stored."""
     if value is None:
         return None
     for kind in FIELD_CODECS:
@@ -42,49 +42,49 @@ def to_column_value(value: Any) -> Scalar:
             return FIELD_CODECS[kind].write(value)
     if isinstance(value, bytearray | memoryview):
         return bytes(value)
-    raise ValueError(f"{format_value(value)} is a {type(value).__name__}, and a column holds {SUPPORTED_TYPES_TEXT}")
+    raise ValueError(f"{format_value(value)} has unsupported type {type(value).__name__}; use {SUPPORTED_TYPES_TEXT}")
 
 
 def format_value(value: Any) -> str:
-    """A value as a message has it."""
+    """Return a shortened repr for error messages."""
     text = repr(value)
     return text if len(text) <= _SHOWN_CHARACTERS else f"{text[:_SHOWN_CHARACTERS]}…"
 
 
 def _write_bool(value: Any) -> bool:
     if not isinstance(value, bool):
-        raise _no("bool", value)
+        raise _type_error("bool", value)
     return value
 
 
 def _read_bool(value: Any) -> bool:
     if not isinstance(value, int) or value not in (0, 1):
-        raise _no("bool", value)
+        raise _type_error("bool", value)
     return bool(value)
 
 
 def _write_int(value: Any) -> int:
     if not isinstance(value, int) or isinstance(value, bool):
-        raise _no("int", value)
+        raise _type_error("int", value)
     if not INTEGER_LOW <= value <= INTEGER_HIGH:
-        raise ValueError(f"an int of {value.bit_length()} bits does not fit a signed 64-bit integer: keep it as text")
+        raise ValueError(f"an int of {value.bit_length()} bits does not fit a signed 64-bit integer; store it as text")
     return int(value)
 
 
 def _read_int(value: Any) -> int:
     if not isinstance(value, int):
-        raise _no("int", value)
+        raise _type_error("int", value)
     return int(value)
 
 
 def _write_float(value: Any) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
-        raise _no("float", value)
+        raise _type_error("float", value)
     if isinstance(value, float) and not math.isfinite(value):
-        raise ValueError(f"{value!r} is no number that can be kept (SSP/1 §2): use None where there is none")
+        raise ValueError(f"{value!r} is not a finite number; use None for a missing value")
     exact = _float(value)
     if exact != value:
-        raise ValueError(f"{format_value(value)} is no 64-bit float: keep it as text, or as an int")
+        raise ValueError(f"{format_value(value)} is not exact as a 64-bit float; store it as text or as an int")
     return exact
 
 
@@ -92,73 +92,73 @@ def _float(value: float) -> float:
     try:
         return float(value)
     except OverflowError:
-        raise ValueError("a number too large for a 64-bit float: keep it as text") from None
+        raise ValueError("the number is too large for a 64-bit float; store it as text") from None
 
 
 def _read_float(value: Any) -> float:
     if not isinstance(value, int | float) or isinstance(value, bool):
-        raise _no("float", value)
+        raise _type_error("float", value)
     return float(value)
 
 
 def _write_str(value: Any) -> str:
     if not isinstance(value, str):
-        raise _no("str", value)
+        raise _type_error("str", value)
     try:
         value.encode()
     except UnicodeEncodeError:
-        raise ValueError("text that is not Unicode: it holds half of a surrogate pair") from None
+        raise ValueError("the text is not valid Unicode: it contains an unpaired surrogate") from None
     return str.__str__(value)
 
 
 def _read_str(value: Any) -> str:
     if not isinstance(value, str):
-        raise _no("str", value)
+        raise _type_error("str", value)
     return value
 
 
 def _write_bytes(value: Any) -> bytes:
     if not isinstance(value, bytes | bytearray | memoryview):
-        raise _no("bytes", value)
+        raise _type_error("bytes", value)
     return bytes(value)
 
 
 def _read_bytes(value: Any) -> bytes:
     if not isinstance(value, bytes):
-        raise _no("bytes", value)
+        raise _type_error("bytes", value)
     return value
 
 
 def _write_datetime(value: Any) -> str:
-    """Always six digits of a fraction: so the order of the texts is that of the times."""
+    """Format with six fractional digits, so that text order matches time order."""
     if not isinstance(value, datetime):
-        raise _no("datetime", value)
+        raise _type_error("datetime", value)
     if value.utcoffset() is None:
-        raise ValueError(f"{value!r} has no time zone: give it one, as by datetime.now(UTC) or .astimezone()")
+        raise ValueError(f"{value!r} has no time zone; use datetime.now(UTC) or .astimezone()")
     try:
         moment = value.astimezone(UTC)
     except OverflowError:
-        raise ValueError(f"{value!r} has no year in UTC that can be written") from None
+        raise ValueError(f"{value!r} is out of range when converted to UTC") from None
     return moment.replace(tzinfo=None).isoformat(timespec="microseconds") + "Z"
 
 
 def _read_datetime(value: Any) -> datetime:
     if not isinstance(value, str):
-        raise _no("datetime", value)
+        raise _type_error("datetime", value)
     try:
         moment = datetime.fromisoformat(value)
         if moment.utcoffset() is not None:
             return moment.astimezone(UTC)
     except (ValueError, OverflowError):
         pass
-    raise ValueError(f"{format_value(value)} is no ISO-8601 time with its zone")
+    raise ValueError(f"{format_value(value)} is not an ISO-8601 timestamp with a time zone")
 
 
 def _write_decimal(value: Any) -> str:
     if not isinstance(value, Decimal):
-        raise _no("Decimal", value)
+        raise _type_error("Decimal", value)
     if not value.is_finite():
-        raise ValueError(f"{value!r} is no number that can be kept (SSP/1 §2): use None where there is none")
+        raise ValueError(f"{value!r} is not a finite number; use None for a missing value")
     return str(value)
 
 
@@ -166,32 +166,32 @@ def _read_decimal(value: Any) -> Decimal:
     if isinstance(value, int) and not isinstance(value, bool):
         return Decimal(value)
     if not isinstance(value, str) or not _DECIMAL.fullmatch(value):
-        raise _no("Decimal", value)
+        raise _type_error("Decimal", value)
     try:
         return Decimal(value)
     except InvalidOperation:
-        raise _no("Decimal", value) from None
+        raise _type_error("Decimal", value) from None
 
 
-def _as_it_is(value: Any) -> Any:
+def _identity(value: Any) -> Any:
     return value
 
 
-def _no(name: str, value: Any) -> ValueError:
-    return ValueError(f"{format_value(value)} is no {name}")
+def _type_error(name: str, value: Any) -> ValueError:
+    return ValueError(f"expected {name}, got {format_value(value)}")
 
 
 _ANY: Final = frozenset(Affinity)
-_WHOLE: Final = frozenset({Affinity.INTEGER, Affinity.NUMERIC, Affinity.BLOB})  # where an integer stays one
+_INTEGER: Final = frozenset({Affinity.INTEGER, Affinity.NUMERIC, Affinity.BLOB})
 _NUMBER: Final = _ANY - {Affinity.TEXT}
-_TEXT: Final = frozenset({Affinity.TEXT, Affinity.BLOB})  # where "007" stays what it is
+_TEXT: Final = frozenset({Affinity.TEXT, Affinity.BLOB})  # these preserve "007"
 
-ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _as_it_is)
-"""Of a field that has no type: whatever is written, and what SQL shows of it."""
+ANY_CODEC: Final = FieldCodec("Any", "BLOB", _ANY, to_column_value, _identity)
+"""For untyped fields: writes any supported value and reads it as SQLite returns it."""
 
-FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool before int, of which it is a kind
-    bool: FieldCodec("bool", "INTEGER", _WHOLE, _write_bool, _read_bool),
-    int: FieldCodec("int", "INTEGER", _WHOLE, _write_int, _read_int),
+FIELD_CODECS: Final[Mapping[type, FieldCodec]] = {  # bool must precede its base class int
+    bool: FieldCodec("bool", "INTEGER", _INTEGER, _write_bool, _read_bool),
+    int: FieldCodec("int", "INTEGER", _INTEGER, _write_int, _read_int),
     float: FieldCodec("float", "REAL", _NUMBER, _write_float, _read_float),
     str: FieldCodec("str", "TEXT", _TEXT, _write_str, _read_str),
     bytes: FieldCodec("bytes", "BLOB", _ANY, _write_bytes, _read_bytes),

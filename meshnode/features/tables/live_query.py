@@ -1,7 +1,7 @@
-"""A SELECT whose rows are told again whenever they are others: on its own thread, over its own read-only connection.
+"""Live queries: a SELECT that is rerun when its result may have changed.
 
-What it reads is found by SQLite itself. While all of that are tables of the mesh, the change sequence says whether to
-look again; otherwise every commit of anybody does.
+Each has its own thread and read-only connection. SQLite reports which tables it reads. If they are all replicated, the
+change feed decides when to rerun it; otherwise any commit does.
 """
 
 from __future__ import annotations
@@ -24,17 +24,17 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.queries import presentable
 from meshnode.util.notifier import ChangeNotifier
 
-LIVE_ROWS: Final = 100_000  # of one result: it is in memory, for as long as the query lives
-LOOK_S: Final = 0.5  # seconds between two looks at what is not of the mesh: other programs ring no bell
-REST_S: Final = 0.01  # seconds between two runs at least; as long as a run took, where that is more
-_CHUNK: Final = 256  # rows read, and compared, at a time: other threads have their turn between
+LIVE_ROWS: Final = 100_000  # limit per result, which stays in memory while the query runs
+LOOK_S: Final = 0.5  # poll interval for unreplicated tables, whose writers send no notification
+REST_S: Final = 0.01  # minimum pause between runs; a slower query pauses as long as it took
+_CHUNK: Final = 256  # rows read or compared at a time, so that other threads can run
 _SHOWN_CHARACTERS: Final = 80
 
 Params: TypeAlias = Sequence[Any] | Mapping[str, Any]
 
 
 class Host(Protocol):
-    """What a live query needs of its node."""
+    """The part of a node that a live query uses."""
 
     @property
     def storage(self) -> Storage: ...
@@ -44,8 +44,8 @@ class Host(Protocol):
     def refuse_ended(self) -> None: ...
 
 
-class _Moment(NamedTuple):
-    """What says whether the database may be another: this connection's count of others' commits, schema, changes."""
+class _Version(NamedTuple):
+    """Counters that reveal a change: SQLite's data and schema versions, and the end of the change feed."""
 
     commits: int
     schema: int
@@ -53,7 +53,7 @@ class _Moment(NamedTuple):
 
 
 async def query_rows(host: Host, sql: str, params: Params, row: type[Any]) -> list[Any]:
-    """The result as it is now; whoever does not wait for it any more ends it."""
+    """Run a SELECT once. Cancelling the call interrupts the query."""
     host.refuse_ended()
     file = host.storage.file
     begun: list[LiveQuery] = []
@@ -72,7 +72,7 @@ async def query_rows(host: Host, sql: str, params: Params, row: type[Any]) -> li
 
 
 async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> AsyncGenerator[list[Any]]:
-    """Each result that is another than the one before, until the node ends."""
+    """Yield the current result, then each different one, until the node closes."""
     if host._ended():
         return
     changed, loop = host.storage.changed, asyncio.get_running_loop()
@@ -81,14 +81,14 @@ async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> Asy
     try:
         query = await loop.run_in_executor(thread, LiveQuery, host.storage.file, sql, params, row)
         while not host._ended():
-            rung, began = changed.listen(), loop.time()
+            notified, began = changed.listen(), loop.time()
             result = await loop.run_in_executor(thread, query.look)
             took = loop.time() - began
             if result is not None:
                 yield result
-            await ChangeNotifier.wait(rung, LOOK_S if query.reads_others else None)
+            await ChangeNotifier.wait(notified, LOOK_S if query.reads_others else None)
             if not host._ended():
-                await asyncio.sleep(max(REST_S, took))  # what is written meanwhile is told with it
+                await asyncio.sleep(max(REST_S, took))  # coalesces a burst of writes
     finally:
         if query is not None:
             query.interrupt()
@@ -99,7 +99,7 @@ async def live_rows(host: Host, sql: str, params: Params, row: type[Any]) -> Asy
 async def rows_until(
     host: Host, sql: str, params: Params, row: type[Any], when: Callable[[list[Any]], object], timeout_s: float | None
 ) -> list[Any]:
-    """The first result that `when` says yes to. BehindError after `timeout_s` seconds, ClosedError at the end."""
+    """Return the first result that satisfies `when`. Raises BehindError on timeout, ClosedError on close."""
     try:
         async with asyncio.timeout(timeout_s):
             async with aclosing(live_rows(host, sql, params, row)) as results:
@@ -107,42 +107,44 @@ async def rows_until(
                     if when(rows):
                         return rows
     except TimeoutError as error:
-        raise BehindError(f"after {timeout_s} s there is not yet what {short_sql(sql)} waits for") from error
-    raise ClosedError("this node was closed before what was waited for came")
+        raise BehindError(
+            f"timed out after {timeout_s} s waiting for a matching result from {short_sql(sql)}"
+        ) from error
+    raise ClosedError("the node was closed while waiting for a query result")
 
 
 class LiveQuery:
-    """One SELECT and its last result. Used on one thread, but for `interrupt`."""
+    """A SELECT and its last result. Only `interrupt` may be called from another thread."""
 
     def __init__(self, file: DatabaseFile, sql: str, params: Params, row: type[Any]) -> None:
-        self.reads_others = False  # something else than tables of the mesh
+        self.reads_others = False  # whether it reads an unreplicated table
         self._sql = sql
-        self._params = _kept(sql, params)
+        self._params = _convert_params(sql, params)
         self._row_type: RowType[Any] = RowType.of(_short(sql), row)
         self._file = file
         self._reader = file.reader()
         self._reads: set[str] = set()
         self._last: list[tuple[Any, ...]] | None = None
-        self._moment: _Moment | None = None
+        self._version: _Version | None = None
         self._ended = False
 
     def look(self) -> list[Any] | None:
-        """The rows, None where they are what they were. UsageError where SQLite refuses the SELECT."""
+        """Return the rows, or None if they are unchanged. Raises UsageError if SQLite rejects the query."""
         with self._reader.snapshot() as tx:
-            moment = _moment(tx)
-            if self._moment is not None and not self._may_differ(tx, self._moment, moment):
-                self._moment = moment
+            version = _version(tx)
+            if self._version is not None and not self._may_differ(tx, self._version, version):
+                self._version = version
                 return None
             names, rows = self._run(tx)
             self.reads_others = not self._reads <= _mesh_tables(tx).keys()
-            self._moment = moment
-        if self._last is not None and _alike(self._last, rows):
+            self._version = version
+        if self._last is not None and _rows_equal(self._last, rows):
             return None
         self._last = rows
         return [self._as_row(names, values) for values in rows]
 
     def interrupt(self) -> None:
-        """Nobody wants the result any more."""
+        """Abort the running query."""
         self._ended = True
         self._reader.interrupt()
 
@@ -150,7 +152,7 @@ class LiveQuery:
         """Close the connection."""
         self._reader.close()
 
-    def _may_differ(self, tx: Tx, before: _Moment, now: _Moment) -> bool:
+    def _may_differ(self, tx: Tx, before: _Version, now: _Version) -> bool:
         if self.reads_others or before.schema != now.schema:
             return before != now
         if before.change == now.change:
@@ -169,13 +171,13 @@ class LiveQuery:
         try:
             cursor = self._reader.select(tx, self._sql, self._params, self._reads)
             if cursor.description is None:
-                raise UsageError(f"{short_sql(self._sql)} is no SELECT")
+                raise UsageError(f"{short_sql(self._sql)} is not a SELECT statement")
             names = [column[0] for column in cursor.description]
             rows: list[tuple[Any, ...]] = []
             while not self._ended and (chunk := cursor.fetchmany(_CHUNK)):
                 rows += [tuple(map(presentable, values)) for values in chunk]
                 if len(rows) > LIVE_ROWS:
-                    raise UsageError(f"{short_sql(self._sql)} has more than {LIVE_ROWS} rows: give it a LIMIT")
+                    raise UsageError(f"{short_sql(self._sql)} returns more than {LIVE_ROWS} rows; add a LIMIT")
         except (self._file.sqlite.Error, self._file.sqlite.Warning) as error:
             if self._ended:
                 raise
@@ -183,46 +185,46 @@ class LiveQuery:
             raise UsageError(f"{short_sql(self._sql)}: {what}") from error
         twice = {name for name in names if names.count(name) > 1}
         if twice:
-            raise UsageError(f"{short_sql(self._sql)} has several columns {min(twice)!r}: name them apart by AS")
+            raise UsageError(f"{short_sql(self._sql)} has several columns named {min(twice)!r}; rename them with AS")
         return names, rows
 
     def _as_row(self, names: Sequence[str], values: Sequence[Any]) -> Any:
         return self._row_type.row(RowView(key={}, columns=dict(zip(names, values, strict=True))))
 
 
-def _kept(sql: str, params: Params) -> Any:
+def _convert_params(sql: str, params: Params) -> Any:
     if not isinstance(sql, str):
-        raise UsageError(f"a query is the text of a SELECT, not {sql!r}")
+        raise UsageError(f"the query must be a string containing a SELECT, got {sql!r}")
     try:
         if isinstance(params, Mapping):
             return {name: to_column_value(value) for name, value in params.items()}
         if isinstance(params, str | bytes) or not isinstance(params, Sequence):
-            raise UsageError(f"the parameters of {short_sql(sql)} are a list of them, or a mapping of their names")
+            raise UsageError(f"the parameters of {short_sql(sql)} must be a sequence or a mapping")
         return tuple(map(to_column_value, params))
     except ValueError as error:
-        raise UsageError(f"a parameter of {short_sql(sql)}: {error}") from error
+        raise UsageError(f"invalid parameter for {short_sql(sql)}: {error}") from error
 
 
-def _moment(tx: Tx) -> _Moment:
+def _version(tx: Tx) -> _Version:
     commits = tx.execute("PRAGMA data_version").fetchone()[0]
     schema = tx.execute("PRAGMA schema_version").fetchone()[0]
-    return _Moment(commits, schema, queries.last_change(tx))
+    return _Version(commits, schema, queries.last_change(tx))
 
 
 def _mesh_tables(tx: Tx) -> dict[str, int]:
-    """The registered tables as SQL names them, and their numbers."""
+    """Map the SQL name of each registered table to its number."""
     found = TableNumbers().registered(tx)
     return {each.text: each.no for each in found if each.no is not None}
 
 
-def _alike(before: list[tuple[Any, ...]], now: list[tuple[Any, ...]]) -> bool:
-    """A piece at a time: one comparison of all of them would keep every other thread waiting."""
+def _rows_equal(before: list[tuple[Any, ...]], now: list[tuple[Any, ...]]) -> bool:
+    """Compare in chunks, because one long comparison would hold the GIL."""
     starts = range(0, len(now), _CHUNK)
     return len(before) == len(now) and all(before[at : at + _CHUNK] == now[at : at + _CHUNK] for at in starts)
 
 
 def short_sql(sql: str) -> str:
-    """A query as a message has it."""
+    """Return the query shortened and quoted for error messages."""
     return repr(_short(sql))
 
 

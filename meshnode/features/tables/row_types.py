@@ -1,7 +1,7 @@
-"""What a row of a table is in a program: a dataclass, a msgspec.Struct, or a plain dict (SSP/1 §2, profile §5).
+"""Mapping rows to dataclasses, msgspec.Structs and dicts (SSP/1 §2, profile §5).
 
-A field is a column of its name. What a column has that no value of the field can be (null, or nothing because nobody
-ever wrote it) is the field's default; where it has none, the row does not fit.
+Each field maps to the column of the same name. A column that is unwritten, or null where the field does not allow None,
+reads as the field's default. If the field has no default and is not optional, the row does not fit the type.
 """
 
 from __future__ import annotations
@@ -34,17 +34,17 @@ _NO_DEFAULT: Final = object()
 
 @dataclass(frozen=True, slots=True)
 class Field:
-    """One column as a row has it."""
+    """A field of a row type and its column."""
 
-    name: str  # of the attribute
+    name: str  # the attribute name
     column: str
     kind: FieldCodec
-    optional: bool  # None is a value of it
-    default: Callable[[], Any] | None  # None: it has none
+    optional: bool  # accepts None
+    default: Callable[[], Any] | None
 
 
 class RowType(Generic[T]):
-    """How rows of one table are made of values and taken apart; `fields` is empty for plain dicts."""
+    """Converts between a table's rows and a Python type. `fields` is empty for dicts."""
 
     def __init__(self, table: str, python: type[T], fields: tuple[Field, ...]) -> None:
         self.table = table
@@ -54,65 +54,67 @@ class RowType(Generic[T]):
 
     @classmethod
     def of(cls, table: str, python: type[T]) -> RowType[T]:
-        """UsageError where the type has a field that no column can hold."""
+        """Inspect a Python type. Raises UsageError if it or one of its fields is unsupported."""
         if not isinstance(python, type):
-            raise UsageError(f"rows of table {table!r} are a dataclass or a msgspec.Struct, not {python!r}")
+            raise UsageError(
+                f"the row type of table {table!r} must be a dataclass, a msgspec.Struct or dict, not {python!r}"
+            )
         if issubclass(python, dict):
             return cls(table, python, ())
         if not (issubclass(python, msgspec.Struct) or dataclasses.is_dataclass(python)):
             raise UsageError(
-                f"rows of table {table!r} are a dataclass, a msgspec.Struct or a dict, not {python.__name__}"
+                f"the row type of table {table!r} must be a dataclass, a msgspec.Struct or dict, not {python.__name__}"
             )
         return cls(table, python, tuple(_fields(python)))
 
-    # --- on the way in
+    # --- writing
 
     def values(self, row: T) -> dict[str, Scalar]:
-        """A whole row as its columns are kept; RowError names the one that cannot be."""
+        """Convert a row to column values. Raises RowError naming an invalid column."""
         if not isinstance(row, self.python):
-            raise RowError(self.table, "", f"a row is a {self.python.__name__}, not a {type(row).__name__}")
+            raise RowError(self.table, "", f"expected a row of type {self.python.__name__}, got {type(row).__name__}")
         if isinstance(row, dict):
             return self.columns(row)
         found = ((field.column, getattr(row, field.name)) for field in self.fields)
         return self.columns({column: value for column, value in found if value is not msgspec.UNSET})
 
     def columns(self, values: Mapping[str, Any]) -> dict[str, Scalar]:
-        """Some columns of a row as they are kept."""
+        """Convert some of a row's fields to column values."""
         return {name: self.value(name, value) for name, value in values.items()}
 
     def value(self, column: str, value: Any) -> Scalar:
-        """One value as its column keeps it."""
+        """Convert one field to its column value."""
         if not isinstance(column, str):
-            raise RowError(self.table, "", f"a column has a name, and {column!r} is none")
+            raise RowError(self.table, "", f"a column name must be a string, got {column!r}")
         field = self._by_column.get(column)
         if field is None:
             if self.fields:
                 raise RowError(self.table, column, f"{self.python.__name__} has no such field")
-            return self._written(column, to_column_value, value)
+            return self._convert(column, to_column_value, value)
         if value is None:
             if not field.optional:
-                raise RowError(self.table, column, f"it is {field.kind.name}, and None is no value of that")
+                raise RowError(self.table, column, f"expected {field.kind.name}, got None")
             return None
-        return self._written(column, field.kind.write, value)
+        return self._convert(column, field.kind.write, value)
 
-    # --- on the way out
+    # --- reading
 
     def row(self, view: RowView) -> T:
-        """A row as the program has it; RowError where the type has no place for what is there."""
+        """Build a typed row. Raises RowError if the stored values do not fit."""
         values = view.flat()
         if not self.fields:
             return cast(T, values if self.python is dict else cast(Any, self.python)(values))
         given = {field.name: self._read(field, values) for field in self.fields}
         try:
             return self.python(**given)
-        except (TypeError, ValueError) as error:  # of a __post_init__ that has its own mind
-            raise RowError(self.table, "", f"row {view.key} makes no {self.python.__name__}: {error}") from error
+        except (TypeError, ValueError) as error:  # raised by __post_init__
+            raise RowError(self.table, "", f"row {view.key} is not a valid {self.python.__name__}: {error}") from error
 
     def read(self, values: Mapping[str, Any]) -> dict[str, Any]:
-        """Some columns as the program has them; one that fits no field is told as it is."""
-        return {name: self._as_told(name, value) for name, value in values.items()}
+        """Convert column values to field values, leaving those that do not fit unchanged."""
+        return {name: self._read_or_raw(name, value) for name, value in values.items()}
 
-    def _as_told(self, column: str, value: Any) -> Any:
+    def _read_or_raw(self, column: str, value: Any) -> Any:
         field = self._by_column.get(column)
         if field is None or value is None:
             return value
@@ -132,37 +134,35 @@ class RowType(Generic[T]):
             return None
         if field.default is not None:
             return field.default()
-        what = "null" if field.column in values else "nothing that anybody wrote"
-        raise RowError(
-            self.table, field.column, f"it holds {what}: give the field a default, or let it be None as well"
-        )
+        what = "null" if field.column in values else "unset"
+        raise RowError(self.table, field.column, f"the value is {what}; give the field a default or make it optional")
 
-    def _written(self, column: str, convert: Callable[[Any], Scalar], value: Any) -> Scalar:
+    def _convert(self, column: str, convert: Callable[[Any], Scalar], value: Any) -> Scalar:
         try:
             return convert(value)
         except ValueError as error:
             raise RowError(self.table, column, str(error)) from error
 
-    # --- and the table
+    # --- schema check
 
     def check(self, destination: ReplicatedTable) -> None:
-        """RowError where the table cannot keep such rows: a column is missing, or changes what is put into it."""
+        """Raise RowError if a column or key field is missing, or a column's affinity would alter its values."""
         columns = {**{column.name: column for column in destination.key}, **destination.columns}
         for field in self.fields:
             column = columns.get(field.column)
             if column is None:
                 add = f"ALTER TABLE {destination.quoted} ADD COLUMN {quote(field.column)} {field.kind.sql}"
-                raise RowError(self.table, field.column, f"the table has none, and {self.python.__name__} does: {add}")
+                raise RowError(self.table, field.column, f"{self.python.__name__} needs this column; add it with {add}")
             if column.affinity not in field.kind.keeps:
                 raise RowError(
                     self.table,
                     field.column,
-                    f"it is declared {column.declared}, which does not keep a {field.kind.name} as it is: declare it "
-                    f"{field.kind.sql}, or let the field be another type",
+                    f"the column is declared {column.declared}, which does not preserve {field.kind.name} values; "
+                    f"declare it {field.kind.sql} or change the field's type",
                 )
         missing = [column.name for column in destination.key if self.fields and column.name not in self._by_column]
         if missing:
-            what = f"it is part of the key, and {self.python.__name__} has no such field"
+            what = f"the column is part of the key, but {self.python.__name__} has no such field"
             raise RowError(self.table, missing[0], what)
 
 
@@ -170,7 +170,7 @@ def _fields(python: Any) -> Iterator[Field]:
     try:
         hints = typing.get_type_hints(python)
     except NameError as error:
-        raise UsageError(f"the types of the fields of {python.__name__} cannot be found: {error}") from error
+        raise UsageError(f"cannot resolve the field types of {python.__name__}: {error}") from error
     if issubclass(python, msgspec.Struct):
         for each in msgspec.structs.fields(python):
             default = _default(each.default, each.default_factory, msgspec.NODEFAULT)
@@ -198,6 +198,6 @@ def _field(python: type, name: str, column: str, hint: Any, default: Callable[[]
     if kind is None:
         shown = getattr(hint, "__name__", None) or str(hint)
         raise UsageError(
-            f"field {name!r} of {python.__name__} is {shown}, and a column holds {SUPPORTED_TYPES_TEXT} (SSP/1 §2)"
+            f"field {name!r} of {python.__name__} has unsupported type {shown}; use {SUPPORTED_TYPES_TEXT}"
         )
     return Field(name, column, kind, optional, default)

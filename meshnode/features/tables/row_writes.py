@@ -1,4 +1,4 @@
-"""Rows that a program writes, planned on the writer thread: which columns change, and what has to be there (§4)."""
+"""Turning an application's row writes into events, on the writer thread (profile §4)."""
 
 from __future__ import annotations
 
@@ -20,24 +20,24 @@ from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
 
 Key: TypeAlias = "Scalar | Mapping[str, Scalar]"
-"""Which row: the value of the key column, or a mapping of all of them."""
+"""The value of the key column, or a mapping of all key columns."""
 
 _ABSENT: Final = object()
 
 
 class Intent(Enum):
-    """What is wanted of a row."""
+    """The kind of write."""
 
-    PUT = "put"  # these columns get these values
-    UPSERT = "upsert"  # it is to be so: what is so already is not written again
-    PATCH = "patch"  # these columns of a row that is there
+    PUT = "put"  # write all given columns
+    UPSERT = "upsert"  # write only the columns that differ
+    PATCH = "patch"  # like PUT, but the row must exist
     DELETE = "delete"
-    DELETE_WHERE = "delete-where"  # every row that the condition is true of
+    DELETE_WHERE = "delete-where"
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """One row to write; where `key` is None, `columns` has the key columns too."""
+    """One requested write. If `key` is None, `columns` includes the key columns."""
 
     schema: str
     table: str
@@ -48,22 +48,22 @@ class Write:
 
 
 def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
-    """A key with the names of its columns; UsageError for a single value where there are several."""
+    """Return the key as a mapping. Raises UsageError if a composite key is given as a single value."""
     if isinstance(key, Mapping):
         return dict(key)
     names = [column.name for column in destination.key]
     if len(names) > 1:
         raise UsageError(
-            f"a key of table {destination.text!r} has the columns {', '.join(names)}: give a mapping of them, as "
-            f"{{{', '.join(f'{name!r}: …' for name in names)}}}"
+            f"table {destination.text!r} has a composite key ({', '.join(names)}); pass a mapping of its columns, such "
+            f"as {{{', '.join(f'{name!r}: …' for name in names)}}}"
         )
     return {names[0]: key}
 
 
 def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]:
-    """All of them in order, or none and an error that names what is wrong; an upsert that changes nothing is no event.
+    """Apply the writes in order, atomically. An upsert that changes nothing produces no event.
 
-    Reading and writing are one transaction, so nothing comes between.
+    The rows are compared and written in the same transaction, so no other write can intervene.
     """
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
@@ -71,7 +71,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]
 
 
 def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event]) -> Receipt:
-    """Of what this transaction wrote; where nothing had to be written, the clock as it stands."""
+    """Build the receipt for these events. With no events, it carries the current clock."""
     clock = events[-1].hlc if events else context.clock
     return Receipt(
         table=", ".join(sorted(set(tables))),
@@ -83,13 +83,13 @@ def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event])
 
 
 class _Plan:
-    """Knows each row as the writes before left it."""
+    """Plans each write against the row as the earlier writes left it."""
 
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
         self._tx = tx
         self._tables: dict[tuple[str, str], tuple[ReplicatedTable, queries.Table]] = {}
-        self._rows: dict[tuple[int, bytes], dict[str, Any] | None] = {}  # None: not there
+        self._rows: dict[tuple[int, bytes], dict[str, Any] | None] = {}  # None if the row does not exist
 
     def changes(self, write: Write) -> list[LocalChange]:
         if write.intent is Intent.DELETE_WHERE:
@@ -98,7 +98,7 @@ class _Plan:
         return [] if change is None else [change]
 
     def _deletions(self, write: Write) -> list[LocalChange]:
-        """Of rows that are there at this moment; what plain SQL put beside them is no row of the mesh."""
+        """Plan deletes for the matching rows, skipping unreplicated rows inserted by plain SQL."""
         destination, table = self._table(write.schema, write.table)
         keys = [key for key in matching_keys(self._tx, destination, write.condition) if destination.resolves(key)]
         if self._context.adopted:
@@ -111,7 +111,7 @@ class _Plan:
         key, columns = _split(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
         if not destination.resolves(key):
-            return change  # the engine says what is wrong with it
+            return change  # the engine reports the invalid key
         at = (destination.no, cbor.encode(key))
         if at not in self._rows:
             found = table.get(key)
@@ -122,13 +122,13 @@ class _Plan:
             return change
         if write.intent is Intent.PATCH and before is None:
             raise NotFoundError(
-                f"table {destination.text!r} has no row {str(key)[:100]} to patch: upsert a whole one instead"
+                f"table {destination.text!r} has no row {str(key)[:100]} to patch; use upsert() to create it"
             )
         self._rows[at] = {**(before or {}), **columns}
         if write.intent is not Intent.UPSERT or before is None:
             return change
-        news = {name: value for name, value in columns.items() if not _same(before.get(name, _ABSENT), value)}
-        return LocalChange(write.schema, write.table, key, news) if news else None
+        changed = {name: value for name, value in columns.items() if not _same(before.get(name, _ABSENT), value)}
+        return LocalChange(write.schema, write.table, key, changed) if changed else None
 
     def _table(self, schema: str, name: str) -> tuple[ReplicatedTable, queries.Table]:
         if (schema, name) not in self._tables:
@@ -147,10 +147,10 @@ def _split(destination: ReplicatedTable, write: Write) -> tuple[dict[str, Any], 
     )
 
 
-def _same(here: Any, wanted: Scalar) -> bool:
-    """Whether a column shows this already; SQL has no bool, and -0.0 is a value of its own."""
+def _same(stored: Any, wanted: Scalar) -> bool:
+    """Compare as SQLite stores values: bools are integers, and -0.0 differs from 0.0."""
     if isinstance(wanted, bool):
         wanted = int(wanted)
-    if isinstance(here, bool):
-        here = int(here)
-    return type(here) is type(wanted) and repr(here) == repr(wanted)
+    if isinstance(stored, bool):
+        stored = int(stored)
+    return type(stored) is type(wanted) and repr(stored) == repr(wanted)

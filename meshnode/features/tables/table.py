@@ -1,8 +1,4 @@
-"""One table as a program has it: rows that are its own dataclasses, Structs or dicts, written, read and followed.
-
-What can be kept is what SSP/1 §2 and profile §4 have: see `features.tables.field_types`. A table is a name: making one
-costs nothing, and whether there is such a table shows when it is used.
-"""
+"""Typed access to one replicated table. `field_types` defines the supported values (SSP/1 §2, profile §4)."""
 
 from __future__ import annotations
 
@@ -16,7 +12,7 @@ from meshnode.features.tables.change import Change
 from meshnode.features.tables.field_types import format_value, to_column_value
 from meshnode.features.tables.row_types import RowType
 from meshnode.features.tables.row_writes import Intent, Write, named_key
-from meshnode.features.tables.row_writes import Key as KeptKey
+from meshnode.features.tables.row_writes import Key as StoredKey
 from meshnode.features.tables.where import Where, condition_of, row_count, row_page
 from meshnode.model.event import Scalar
 from meshnode.runtime import row_queries
@@ -27,18 +23,18 @@ from meshnode.store.tables import queries
 T = TypeVar("T")
 
 Key: TypeAlias = Any
-"""Which row: the value of the key column, or a mapping of all key columns where there are several."""
+"""A row's primary key: the value of the key column, or a mapping of column names to values for a composite key."""
 
 MismatchHandler: TypeAlias = Callable[[RowError], object]
-"""Told of a row that the type has no place for, which is then passed over."""
+"""Called with the error for each row that is skipped because it does not fit the row type."""
 
-_ROWS_ON_THE_LOOP: Final = 64  # converted on the event loop: some milliseconds; more than that on a thread
+_ROWS_ON_THE_LOOP: Final = 64  # larger batches are converted on a thread, to keep the event loop responsive
 
-_NO_KEYS: Final = ("bool", "float")  # of no value that a key can have (profile §4)
+_INVALID_KEY_TYPES: Final = ("bool", "float")  # profile §4
 
 
 class Host(Protocol):
-    """What a table needs of its node."""
+    """The part of a node that a table uses."""
 
     @property
     def storage(self) -> Storage: ...
@@ -61,10 +57,13 @@ class Host(Protocol):
 
 
 class Table(Generic[T]):
-    """Rows of type `T`; `await node.table("notes", Note).get("n1")`.
+    """A replicated table whose rows are a dataclass, a msgspec.Struct or dicts.
 
-    Every method raises NotFoundError where the node has no such table, and RowError, which names table and column, for
-    a value that cannot be kept: a naive datetime, NaN, an infinity, an integer of more than 64 bits, half a surrogate.
+    Get one with `node.table("notes", Note)`. That does not touch the database; call `create` to set the table up.
+    Fields may be bool, int, float, str, bytes, datetime or Decimal, each optionally None.
+
+    Methods raise NotFoundError if the table is not registered. They raise RowError, naming the table and column, for a
+    value that cannot be stored: a naive datetime, NaN, an infinity, an integer beyond 64 bits or an unpaired surrogate.
     """
 
     def __init__(self, host: Host, name: str, python: type[T]) -> None:
@@ -74,38 +73,39 @@ class Table(Generic[T]):
 
     @property
     def name(self) -> str:
-        """`name`, or `schema.name`."""
+        """The table's name, as `name` or `schema.name`."""
         return self.row_type.table
 
     async def create(
         self, *, key: str | Sequence[str], own_numbers: bool = False, table_class: str | None = None
     ) -> Self:
-        """Make the SQL table of the type's fields if there is none, and let it take part in the mesh; the table itself.
+        """Create the SQL table from the row type if it is missing, register it for replication, and return self.
 
-        `key` names the field, or fields, of the primary key. What is there already stays as it is: RegistrationError
-        where it cannot take part or is another table, RowError where the type lacks a place in it. `own_numbers`: an
-        integer key that the program chooses itself, without two devices ever choosing the same. `table_class` is
-        `shared`, `raw` or `private`.
+        `key` names the primary key field or fields. `own_numbers=True` allows an integer key; the application must then
+        ensure that two devices never choose the same number. `table_class` is `shared`, `raw` or `private`.
+
+        An existing table keeps its rows. Raises RegistrationError if it cannot be replicated or conflicts with this
+        definition, and RowError if the row type does not fit it.
         """
         if not self.row_type.fields:
-            raise UsageError(f"table {self.name!r} has rows without a type: make it by `node.add_table`")
+            raise UsageError(f"create() on table {self.name!r} needs a row type; pass one, or use `node.add_table`")
         names = [key] if isinstance(key, str) else list(key)
         fields = {field.column: field.kind for field in self.row_type.fields}
         declared = {name: kind.sql for name, kind in fields.items()}
         for name in names:
             if name not in fields:
-                raise RowError(self.name, name, f"{self.row_type.python.__name__} has no such field to be a key")
-            if fields[name].name in _NO_KEYS:
-                raise RowError(self.name, name, f"a {fields[name].name} is no key: let it be a str, an int or bytes")
+                raise RowError(self.name, name, f"{self.row_type.python.__name__} has no such field to use as a key")
+            if fields[name].name in _INVALID_KEY_TYPES:
+                raise RowError(self.name, name, f"a {fields[name].name} cannot be a key; use str, int or bytes")
         keys = {name: declared.pop(name) for name in names}
         await self._host.add_table(self.name, keys, declared, own_numbers=own_numbers, table_class=table_class)
         return self
 
     async def upsert(self, *rows: T) -> Receipt:
-        """Let these rows be as given, all of them or none; signed and on disk when this returns.
+        """Insert or update rows atomically. They are signed and on disk when this returns.
 
-        Of a row that is there only the columns that differ are written: what other devices write into the others at
-        the same time stays. The receipt counts what was written, 0 where everything was so already.
+        For an existing row, only the columns that differ are written, so concurrent edits to other columns on other
+        devices survive. `receipt.events` is 0 if nothing changed.
         """
         if len(rows) > _ROWS_ON_THE_LOOP:
             writes = await asyncio.to_thread(lambda: [self.upserting(row) for row in rows])
@@ -114,44 +114,48 @@ class Table(Generic[T]):
         return await self._host.write_rows(writes)
 
     async def patch(self, key: Key, /, **columns: Any) -> Receipt:
-        """Give these columns of a row these values, None included; all others stay. NotFoundError where it is not."""
+        """Set the given columns of a row; None sets null. Raises NotFoundError if the row does not exist."""
         return await self._host.write_rows([self.patching(key, columns)])
 
     async def delete(self, key: Key, /) -> Receipt:
-        """Delete a row; NotFoundError where it is not."""
+        """Delete a row. Raises NotFoundError if it does not exist."""
         return await self._host.write_rows([self.deleting(key)])
 
     async def delete_where(self, where: Where | Mapping[str, Any], /) -> Receipt:
-        """Delete every row that this is true of when it is done, `{}` of all; the receipt counts them, 0 is no error.
+        """Delete all rows that match `where` (see `rows`). Pass `{}` to delete every row.
 
-        One transaction, as `upsert` is: while a great many rows go nothing else is written here.
+        `receipt.events` is the number deleted, which may be 0. The delete is one transaction, so a very large one
+        delays other writes on this node.
         """
         return await self._host.write_rows([self.deleting_where(where)])
 
     async def get(self, key: Key, /) -> T | None:
-        """One row, None where there is none; RowError where the type has no place for what is there."""
+        """Return the row with this key, or None. Raises RowError if it does not fit the row type."""
 
         def read(tx: Tx) -> RowView | None:
             table = queries.Table(tx, self.schema, self.plain_name)
             self.row_type.check(table.destination)
-            row = table.get(named_key(table.destination, kept_key))
+            row = table.get(named_key(table.destination, stored_key))
             return None if row is None else row_queries.row_view(row)
 
-        kept_key = self._key(key)
+        stored_key = self._key(key)
         found = await self._host.storage.read(read)
         return None if found is None else self.row_type.row(found)
 
     async def rows(
         self, where: Where | Mapping[str, Any] | None = None, *, misfit: MismatchHandler | None = None
     ) -> AsyncIterator[T]:
-        """The rows, in the order of their keys; of a mapping those whose columns are equal, or by `Where(sql, …)`.
+        """Iterate over the rows in key order.
 
-        They are read a page at a time, each page as the table is then. A row that the type has no place for, since any
-        member may have written it, ends this by RowError, or is told to `misfit` and passed over.
+        `where` is a mapping of columns to the values they must equal, or a `Where` condition. Rows are read in pages,
+        and later pages reflect writes made during the iteration.
+
+        Another device may have written a row that does not fit the row type. Such a row raises RowError, unless
+        `misfit` is given: it is then called with the error and the row is skipped.
         """
         condition = condition_of(where, self.row_type)
         name, storage = (self.schema, self.plain_name), self._host.storage
-        read = storage.read_isolated if condition.sql else storage.read  # SQL of others may take its time
+        read = storage.read_isolated if condition.sql else storage.read  # the caller's SQL may be slow
         after: tuple[Scalar, ...] | None = None
         while True:
             page = await read(lambda tx, at=after: row_page(tx, self.row_type, name, condition, at))  # type: ignore[misc]
@@ -169,48 +173,48 @@ class Table(Generic[T]):
                 return
 
     async def count(self, where: Where | Mapping[str, Any] | None = None) -> int:
-        """How many rows there are, or of how many this is true: those that the SQL table shows."""
+        """Return the number of rows in the SQL table, or of those that match `where` (see `rows`)."""
         condition, name = condition_of(where, self.row_type), (self.schema, self.plain_name)
         return await self._host.storage.read_isolated(lambda tx: row_count(tx, self.row_type, name, condition))
 
     async def changes(self, *, since: int | None = None) -> AsyncIterator[Change[T]]:
-        """Changes of the table as they happen, without gap; with None, from now on. Ends with the node.
+        """Yield local and remote changes to the table, without gaps, until the node closes.
 
-        To go on later, keep `change.seq` and give it as `since`; to go on from what was read, or from a write of one's
-        own, give what `node.seq()` said before, or `receipt.seq`. Who was away for more than the last 100,000 changes
-        is told every row instead, and then goes on.
+        By default the feed starts now. To resume, pass `since`: the last `change.seq` handled, a `receipt.seq`, or
+        `node.seq()` taken before reading the rows. If that position is no longer retained (the node keeps up to 100,000
+        changes), the feed first reports every row as a change.
         """
         pages = self._host.change_pages(since=since, table=self.name, with_rows=True)
         async for page in pages:
             for view, row in page:
                 yield Change(self.row_type, view, row)
 
-    # --- as a transaction wants it
+    # --- building writes, also for Transaction
 
     def upserting(self, row: T) -> Write:
-        """What `upsert` writes."""
+        """Build the write for `upsert` without applying it."""
         return Write(self.schema, self.plain_name, Intent.UPSERT, self.row_type.values(row))
 
     def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
-        """What `patch` writes."""
+        """Build the write for `patch` without applying it."""
         if not columns:
-            raise UsageError(f"nothing to patch in table {self.name!r}: name a column and its value")
+            raise UsageError(f"nothing to patch in table {self.name!r}; pass at least one column=value")
         return Write(self.schema, self.plain_name, Intent.PATCH, self.row_type.columns(columns), self._key(key))
 
     def deleting(self, key: Key) -> Write:
-        """What `delete` writes."""
+        """Build the write for `delete` without applying it."""
         return Write(self.schema, self.plain_name, Intent.DELETE, {}, self._key(key))
 
     def deleting_where(self, where: Where | Mapping[str, Any]) -> Write:
-        """What `delete_where` writes."""
+        """Build the write for `delete_where` without applying it."""
         if where is None:
-            raise UsageError(f"say which rows of table {self.name!r} are to be deleted: all of them are {{}}")
+            raise UsageError(f"delete_where() on {self.name!r} needs a condition; pass {{}} to delete all rows")
         condition = condition_of(where, self.row_type)
         return Write(self.schema, self.plain_name, Intent.DELETE_WHERE, {}, condition=condition)
 
-    def _key(self, key: Key) -> KeptKey:
+    def _key(self, key: Key) -> StoredKey:
         if key is None:
-            raise RowError(self.name, "", "None is no key")
+            raise RowError(self.name, "", "a key cannot be None")
         try:
             return (
                 {name: to_column_value(value) for name, value in key.items()}
@@ -218,7 +222,7 @@ class Table(Generic[T]):
                 else to_column_value(key)
             )
         except ValueError as error:
-            raise RowError(self.name, "", f"{format_value(key)} is no key: {error}") from error
+            raise RowError(self.name, "", f"invalid key {format_value(key)}: {error}") from error
 
     def __repr__(self) -> str:
         return f"Table({self.name!r}, {self.row_type.python.__name__})"

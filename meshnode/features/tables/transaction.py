@@ -1,4 +1,4 @@
-"""Several rows of several tables written as one: all of them are signed and on disk together, or none is."""
+"""Atomic writes to several rows and tables."""
 
 from __future__ import annotations
 
@@ -18,10 +18,12 @@ T = TypeVar("T")
 
 
 class Transaction:
-    """Collects what is to be written when the block ends.
+    """Collects writes and commits them together when the `node.transaction()` block ends.
 
-    Nothing is written before that: what is read in the block is what was there before it. Atomic here: other devices
-    apply each delivered batch as one, but one that is cut may reach them in two.
+    Reads inside the block do not see the queued writes. If the block raises or a write fails, nothing is written.
+
+    The commit is atomic on this device only. Other devices apply each delivered batch atomically, but a transaction may
+    be split across batches.
     """
 
     def __init__(self) -> None:
@@ -31,51 +33,51 @@ class Transaction:
 
     @property
     def receipt(self) -> Receipt:
-        """What was written, once the block has ended; of nothing, where nothing differed.
+        """The receipt of the commit. Its `events` is 0 if nothing changed.
 
-        UsageError before that, and where the block ended by an error: then nothing was written.
+        Raises UsageError inside the block, or if the transaction failed.
         """
         if self._receipt is None:
-            why = "an error ended it" if self._ended else "rows are written when the block ends: ask after it"
-            raise UsageError(f"nothing of this transaction was written: {why}")
+            why = "an error ended it" if self._ended else "rows are written when the block ends; read it afterwards"
+            raise UsageError(f"this transaction has no receipt because nothing was written: {why}")
         return self._receipt
 
     def upsert(self, table: Table[T] | BlockingTable[T], /, *rows: T) -> None:
-        """Let these rows be as given, as `Table.upsert` does."""
+        """Queue an insert or update of these rows, like `Table.upsert`."""
         for row in rows:
             self._add(table.upserting(row))
 
     def patch(self, table: Table[Any] | BlockingTable[Any], key: Key, /, **columns: Any) -> None:
-        """Give these columns of one row these values; at the end NotFoundError where it is not."""
+        """Queue an update of these columns. The commit raises NotFoundError if the row does not exist."""
         self._add(table.patching(key, columns))
 
     def delete(self, table: Table[Any] | BlockingTable[Any], key: Key, /) -> None:
-        """Delete one row; at the end NotFoundError where it is not, and nothing is written."""
+        """Queue a delete. The commit raises NotFoundError if the row does not exist."""
         self._add(table.deleting(key))
 
     def put(self, table: str, key: Values, columns: Values) -> None:
-        """Write these columns of one row, there or not, as `Node.put` does."""
-        self._add(_plain(table, Intent.PUT, key, columns))
+        """Queue a write by table name that creates the row if needed, like `Node.put`."""
+        self._add(_untyped_write(table, Intent.PUT, key, columns))
 
     def remove(self, table: str, key: Values) -> None:
-        """Delete one row, as `Node.remove` does."""
-        self._add(_plain(table, Intent.DELETE, key, {}))
+        """Queue a delete by table name, like `Node.remove`."""
+        self._add(_untyped_write(table, Intent.DELETE, key, {}))
 
     def end(self) -> Sequence[Write]:
-        """No more can be added; what there is to write."""
+        """Stop accepting writes and return the queued ones. The node calls this when the block ends."""
         self._ended = True
         return self._writes
 
     def wrote(self, receipt: Receipt) -> None:
-        """It has been, or nothing had to be."""
+        """Store the receipt. The node calls this after the commit."""
         self._receipt = receipt
 
     def _add(self, write: Write) -> None:
         if self._ended:
-            raise UsageError("this transaction has ended: begin another one")
+            raise UsageError("this transaction has ended; start a new one")
         self._writes.append(write)
 
 
-def _plain(table: str, intent: Intent, key: Values, columns: Mapping[str, Any]) -> Write:
+def _untyped_write(table: str, intent: Intent, key: Values, columns: Mapping[str, Any]) -> Write:
     schema, name = parse_table(table)
     return Write(schema, name, intent, validate_values(columns), validate_values(key))

@@ -354,7 +354,7 @@ def test_an_encrypted_database_is_refused_as_what_it_is(tmp_path: Path) -> None:
         before = path.read_bytes()
         refused = call(home, "adopt", str(path))
         assert refused.code == 2
-        assert "is an encrypted database, or none at all: tables of an encrypted one cannot be adopted" in refused.err
+        assert "is encrypted or is not a database, and cannot be adopted" in refused.err
         assert path.read_bytes() == before
     assert not list(tmp_path.glob("app.db-*"))
 

@@ -363,7 +363,7 @@ def test_who_is_out_writes_and_takes_nothing(tmp_path: Path, file: Path) -> None
     first.admit(ended)
     with pytest.raises(MembershipError, match="was retired"):
         take(first, file)
-    with pytest.raises(MembershipError, match="no member"):
+    with pytest.raises(MembershipError, match="not a member"):
         export(first, second, file)
     second.admit(ended)
     with pytest.raises(MembershipError, match="retired"):

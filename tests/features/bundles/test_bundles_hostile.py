@@ -25,7 +25,7 @@ from meshnode.model.site import SiteKey, mesh_tag
 from meshnode.wire.frames import After, Answered, Batch, Frame, Inbound, Open, Records, WatermarkEntry, Watermarks
 
 EPOCH = b"epoch..."
-UNUSED = "cannot be used, and nothing of it was"
+UNUSED = "nothing was imported"
 
 
 def head(key: SiteKey, *, to: bytes | None = None, mesh_id: bytes = MESH_ID, **fields: object) -> Bundle:
@@ -76,19 +76,19 @@ def test_of_another_mesh_for_somebody_else_and_ones_own(nodes: tuple[Node, Node]
     left, right = nodes
     file = tmp_path / "x.bundle"
     other = bytes(16)
-    with pytest.raises(BundleError, match="of another mesh"):
+    with pytest.raises(BundleError, match="another mesh"):
         take(right, written(file, left.key, [head(left.key, mesh_id=other), Open(EPOCH, 1)], mesh_id=other))
-    with pytest.raises(BundleError, match="its seal does not hold"):  # the tag is public, the mesh id is not
+    with pytest.raises(BundleError, match="invalid seal"):  # the tag is public, the mesh id is not
         take(right, written(file, left.key, [head(left.key), Open(EPOCH, 1)], mesh_id=other))
     with pytest.raises(BundleError, match="import it there"):
         take(right, written(file, left.key, [head(left.key, to=site_key(7).site), Open(EPOCH, 1)]))
-    with pytest.raises(BundleError, match="this device wrote"):
+    with pytest.raises(BundleError, match="exported by this device"):
         take(right, written(file, right.key, [head(right.key), Open(EPOCH, 1)]))
-    with pytest.raises(MembershipError, match="is no member"):
+    with pytest.raises(MembershipError, match="not a member"):
         take(right, written(file, site_key(7), [head(site_key(7)), Open(EPOCH, 1)]))
     with pytest.raises(BundleError, match="public key"):
         take(right, written(file, left.key, [head(left.key, public_key=site_key(7).public_key), Open(EPOCH, 1)]))
-    with pytest.raises(BundleError, match="its seal does not hold"):  # by another member than its head names
+    with pytest.raises(BundleError, match="invalid seal"):  # by another member than its head names
         take(right, written(file, right.key, [head(left.key), Open(EPOCH, 1)]))
     with pytest.raises(NotFoundError):
         take(right, tmp_path / "nowhere")
@@ -148,7 +148,7 @@ def test_what_came_before_a_fault_was_taken_in_and_is_known_when_it_comes_whole(
 ) -> None:
     left, right = nodes
     good = Batch(EPOCH, 1, {}, [left.event("n2", "Bread").data])
-    with pytest.raises(BundleError, match="to its end, and the 1 frames before that were"):
+    with pytest.raises(BundleError, match="first 1 frames were imported"):
         take(right, written(tmp_path / "x", left.key, [head(left.key), Open(EPOCH, 1), good, DEEP]))
     assert right.rows() == {"n2": "Bread"}
     again = take(right, written(tmp_path / "x", left.key, [head(left.key), Open(EPOCH, 1), good]))
@@ -208,7 +208,7 @@ def test_a_stick_that_gives_other_bytes_the_second_time(nodes: tuple[Node, Node]
     with closing(BundleReader(file)) as reader:
         assert reader.check(MESH_ID).frames == 2
         file.write_bytes(other.read_bytes())
-        with pytest.raises(BundleError, match="became another one"):
+        with pytest.raises(BundleError, match="changed while being read"):
             list(reader.parts())
         file.write_bytes(b"")
         with pytest.raises(BundleError):
@@ -235,7 +235,7 @@ def test_a_bundle_takes_nobodys_place_and_leaves_nothing_unfinished(tmp_path: Pa
         BundleWriter(tmp_path / "pipe", force=True)
     with pytest.raises(UsageError, match="cannot write"):
         BundleWriter(tmp_path / "no" / "such", force=False)
-    with closing(BundleReader(path)) as reader, pytest.raises(BundleError, match="no bundle"):
+    with closing(BundleReader(path)) as reader, pytest.raises(BundleError, match="not a meshnode bundle"):
         reader.check(MESH_ID)
 
 

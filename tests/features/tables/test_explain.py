@@ -160,7 +160,7 @@ def test_a_row_that_somebody_took_out_of_sql_says_so(tmp_path: Path) -> None:
     bench.sql("DELETE FROM t")
     found = explain(bench)
     assert (found.exists, found.withheld) == (False, False)
-    assert "something other than this node" in found.reason
+    assert "another program" in found.reason
     assert cells(found)[0] == ("a", "written", 1)
 
 

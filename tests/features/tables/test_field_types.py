@@ -73,7 +73,7 @@ def test_the_order_of_texts_is_that_of_times(time: datetime, later_us: int, zone
 )
 def test_what_others_wrote_is_read_or_refused(kind: type, stored: Any, value: Any) -> None:
     if value is None:
-        with pytest.raises(ValueError, match="is no"):
+        with pytest.raises(ValueError, match=rf"expected {kind.__name__}|not an ISO-8601"):
             FIELD_CODECS[kind].read(stored)
     else:
         assert FIELD_CODECS[kind].read(stored) == value

@@ -99,14 +99,14 @@ async def test_only_a_select_can_be_live(node: EmbeddedOperations, monkeypatch: 
         ("SELECT zzz FROM t", "no such column: zzz"),
         ("SELECT n, n FROM t", "several columns 'n'"),
         ("SELECT ?", "Incorrect number of bindings"),
-        ("", "is no SELECT"),
+        ("", "not a SELECT"),
         ("WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT n FROM c", "more than 3 rows"),
     ):
         with pytest.raises(UsageError, match=why):
             await following(node.live(text))
-    with pytest.raises(UsageError, match="a parameter of 'SELECT \\?': nan"):
+    with pytest.raises(UsageError, match="parameter for 'SELECT \\?': nan"):
         await following(node.live("SELECT ?", [float("nan")]))
-    with pytest.raises(RowError, match=r"column 'n' of table .SELECT 'x' AS n.: 'x' is no int"):
+    with pytest.raises(RowError, match=r"column 'n' of table .SELECT 'x' AS n.: expected int, got 'x'"):
         await following(node.live("SELECT 'x' AS n", row=Total))
     assert await following(node.live('SELECT 1 AS "a b"')) == [{"a b": 1}]
 

@@ -84,19 +84,19 @@ async def test_every_type_comes_back_as_it_went_and_lies_there_as_the_spec_says(
 
 UNFIT = [
     ("due", datetime(2026, 12, 1), "no time zone"),  # noqa: DTZ001
-    ("due", "2026-12-01T12:00:00Z", "is no datetime"),
-    ("price", Decimal("NaN"), "no number that can be kept"),
-    ("price", 1.5, "is no Decimal"),
-    ("weight", float("nan"), "no number that can be kept"),
-    ("weight", float("-inf"), "no number that can be kept"),
-    ("weight", 2**53 + 1, "no 64-bit float"),
+    ("due", "2026-12-01T12:00:00Z", "expected datetime"),
+    ("price", Decimal("NaN"), "not a finite number"),
+    ("price", 1.5, "expected Decimal"),
+    ("weight", float("nan"), "not a finite number"),
+    ("weight", float("-inf"), "not a finite number"),
+    ("weight", 2**53 + 1, "not exact"),
     ("weight", 10**400, "too large for a 64-bit float"),
     ("title", "half \ud800", "surrogate"),
-    ("title", 5, "is no str"),
+    ("title", 5, "expected str"),
     ("rank", 2**63, "64-bit integer"),
-    ("rank", True, "is no int"),
-    ("done", 1, "is no bool"),
-    ("blob", "text", "is no bytes"),
+    ("rank", True, "expected int"),
+    ("done", 1, "expected bool"),
+    ("blob", "text", "expected bytes"),
 ]
 
 
@@ -111,7 +111,7 @@ async def test_what_cannot_be_kept_names_table_and_column(notes: Table[Note]) ->
             await notes.upsert(Note("c"), Note(**{"id": "b", column: value}))
         with pytest.raises(RowError, match=named):
             await all_of(notes, {column: value})
-    with pytest.raises(RowError, match="column 'title' of table 'notes': it is str, and None is no value"):
+    with pytest.raises(RowError, match="column 'title' of table 'notes': expected str, got None"):
         await notes.patch("a", title=None)
     with pytest.raises(RowError, match="column 'nothing' of table 'notes': Note has no such field"):
         await notes.patch("a", nothing=1)
@@ -129,14 +129,14 @@ async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(n
         id: str
         what: str | int
 
-    for python, named in ((Day, "'day' of Day is date"), (Either, "'what' of Either is")):
+    for python, named in ((Day, "'day' of Day .* date"), (Either, "'what' of Either has unsupported")):
         with pytest.raises(UsageError, match=named):
             node.table("days", python)
-    with pytest.raises(UsageError, match=r"a dataclass, a msgspec.Struct or a dict, not int"):
+    with pytest.raises(UsageError, match=r"a dataclass, a msgspec.Struct or dict, not int"):
         node.table("days", int)
     with pytest.raises(UsageError, match="names no table"):
         node.table("a.b.c")
-    with pytest.raises(RowError, match="a row is a Note, not a Tag"):
+    with pytest.raises(RowError, match="Note, got Tag"):
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]
 
 
@@ -162,7 +162,7 @@ async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(
     await notes.delete("a")
     with pytest.raises(NotFoundError):
         await notes.delete("a")
-    with pytest.raises(RowError, match="is no key"):
+    with pytest.raises(RowError, match=r"invalid key|key cannot be None"):
         await notes.get(None)
     assert [row.id for row in await all_of(notes)] == ["b"]
 
@@ -175,7 +175,7 @@ async def test_rows_of_several_key_columns_and_structs(node: EmbeddedOperations)
     assert await tags.get({"note": "B", "no": 1}) == Tag("B", 1, "x")
     await tags.patch({"note": "a", "no": 3}, label="three")
     assert await all_of(tags, {"label": "three"}) == [Tag("a", 3, "three")]
-    with pytest.raises(UsageError, match="has the columns note, no: give a mapping"):
+    with pytest.raises(UsageError, match=r"\(note, no\).* mapping"):
         await tags.get("a")
 
 
@@ -184,9 +184,9 @@ async def test_rows_without_a_type_are_dicts(node: EmbeddedOperations) -> None:
     table = node.table("t")
     await table.upsert({"id": "a", "at": NOON}, {"id": "b", "n": True})
     assert await all_of(table) == [{"id": "a", "at": "2026-12-01T12:00:00.000000Z"}, {"id": "b", "n": 1}]
-    with pytest.raises(RowError, match=r"column 'n' of table 't': .* is a list"):
+    with pytest.raises(RowError, match=r"column 'n' of table 't': .* unsupported type list"):
         await table.upsert({"id": "a", "n": [1]})
-    with pytest.raises(UsageError, match="without a type"):
+    with pytest.raises(UsageError, match="needs a row type"):
         await table.create(key="id")
 
 
@@ -204,7 +204,7 @@ async def test_rows_are_chosen_by_equals_or_sql_and_read_page_by_page(notes: Tab
         (Where("colour = 1"), "no such column: colour"),
         (Where("rank = ?"), "'rank = \\?' on table 'notes'"),
         (Where("1); DELETE FROM notes; --"), "on table 'notes'"),
-        ("rank = 1", "by a mapping"),
+        ("rank = 1", "must be a mapping"),
     ):
         with pytest.raises(UsageError, match=why):
             await all_of(notes, where)
@@ -217,7 +217,7 @@ async def test_a_row_that_the_type_has_no_place_for_ends_the_rows_or_is_told(
 ) -> None:
     await notes.upsert(Note("a"), Note("c"))
     await node.put("notes", {"id": "b"}, {"due": "tomorrow"})
-    with pytest.raises(RowError, match="column 'due' of table 'notes': 'tomorrow' is no ISO-8601 time"):
+    with pytest.raises(RowError, match="column 'due' of table 'notes': 'tomorrow' is not an ISO-8601"):
         await all_of(notes)
     told: list[RowError] = []
     assert [row.id async for row in notes.rows(misfit=told.append)] == ["a", "c"]
@@ -243,7 +243,7 @@ async def test_nothing_and_null_become_the_default_or_are_named(node: EmbeddedOp
     await node.put("t", {"id": "a"}, {"tag": None, "at": None})
     assert await whole.get("a") == Whole("a", 1, at=None)
     await node.put("t", {"id": "b"}, {})
-    with pytest.raises(RowError, match="column 'n' of table 't': it holds nothing that anybody wrote"):
+    with pytest.raises(RowError, match="column 'n' of table 't': the value is unset"):
         await whole.get("b")
 
 
@@ -254,13 +254,13 @@ async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_
         price: Decimal
 
     await node.add_table("t", {"id": "TEXT"}, {"price": "NUMERIC"})
-    with pytest.raises(RowError, match=r"'price' of table 't': it is declared NUMERIC, .* declare it TEXT"):
+    with pytest.raises(RowError, match=r"'price' of table 't': .* NUMERIC, .* declare it TEXT"):
         await node.table("t", Priced).get("a")
     with pytest.raises(RowError, match=r'ALTER TABLE main."t" ADD COLUMN "title" TEXT'):
         await all_of(node.table("t", Note))
     with pytest.raises(RegistrationError):
         await node.table("t", Priced).create(key="id")
-    with pytest.raises(RowError, match="no such field to be a key"):
+    with pytest.raises(RowError, match="no such field to use as a key"):
         await node.table("u", Priced).create(key="no")
     with pytest.raises(NotFoundError, match="'u' is not registered"):
         await node.table("u", Priced).upsert(Priced("a", Decimal(1)))

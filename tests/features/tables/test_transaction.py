@@ -41,7 +41,7 @@ async def test_rows_of_several_tables_are_written_together(node: LocalNode) -> N
         rows.remove("a", {"id": "old"})
         rows.put("a", {"id": "x"}, {"n": 3})
         assert await events(node) == 1
-        with pytest.raises(UsageError, match="ask after it"):
+        with pytest.raises(UsageError, match="when the block ends"):
             _ = rows.receipt
     assert (rows.receipt.table, rows.receipt.events, len(rows.receipt.event_ids)) == ("a, s.b", 4, 4)
     assert [row.flat() for row in await node.rows("a")] == [{"id": "x", "n": 3}]
@@ -70,7 +70,7 @@ async def test_an_error_in_the_block_writes_nothing(node: LocalNode) -> None:
     with pytest.raises(ZeroDivisionError):
         await block()
     assert await events(node) == 0
-    with pytest.raises(UsageError, match="nothing of this transaction was written: an error ended it"):
+    with pytest.raises(UsageError, match="nothing was written: an error ended it"):
         _ = transactions[0].receipt
     with pytest.raises(UsageError, match="has ended"):
         transactions[0].put("a", {"id": "x"}, {"n": 1})
