@@ -51,7 +51,7 @@ async def test_a_home_under_a_passphrase_opens_with_it_alone(tmp_path: Path) -> 
     wrong = await said("put", "notes", "id=2", home=home, line=OTHER)
     assert (wrong.code, wrong.err) == (
         1,
-        f"meshnode: {home}/site.key is under another passphrase: nothing was opened, try again\n",
+        f"meshnode: wrong passphrase for {home}/site.key; try again\n",
     )
     nobody = await meshnode("put", "notes", "id=2", "t=x", home=home)
     assert (nobody.code, nobody.out) == (1, "")
@@ -98,7 +98,7 @@ async def test_the_recovery_key_signs_from_a_file_under_a_passphrase(tmp_path: P
     assert (await said("identity", "unprotect", home=home)).code == 0
     async with Process.on_loopback(home, free_port()):
         wrong = await meshnode(*role, "--recovery-passphrase-fd", "0", home=home, stdin=OTHER.encode())
-        assert (wrong.code, "under another passphrase" in wrong.err) == (1, True), wrong
+        assert (wrong.code, "wrong passphrase" in wrong.err) == (1, True), wrong
         done = await meshnode(*role, "--recovery-passphrase-fd", "0", home=home, stdin=SAID.encode())
         assert (done.code, done.err) == (0, ""), done
         assert SAID not in refused.err + alone.out + done.out
@@ -111,8 +111,8 @@ async def test_the_recovery_key_signs_from_its_words_as_well(tmp_path: Path) -> 
     NodeHome(home).recovery_key_path.unlink()
     role = ("role", "desk", "reader", "--recovery", str(file))
     for text, says in (
-        (" ".join(words[:-1]), "17 words, and these are 16"),
-        (" ".join(["babab", *words[1:]]), "do not fit together"),
+        (" ".join(words[:-1]), "17 words, got 16"),
+        (" ".join(["babab", *words[1:]]), "checksum"),
         ("\xff\xfe", "not a site key"),
     ):
         write_private(file, text.encode("latin-1"))
@@ -147,7 +147,7 @@ async def test_a_passphrase_is_changed_and_taken_off(tmp_path: Path) -> None:
     os.close(read)
     assert NodeHome(home, passphrase=OTHER).site_key() == key
     assert NodeHome(home, passphrase="u\N{COMBINING DIAERESIS}ber alles").site_key() == key
-    with pytest.raises(IdentityError, match="another passphrase"):
+    with pytest.raises(IdentityError, match="wrong passphrase"):
         NodeHome(home, passphrase=SAID).site_key()
     assert (await said("identity", "unprotect", home=home)).code == 1
     assert (await said("identity", "unprotect", home=home, line=OTHER)).code == 0
@@ -199,7 +199,7 @@ async def test_the_keyring_keeps_it_and_nobody_is_asked(tmp_path: Path) -> None:
     assert (await meshnode("invite", home=home)).code == 0
 
 
-@pytest.mark.parametrize(("name", "says"), [("LockedRing", "dismissed"), ("ForgetfulRing", "does not come back")])
+@pytest.mark.parametrize(("name", "says"), [("LockedRing", "dismissed"), ("ForgetfulRing", "read back")])
 async def test_a_keyring_that_keeps_nothing_changes_nothing(tmp_path: Path, name: str, says: str) -> None:
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     before = (tmp_path / "n" / "site.key").read_bytes()
@@ -212,7 +212,7 @@ async def test_a_system_without_a_keyring_says_what_to_do(tmp_path: Path) -> Non
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     env = {"PYTHON_KEYRING_BACKEND": "keyring.backends.fail.Keyring"}
     result = await said("identity", "protect", "--keyring", home=tmp_path / "n", env=env)
-    assert (result.code, "do without --keyring" in result.err) == (1, True), result
+    assert (result.code, "omit --keyring" in result.err) == (1, True), result
 
 
 async def test_the_missing_extra_is_named(tmp_path: Path) -> None:
@@ -231,7 +231,7 @@ async def test_an_embedded_node_takes_it_with_its_home(tmp_path: Path) -> None:
     assert is_protected(tmp_path / "n" / "site.key")
     async with Node(Home(tmp_path / "n", passphrase=SAID), config=loopback()) as node:
         assert (await node.status()).site == site
-    for passphrase, says in ((OTHER, "another passphrase"), (None, "run this at a terminal")):
+    for passphrase, says in ((OTHER, "wrong passphrase"), (None, "in a terminal")):
         with pytest.raises(IdentityError, match=says):
             async with Node(Home(tmp_path / "n", passphrase=passphrase), config=loopback()):
                 pass
@@ -251,7 +251,7 @@ async def test_no_key_beside_the_site_key_is_left_as_it_was(tmp_path: Path) -> N
     assert all(is_protected(path) for path in home.path.glob("*.key*"))
     assert NodeHome(home.path, passphrase=SAID).renewed_key() == new
     key_file.write_key(home.recovery_key_path, bytes(32), b"its own")
-    with pytest.raises(IdentityError, match=r"recovery\.key is under another passphrase.* safe place"):
+    with pytest.raises(IdentityError, match=r"wrong passphrase for .*recovery\.key.* safe place"):
         protect(NodeHome(home.path, passphrase=SAID), OTHER)
     assert NodeHome(home.path, passphrase=SAID).renewed_key() == new
 

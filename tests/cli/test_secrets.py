@@ -73,10 +73,10 @@ def test_words_give_back_the_key(seed: bytes) -> None:
     ("change", "says"),
     [
         (lambda words: words[:-1], "17 words"),
-        (lambda words: ["babab", *words[1:]], "do not fit"),
-        (lambda words: [words[1], words[0], *words[2:]], "do not fit"),
+        (lambda words: ["babab", *words[1:]], "checksum"),
+        (lambda words: [words[1], words[0], *words[2:]], "checksum"),
         (lambda words: ["bab", *words[1:]], "word 1 does not have 5 letters"),
-        (lambda words: [words[0], "bxbab", *words[2:]], "word 2 has a letter"),
+        (lambda words: [words[0], "bxbab", *words[2:]], "word 2 contains an invalid letter"),
     ],
 )
 def test_wrong_words_are_named(change, says: str) -> None:  # type: ignore[no-untyped-def]

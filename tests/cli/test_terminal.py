@@ -23,7 +23,7 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
     code, shown = at_terminal("invite", "--no-qr", home=home, typed=[(question, word)])
     assert (code, SAID in shown, "meshnode-invite:" in shown) == (0, False, True), shown
     code, shown = at_terminal("invite", home=home, typed=[(question, b"wrong\n")])
-    assert (code, "under another passphrase" in shown) == (1, True), shown
+    assert (code, "wrong passphrase" in shown) == (1, True), shown
     code, shown = at_terminal("up", home=home, typed=[(question, b"\x03")])
     assert (code, "Traceback" in shown) == (130, False), shown
     unlike = [("New passphrase:", word), ("The same again:", b"typo\n")]

@@ -71,7 +71,7 @@ def test_calls_from_many_threads_wait_for_their_own_results_and_errors(
         rows.upsert(notes, Note("a"))
         rows.delete(notes, "n1")
         for wrong in (lambda: notes.delete("n2"), lambda: node.put("notes", {"id": "b"}, {})):
-            with pytest.raises(UsageError, match="in the middle of a transaction"):
+            with pytest.raises(UsageError, match="inside a transaction"):
                 wrong()
     assert (notes.get("a"), notes.get("n1")) == (Note("a"), None)
     with pytest.raises(ZeroDivisionError):
@@ -176,7 +176,7 @@ def test_callbacks_have_a_thread_of_their_own_and_one_that_fails_ends_nothing(
     notes.upsert(Note("a"), Note("b"))
     assert {seen.get(timeout=PATIENCE_S) for _ in range(2)} <= {"b", "z"}
     node.close()
-    assert "a callback of the program" in caplog.text
+    assert "an application callback" in caplog.text
 
 
 def test_what_is_written_right_after_a_subscription_is_told_to_it(

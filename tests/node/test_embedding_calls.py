@@ -65,10 +65,10 @@ async def test_a_query_gives_the_rows_of_a_select_once(node: EmbeddedOperations,
     assert await node.query(sql, [100], row=Total) == [Total(100)]
     assert await node.query(sql, [100]) == [{"n": 100}]
     assert await node.query("SELECT * FROM notes WHERE n < 0") == []
-    for wrong, told in (("DELETE FROM notes", "only a SELECT"), ("SELEC 1", "syntax error"), ("", "no SELECT")):
+    for wrong, told in (("DELETE FROM notes", "only a SELECT"), ("SELEC 1", "syntax error"), ("", "not a SELECT")):
         with pytest.raises(UsageError, match=told):
             await node.query(wrong)
-    with pytest.raises(UsageError, match="the text of a SELECT, not 5"):
+    with pytest.raises(UsageError, match="SELECT, got 5"):
         await node.query(5)  # type: ignore[call-overload]
     assert await notes.count() == 600
 
@@ -81,7 +81,7 @@ async def test_until_waits_for_a_row_or_for_what_the_caller_says(node: EmbeddedO
     async with asyncio.timeout(PATIENCE_S):
         assert (await waiting, await many) == ([Note("wanted", -1)], [{"n": 602}])
     assert len(await node.until("SELECT * FROM notes WHERE n < 3", timeout_s=PATIENCE_S)) == 5  # they are there already
-    with pytest.raises(BehindError, match=r"after 0.1 s there is not yet what 'SELECT \* FROM notes WHERE n = 1000'"):
+    with pytest.raises(BehindError, match=r"after 0.1 s .* 'SELECT \* FROM notes WHERE n = 1000'"):
         await node.until("SELECT * FROM notes WHERE n = 1000", timeout_s=0.1)
 
 
@@ -90,9 +90,9 @@ async def test_until_ends_with_the_node(tmp_path: Path) -> None:
         waiting = asyncio.ensure_future(node.until("SELECT 1 AS n WHERE n = 2"))
         with pytest.raises(BehindError):
             await node.until("SELECT 1 AS n WHERE n = 2", timeout_s=0.1)
-    with pytest.raises(ClosedError, match="before what was waited for"):
+    with pytest.raises(ClosedError, match="closed while waiting"):
         await waiting
-    with pytest.raises(ClosedError, match="open its home again"):
+    with pytest.raises(ClosedError, match="node is closed"):
         await node.query("SELECT 1")
 
 
@@ -118,7 +118,7 @@ async def test_many_rows_are_deleted_in_one_transaction(node: EmbeddedOperations
         assert {(await anext(changes)).op for _ in range(300)} == {"delete"}
     assert (await notes.delete_where({"n": 0})).events == 0  # there is none any more
     assert (await notes.delete_where({"n": 1})).events == 1
-    with pytest.raises(UsageError, match=r"all of them are \{\}"):
+    with pytest.raises(UsageError, match=r"pass \{\}"):
         await notes.delete_where(None)  # type: ignore[arg-type]
     with pytest.raises(UsageError, match="no such column"):
         await notes.delete_where(Where("absent = 1"))
@@ -181,7 +181,7 @@ def test_a_blocking_node_has_the_same(desk: BlockingNode) -> None:
     assert (rows.receipt.events, rows.receipt.seq) == (0, receipt.seq)
     assert desk.set_policy("scope", ("main.*",)).scope == ["main.*"]
     assert desk.set_policy("replay_budget_days", 7).classes == {"notes": "raw"}
-    with pytest.raises(ConfigError, match="a list of texts"):
+    with pytest.raises(ConfigError, match="a list of strings"):
         desk.set_policy("scope", "main.*")
     assert desk.evict("notes", before_ms=receipt.hlc[0] + 1).tables == ["notes"]
 

@@ -69,7 +69,7 @@ class Measure:
 
 def test_a_field_that_cannot_be_a_key_is_told_when_the_table_is_made(node: BlockingNode) -> None:
     for field, kind in (("at", "float"), ("good", "bool")):
-        with pytest.raises(RowError, match=f"column '{field}' of table 'm': a {kind} is no key: let it be a str"):
+        with pytest.raises(RowError, match=f"column '{field}' of table 'm': a {kind} cannot be a key; use str"):
             node.table("m", Measure).create(key=field)
     assert [table.table for table in node.tables()] == ["t"]
 
@@ -80,7 +80,7 @@ def test_what_is_of_the_wrong_type_altogether(node: BlockingNode, tmp_path: Path
         node.put(nothing, {"id": "a"}, {})
     with pytest.raises(UsageError, match="None names no table"):
         node.table(nothing)
-    with pytest.raises(UsageError, match=r"a condition is SQL with its parameters, as Where\(.*, not None"):
+    with pytest.raises(UsageError, match=r"SQL string, as in Where\(.*, not None"):
         Where(nothing)
     number: Any = "7"
     for changes in (lambda: node.changes(since=number), lambda: node.table("t").changes(since=number)):
@@ -130,7 +130,7 @@ async def test_a_node_that_is_not_entered_was_left_or_is_of_another_loop_says_so
     assert set(told["before"].values()) == {"enter the node first: `async with Node.open(…) as node:`"}
     assert {text[:42] for text in told["elsewhere"].values()} == {"this node belongs to another event loop: c"}
     del told["after"]["until"]  # that waits for something which does not come any more
-    assert set(told["after"].values()) == {"this node was left: open its home again to go on"}
+    assert set(told["after"].values()) == {"this node is closed; open it again to use it"}
     assert {len(each) for each in told.values()} == {len(CALLS), len(CALLS) - 1}
 
 
@@ -171,8 +171,8 @@ async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_mad
 async def test_a_home_that_is_no_folder(tmp_path: Path) -> None:
     file = tmp_path / "app.db"
     file.touch()
-    await refused(ConfigError, "app.db is no folder, and the home of a node is one", file)
-    await refused(ConfigError, "is no folder, and the home of a node is one", file / "below")
+    await refused(ConfigError, "app.db is not a folder", file)
+    await refused(ConfigError, "is not a folder", file / "below")
 
 
 async def test_a_database_of_a_newer_format(tmp_path: Path) -> None:

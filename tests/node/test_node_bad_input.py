@@ -146,7 +146,7 @@ def test_a_row_that_is_none(
         (b"database = 5", "database"),
         (b"name = '" + b"x" * 200 + b"'", "name"),
         (b'name = "\\u001b"', "name"),
-        (b"port = ", "not TOML"),
+        (b"port = ", "invalid TOML"),
         (b"\xff", "config.toml"),
         (b"a = " + b"[" * 5000, "TOML"),
     ],
@@ -234,6 +234,6 @@ def test_a_home_that_is_a_file(tmp_path: Path, capsys: Capture) -> None:
 @pytest.mark.parametrize("verb", ["status", "peers", "digest"])
 def test_reading_a_database_that_is_none(home: Path, capsys: Capture, verb: str) -> None:
     _replaced("meshnode.db", b"no database at all" * 500)(home)
-    complains(capsys, home, verb, code=1, says="no database")
+    complains(capsys, home, verb, code=1, says="not a database")
     (home / "meshnode.db").unlink()
     complains(capsys, home, verb, code=1, says="meshnode.db")

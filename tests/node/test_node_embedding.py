@@ -70,7 +70,7 @@ async def test_a_node_that_fails_to_start_lets_go_of_its_home(tmp_path: Path) ->
 
 async def test_a_second_node_on_one_home_names_the_holder(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
-        with pytest.raises(BusyError, match=rf"process {os.getpid()} \(an embedded Node\) holds the node in .*/n:"):
+        with pytest.raises(BusyError, match=rf"process {os.getpid()} \(an embedded Node\) is using the node in .*/n;"):
             async with Node(tmp_path / "n", config=loopback(), patience_s=0.1):
                 pass
         await add_notes(node)  # the first one did not notice
@@ -170,9 +170,9 @@ async def test_changes_resume_without_a_gap_across_a_restart(tmp_path: Path) -> 
         only = await take(node.changes(since=400, table="other"), 1)
         assert (only[0].table, only[0].seq) == ("other", 401)
     assert [change async for change in following] == []  # its node ended: it does too
-    with pytest.raises(UsageError, match="was left"):
+    with pytest.raises(UsageError, match="is closed"):
         await node.get(TABLE, {"id": "n000001"})
-    with pytest.raises(UsageError, match="was left"):
+    with pytest.raises(UsageError, match="is closed"):
         await node.put(TABLE, {"id": "n000001"}, {})
 
 

@@ -102,7 +102,7 @@ async def test_settings_stand_for_one_run_and_cannot_be_anything(tmp_path: Path)
         assert config["max_links"] == (3, "command line")
     with pytest.raises(ConfigError, match="did you mean 'max_links'"):
         Node.open(tmp_path / "n", max_link=3)  # type: ignore[call-arg]
-    with pytest.raises(ConfigError, match="max_links is a number from 1 to 64, not 0"):
+    with pytest.raises(ConfigError, match="max_links must be a number from 1 to 64, not 0"):
         Node.open(tmp_path / "n", max_links=0)
 
 
@@ -111,7 +111,7 @@ async def test_misuse_is_told_what_to_do(tmp_path: Path) -> None:
     with pytest.raises(ClosedError, match="enter the node first"):
         await early.put("t", {"id": "a"}, {})
     async with early as node:
-        with pytest.raises(BusyError, match=r"holds the node in .*/n: "):
+        with pytest.raises(BusyError, match=r"is using the node in .*/n; "):
             await _enter(Node.open(tmp_path / "n", patience_s=0.0))
         await node.add_table("t", {"id": "TEXT"}, {"n": "INTEGER"})
         table = node.table("t")
@@ -137,7 +137,7 @@ async def test_misuse_is_told_what_to_do(tmp_path: Path) -> None:
             await asyncio.to_thread(lambda: asyncio.run(node.status()))
         await node.close()
         await node.close()
-    with pytest.raises(ClosedError, match="was left"):
+    with pytest.raises(ClosedError, match="is closed"):
         await table.get("a")
     with pytest.raises(ClosedError, match="entered once"):
         await _enter(node)

@@ -92,7 +92,7 @@ def test_what_cannot_be_done_is_one_line_and_changes_nothing(homes: tuple[Path, 
     refusals.append((1, call(b, "import-events", str(stick))))
     assert [result.code for _, result in refusals] == [code for code, _ in refusals]
     assert all(result.err.count("\n") == 1 and not result.out for _, result in refusals)
-    assert "cut short" in refusals[-1][1].err
+    assert "truncated" in refusals[-1][1].err
     assert done(b, "rows", "notes", "--output", "json").json == []
     assert names(tmp_path) == ["stick.bundle"]
 

@@ -73,7 +73,7 @@ def test_a_database_that_is_not_there_is_taken_with_a_warning(home: Path, capsys
         (["set", "port"], "no value"),
         (["set", "port", "70000"], "a number from 0 to 65535, not 70000"),
         (["set", "scope", "a..b"], "matches no table"),
-        (["set", "name", "a", "port", "x"], "port is a number"),
+        (["set", "name", "a", "port", "x"], "port must be a number"),
         (["show", "prot"], "did you mean 'port'"),
         (["apply", "."], "cannot read ."),
         (["check", "."], "cannot read ."),

@@ -109,7 +109,7 @@ async def test_words_that_cannot_be_used(home: Home, node: MemoryNode) -> None:
         (["nearby", "--seconds", "0"], 2, "--seconds"),
         (["pair"], 2, "DEVICE"),
         (["pair", "x", "--timeout", "0"], 2, "--timeout"),
-        (["pair", "x", "--name", ""], 2, "there is a node"),
+        (["pair", "x", "--name", ""], 2, "already a node"),
     ):
         node.becomes = [ASKS]
         complains(await meshnode(*arguments, home=home.path), code, says)

@@ -182,7 +182,7 @@ async def test_a_node_that_runs_already_is_not_run_twice(node_home: Path, tools:
     lock = try_lock(Home(node_home).lock_path, "up")
     assert lock is not None
     busy = await service(node_home, tools, "install")
-    assert (busy.code, "holds the node" in busy.err, "--no-start" in busy.err) == (1, True, True)
+    assert (busy.code, "is using the node" in busy.err, "--no-start" in busy.err) == (1, True, True)
     assert not (tools.person / ".config").exists()
     assert (await service(node_home, tools, "install", "--no-start")).code == 0
     tools.answer("show|0|UnitFileState=enabled;ActiveState=active;Result=success")

@@ -48,7 +48,7 @@ async def test_up_founds_a_mesh_and_serves_the_verbs(tmp_path: Path) -> None:
     assert json.loads(await watching.stdout.readline())["key"] == {"id": "n1"}
     again = await meshnode("up", home=home)
     assert again.code == 1
-    assert f"process {node.pid} (`meshnode up`) holds the node" in again.err
+    assert f"process {node.pid} (`meshnode up`) is using the node" in again.err
     assert await ended(node, signal.SIGTERM) == 0
     async with asyncio.timeout(TIMEOUT_S):
         await watching.communicate()

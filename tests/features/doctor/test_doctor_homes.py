@@ -147,7 +147,7 @@ def without(name: str) -> Callable[[Path], None]:
 
 DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, the check that fails, what it names
     "open to others": (open_to_all, "home", "/recovery.key`, and think"),
-    "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "not TOML"),
+    "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "invalid TOML"),
     "settings with a wrong name": (put("config.toml", b"prot = 4747\n"), "config", "did you mean 'port'?"),
     "settings that are a folder": (folder_for_config, "config", "cannot read"),
     "a key of another kind": (put("site.key", b"\xa1 no key"), "key", "is not a site key"),
@@ -157,8 +157,8 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, 
     "an incarnation damaged": (put("incarnation", b"zz"), "identity", "cannot read"),
     "a database truncated": (truncated, "database", "backup"),
     "a database overwritten": (overwritten, "database", "does not begin as a database"),
-    "a database of another kind": (put("meshnode.db", b"hello"), "database", "is no database"),
-    "a database emptied": (emptied, "database", "no tables of a node"),
+    "a database of another kind": (put("meshnode.db", b"hello"), "database", "is not a database"),
+    "a database emptied": (emptied, "database", "is empty"),
     "a database scribbled over": (scribbled, "database", "damaged"),
     "a database gone": (without("meshnode.db"), "database", "missing"),
     "a database of the future": (of_the_future, "database", "upgrade"),
@@ -307,7 +307,7 @@ def shut(path: Path) -> Iterator[None]:
 async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
     with shut(path):
         view = await diagnose_offline(path)
-        with pytest.raises(ConfigError, match="run meshnode as the user whose home it is"):
+        with pytest.raises(ConfigError, match="as the user who owns it"):
             Home(path, Config()).refuse_empty()
     assert "cannot be looked into: Permission denied" in of(view, "home")[1]
 

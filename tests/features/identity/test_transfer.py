@@ -109,7 +109,7 @@ async def test_the_mesh_goes_on_with_the_device_in_its_new_home(tmp_path: Path) 
 
 async def test_a_protected_device_stays_protected(tmp_path: Path) -> None:
     await device(tmp_path / "old", passphrase=WORD)
-    with pytest.raises(IdentityError, match="under a passphrase"):
+    with pytest.raises(IdentityError, match="needs a passphrase"):
         export_device(Home(tmp_path / "old"), tmp_path / "file", None)
     export_device(Home(tmp_path / "old", passphrase=WORD), tmp_path / "file", None)
     taken(tmp_path / "new", tmp_path / "file")
@@ -166,7 +166,7 @@ async def test_a_file_that_is_none_or_damaged_leaves_no_node(tmp_path: Path) -> 
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
     data = (tmp_path / "file").read_bytes()
     cases = {
-        "wrong passphrase": (data, "wrong", "another passphrase"),
+        "wrong passphrase": (data, "wrong", "wrong passphrase"),
         "no device": (b"PK" + data, WORD, "no device"),
         "cut short": (data[: len(data) // 2], WORD, "cut short"),
         "damaged": (data[:-1] + bytes([data[-1] ^ 1]), WORD, "damaged"),

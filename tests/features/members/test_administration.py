@@ -276,7 +276,7 @@ async def test_who_was_let_in_after_the_theft_is_out_until_somebody_else_vouches
         stranger = site_key(77)
         by_key = await c.vouch(stranger.public_key.hex(), name="pi", recovery=recovery)
         assert (by_key.by, by_key.site, by_key.name) == ("the recovery key", stranger.site.hex(), "pi")
-        with pytest.raises(NotFoundError, match="no device is called"):
+        with pytest.raises(NotFoundError, match="no device has the name"):
             await a.vouch("nobody")
         with pytest.raises(MembershipError, match="joins as a new one"):
             await a.vouch("b", recovery=recovery)

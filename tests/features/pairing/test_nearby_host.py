@@ -282,7 +282,7 @@ def _with_binding_of(victim: EndpointIdentity, thief: EndpointIdentity) -> Certi
 async def test_a_home_with_a_node_pairs_with_nobody(desk: Node, tmp_path: Path) -> None:
     opened = await desk.nearby_open()
     await _founded(tmp_path / "other")
-    with pytest.raises(UsageError, match="there is a node"):
+    with pytest.raises(UsageError, match="already a node"):
         await pairing(tmp_path / "other", opened)
     assert (await desk.nearby()).state == "open"
 

@@ -229,9 +229,9 @@ async def test_each_way_that_an_invite_is_of_no_use_is_one_line(tmp_path: Path) 
         await complains(lap, nowhere, "tried 127.0.0.1:9: no answer; [::1]:9: no answer", timeout_s=0.3)
         await complains(lap, text[:-3] + ("aaa" if text[-3:] != "aaa" else "bbb"), "mistyped or cut short")
         await join(lap, text, name="lap")  # after all of that the same home joins
-        await complains(lap, text, f"there is a node in {lap} already")
+        await complains(lap, text, f"already a node in {lap}")
         await complains(tmp_path / "phone", text, refused)  # used
-        await complains(tmp_path / "desk", text, "there is a node in")
+        await complains(tmp_path / "desk", text, "already a node in")
 
 
 async def test_a_retired_device_that_comes_back_with_its_key_is_told(tmp_path: Path) -> None:
