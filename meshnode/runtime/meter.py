@@ -4,8 +4,8 @@ from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, ParamSpec
 
 from meshnode.errors import TransportError
 from meshnode.model.counters import Counts, Histogram
@@ -15,9 +15,7 @@ from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Timing
 from meshnode.sync.frame_counts import FrameCounts
 
-if TYPE_CHECKING:  # of no use to verbs that only read
-    from meshnode.features.discovery.dialer import Dial
-    from meshnode.net.host.addresses import Address
+P = ParamSpec("P")
 
 SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 EVENTS: Final = (1.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1024.0, 4096.0)
@@ -64,12 +62,12 @@ class Meter:
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)
 
-    def counted(self, dial: Dial) -> Dial:
+    def counted(self, dial: Callable[P, Awaitable[bytes]]) -> Callable[P, Awaitable[bytes]]:
         """Wrap a dial function so that its outcomes are counted."""
 
-        async def counting(address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        async def counting(*args: P.args, **kwargs: P.kwargs) -> bytes:
             try:
-                site = await dial(address, expect_site, on_proven)
+                site = await dial(*args, **kwargs)
             except TransportError as error:
                 self.dials.add("no-answer" if error.code is None else outcome_of(error.code))
                 raise
