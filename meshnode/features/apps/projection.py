@@ -17,6 +17,7 @@ from meshnode.api.views.apps import ProjectionPage, TableShape
 from meshnode.errors import BusyError, ConfigError, CorruptStateError, StoreError
 from meshnode.features.apps import projection_tables
 from meshnode.features.apps.projection_rows import Feed, IncomingChange, Rows, Sweep
+from meshnode.features.retention.vacuum import vacuum
 from meshnode.home.database_file import DatabaseFile
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta, migrations
@@ -141,8 +142,12 @@ class Projection:
     def _erase(self) -> None:
         """Remove erased data from free pages and the WAL, unless other connections prevent it."""
         with suppress(StoreError, BusyError):
-            self._database.rewrite()
+            vacuum(self._database, self._transact)
             self._database.empty_wal(wait_ms=0)
+
+    def _transact(self, work: Callable[[Tx], object]) -> object:
+        with self._database.transaction() as tx:
+            return work(tx)
 
 
 def _apply_changes(tx: Tx, feed: Feed, page: ProjectionPage) -> bool:

@@ -38,7 +38,7 @@ def shrink(context: Context, tables: Sequence[tuple[str, str]], removed_bytes: i
         context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL
         if max(free, removed_bytes) >= total * MIN_GAIN:
             _require_room(context.db.path, total - free, encrypted=encrypted)
-            vacuum(context)
+            vacuum(context.db, context.transact)
             context.db.empty_wal(READER_WAIT_MS)
     except BusyError:
         reason = "another connection has a transaction open; run the command again when it has finished"

@@ -62,7 +62,7 @@ def erase(context: Context, wait_ms: int | None = None) -> None:
         return
     try:
         if due == erasure_store.REWRITE:
-            vacuum(context)
+            vacuum(context.db, context.transact)
             context.transact(lambda tx: erasure_store.record_erasure(tx, erasure_store.EMPTY_WAL))
         context.db.empty_wal(wait_ms)
     except StoreError as error:

@@ -2,17 +2,22 @@
 
 from __future__ import annotations
 
-from meshnode.engine.core.context import Context
+from collections.abc import Callable
+
 from meshnode.features.retention import space_queries
+from meshnode.store.sqlite.database import Database, Tx
 
 
-def vacuum(context: Context) -> None:
-    """Rewrite the database, preserving rowids. Raises StoreError on failure, with the data unchanged."""
-    context.transact(space_queries.pin_rowids)
+def vacuum(database: Database, transact: Callable[[Callable[[Tx], object]], object]) -> None:
+    """Rewrite the database, preserving rowids. Raises StoreError on failure, with the data unchanged.
+
+    `transact` runs a function in a transaction and returns its result. For a node, it must be the engine's.
+    """
+    transact(space_queries.pin_rowids)
     try:
         # Let the engine see each schema change separately: several at once make it compare every row.
-        context.transact(lambda _tx: None)
-        context.db.rewrite()
+        transact(lambda _tx: None)
+        database.rewrite()
     finally:
-        while context.transact(space_queries.unpin_one):
+        while transact(space_queries.unpin_one):
             pass

@@ -376,6 +376,22 @@ async def test_a_row_that_is_forgotten_leaves_the_copy(node: Node, tmp_path: Pat
     assert b"unforgettable-title" not in (tmp_path / "notes.db").read_bytes()
 
 
+async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node, tmp_path: Path) -> None:
+    file, schema = tmp_path / "notes.db", "SELECT name, sql FROM sqlite_master ORDER BY name"
+    async with attached(tmp_path, node.home.path) as app:
+        items = await app.table("items", Item).create(key="id")
+        await items.upsert(Item("a", "secret-title"), Item("b"))
+        with closing(sqlite3.connect(file)) as plain:
+            plain.executescript("CREATE TABLE own (text); INSERT INTO own (rowid, text) VALUES (5, 'x'), (9, 'y')")
+            before = plain.execute(schema).fetchall()
+        await node.forget("notes.items", {"id": "a"})
+        await shows(app, lambda found: found.keys() == {"b"})
+    assert b"secret-title" not in file.read_bytes()
+    with closing(sqlite3.connect(file)) as plain:
+        assert plain.execute("SELECT rowid, text FROM own").fetchall() == [(5, "x"), (9, "y")]
+        assert plain.execute(schema).fetchall() == before
+
+
 async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It reads nothing: pages are made as they are read, peers get their acknowledgements, other apps their rows."""
     told: list[int] = []
