@@ -94,7 +94,7 @@ class Threaded(Generic[N]):
         """
         if not callable(callback):
             raise UsageError(
-                f"the callback must be callable, got {quoted(str(callback))}; check the order of the arguments"
+                f"the callback must be callable, not {quoted(str(callback))}; check the order of the arguments"
             )
         node, subscription = self._node, Subscription(self._deliver, callback, failed or log_failure)
 
