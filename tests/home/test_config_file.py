@@ -1,4 +1,4 @@
-"""`config.toml` on the disk: a link stays one, nothing is written over what others wrote, nothing is half done."""
+"""Updates to `config.toml` are atomic and preserve symlinks and concurrent edits."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def test_a_snapshot_is_kept_as_it_was_written_and_its_mode_is_private(path: Path
     assert alone(path)
 
 
-def test_a_snapshot_mends_a_file_that_cannot_be_used(path: Path) -> None:
+def test_a_snapshot_replaces_an_invalid_file(path: Path) -> None:
     path.write_text("port = 7\nprot = 1\n")
     with pytest.raises(ConfigError, match="line 2"):
         change_settings(path, {"port": 2})
@@ -53,7 +53,7 @@ def test_a_bad_snapshot_changes_nothing(path: Path) -> None:
     assert path.read_text() == "# mine\nport = 1\n"
 
 
-def test_a_link_stays_one(path: Path, tmp_path: Path) -> None:
+def test_a_symlink_is_preserved(path: Path, tmp_path: Path) -> None:
     (tmp_path / "home").mkdir()
     link = tmp_path / "home" / "config.toml"
     link.symlink_to(Path("..") / "config.toml")
@@ -65,7 +65,7 @@ def test_a_link_stays_one(path: Path, tmp_path: Path) -> None:
     assert (link.is_symlink(), load_config(path)) == (True, Config(port=3))
 
 
-def test_what_an_editor_saves_meanwhile_is_kept(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_concurrent_edit_is_preserved(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     write, saves = private_files.write_private, ["# mine\nport = 1\nname = 'saved'\n"]
 
     def saved_meanwhile(*arguments: object, **named: object) -> None:
@@ -94,7 +94,7 @@ def test_a_full_disk_leaves_everything_as_it_was(path: Path, monkeypatch: pytest
     assert alone(path)
 
 
-def test_a_file_that_its_owner_made_read_only_stays(path: Path) -> None:
+def test_a_read_only_file_is_not_changed(path: Path) -> None:
     path.chmod(0o400)
     with pytest.raises(ConfigError, match=r"read-only.*chmod u\+w"):
         change_settings(path, {"port": 2})
@@ -102,7 +102,7 @@ def test_a_file_that_its_owner_made_read_only_stays(path: Path) -> None:
     assert path.read_text() == "# mine\nport = 1\n"
 
 
-def test_a_file_of_any_size_is_not_read(path: Path) -> None:
+def test_an_oversized_file_is_rejected(path: Path) -> None:
     path.write_bytes(b"#" * (CONFIG_BYTES + 1))
     with pytest.raises(ConfigError, match="too large"):
         load_config(path)
@@ -110,7 +110,7 @@ def test_a_file_of_any_size_is_not_read(path: Path) -> None:
         replace_settings(path.with_name("other"), "#" * (CONFIG_BYTES + 1))
 
 
-def test_the_first_change_makes_a_whole_file(tmp_path: Path) -> None:
+def test_the_first_change_creates_a_complete_file(tmp_path: Path) -> None:
     path = tmp_path / "config.toml"
     done = change_settings(path, {"port": 7})
     assert (done.before, load_config(path)) == (Config(), Config(port=7))

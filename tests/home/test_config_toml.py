@@ -1,4 +1,4 @@
-"""Settings as TOML: every fault with its line and the nearest name, one setting changed and the rest as it was."""
+"""Parsing, error reporting and in-place editing of the TOML settings."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from meshnode.home.config_toml import (
 )
 
 
-def test_every_setting_has_a_line_of_what_it_is_in_a_fresh_file() -> None:
+def test_a_generated_file_describes_every_setting() -> None:
     lines = config_text(Config(name="desk")).splitlines()
     for name, setting in SETTINGS.items():
         (at,) = (at for at, line in enumerate(lines) if line.lstrip("# ").startswith(f"{name} = "))
@@ -34,7 +34,7 @@ def test_every_setting_has_a_line_of_what_it_is_in_a_fresh_file() -> None:
         assert ("restart" in lines[at - 1]) != setting.live
 
 
-def test_all_faults_are_told_with_their_lines() -> None:
+def test_all_errors_are_reported_with_line_numbers() -> None:
     """Lines within a text or a list are none of a setting."""
     text = (
         "prot = 1\nname = '''\nport = 2'''\npeers = [\n 'a:1', # port = 3\n 1,\n]\nport = 70000\n[tabel]\nlisten = 1\n"
@@ -52,12 +52,12 @@ def test_all_faults_are_told_with_their_lines() -> None:
 
 
 @pytest.mark.parametrize(("text", "line"), [("\n\nport = ", 3), ("a = 1\nb = '''\n\n", 4)])
-def test_what_is_no_toml_is_one_fault_at_its_line(text: str, line: int) -> None:
+def test_a_syntax_error_is_reported_once_with_its_line(text: str, line: int) -> None:
     (fault,) = find_config_errors(text)
     assert (fault.line, fault.reason.startswith("invalid TOML"), "line" in fault.reason) == (line, True, False)
 
 
-def test_a_setting_that_is_set_twice_is_named_and_so_is_every_other_fault() -> None:
+def test_duplicate_and_invalid_settings_are_named() -> None:
     (fault,) = find_config_errors("port = 1\nport = 2")
     assert (fault.line, fault.setting, fault.reason) == (
         2,
@@ -74,7 +74,7 @@ def test_a_scope_that_matches_no_table_is_refused_with_a_reason(pattern: str) ->
     assert f"scope: '{pattern}' matches no table: a scope pattern is schema.table" in fault.reason
 
 
-def test_a_value_that_is_refused_is_not_shown_at_length() -> None:
+def test_a_long_invalid_value_is_truncated_in_the_error() -> None:
     (fault,) = find_config_errors(f"port = '{'x' * 5000}'")
     assert len(fault.reason) < 150
 
@@ -101,7 +101,7 @@ def test_a_change_touches_nothing_else(before: str, values: dict[str, Any], afte
     assert update_config_text(before, values) == after
 
 
-def test_a_text_that_cannot_be_used_is_not_changed() -> None:
+def test_invalid_text_is_not_edited() -> None:
     with pytest.raises(ConfigError, match="line 2: port is set twice"):
         update_config_text("port = 1\nport = 2\n", {"port": 3})
 
@@ -140,13 +140,13 @@ def test_values_of_a_command_line_have_the_type_of_their_setting(setting: str, t
     ],
     ids=["odd", "unknown", "twice", "nearest"],
 )
-def test_words_that_are_no_settings(words: list[str], says: str) -> None:
+def test_invalid_arguments_are_rejected(words: list[str], says: str) -> None:
     with pytest.raises(UsageError, match=says):
         parsed_values(words)
 
 
 @given(st.lists(st.text(alphabet=st.characters(exclude_categories=["Cs"]), max_size=8), max_size=3))
-def test_any_list_comes_back_from_a_file_and_from_a_command_line(texts: list[str]) -> None:
+def test_lists_round_trip_through_files_and_arguments(texts: list[str]) -> None:
     assert parsed_value("scope", value_text(texts)) == texts
     assert parsed_value("scope", json.dumps(texts)) == texts
 
@@ -156,11 +156,11 @@ def test_any_list_comes_back_from_a_file_and_from_a_command_line(texts: list[str
     [("database", "a\0b"), ("database", "\udcff"), ("scope", ["\udcff.a"]), ("peers", [None]), ("name", None)],
     ids=["nul", "surrogate", "scope", "none", "null"],
 )
-def test_what_no_file_could_say_is_refused(setting: str, value: object) -> None:
+def test_values_that_toml_cannot_represent_are_rejected(setting: str, value: object) -> None:
     assert setting_error(setting, value) is not None
 
 
-def test_what_is_named_is_told_apart_from_defaults() -> None:
+def test_explicit_settings_are_distinguished_from_defaults() -> None:
     said = parse_config_text("port = 0\n")
     assert (said.config, said.named) == (Config(), {"port"})
     assert parse_config("") == Config()

@@ -1,6 +1,6 @@
-"""Nothing that looks at a database's file takes the locks away that this process has on it (howtocorrupt.html §2.2).
+"""Inspecting a database file does not drop this process's locks on it (howtocorrupt.html §2.2).
 
-Without them another process that closes the file believes to be the last one, and removes the WAL under the node.
+Without the locks, another process that closes the file assumes it is the last user and deletes the node's WAL.
 """
 
 from __future__ import annotations
@@ -53,7 +53,7 @@ async def _founded(path: Path, *, encrypt: bool) -> Home:
 
 @pytest.mark.parametrize("encrypt", [False, True])
 @pytest.mark.parametrize("look", LOOKS)
-async def test_a_look_at_the_file_keeps_its_locks(tmp_path: Path, look: str, encrypt: bool) -> None:
+async def test_inspecting_the_file_keeps_its_locks(tmp_path: Path, look: str, encrypt: bool) -> None:
     home = await _founded(tmp_path / "home", encrypt=encrypt)
     path = home.database_path
     with closing(database_of(home).writer()) as database:
@@ -66,7 +66,7 @@ async def test_a_look_at_the_file_keeps_its_locks(tmp_path: Path, look: str, enc
     assert not _is_locked(path)
 
 
-async def test_founding_in_a_database_that_is_open_keeps_its_locks(tmp_path: Path) -> None:
+async def test_creating_a_mesh_in_an_open_database_keeps_its_locks(tmp_path: Path) -> None:
     path = tmp_path / "app.db"
     with closing(sqlite3.connect(path)) as application:
         application.execute("PRAGMA journal_mode = WAL")
@@ -78,7 +78,7 @@ async def test_founding_in_a_database_that_is_open_keeps_its_locks(tmp_path: Pat
         assert _is_locked(path)
 
 
-def test_what_is_no_database_is_told_from_one(tmp_path: Path) -> None:
+def test_other_files_are_distinguished_from_databases(tmp_path: Path) -> None:
     path = tmp_path / "some.db"
     assert not is_encrypted(path)
     for content, encrypted in ((b"", False), (b"hello", True), (b"x" * 4096, True)):
@@ -86,7 +86,7 @@ def test_what_is_no_database_is_told_from_one(tmp_path: Path) -> None:
         assert is_encrypted(path) is encrypted, content[:8]
 
 
-async def test_a_file_that_takes_the_place_of_an_encrypted_one_is_looked_at(tmp_path: Path) -> None:
+async def test_a_replaced_encrypted_file_is_inspected_again(tmp_path: Path) -> None:
     home = await _founded(tmp_path / "home", encrypt=True)
     database_of(home).reader().close()
     home.database_path.unlink()

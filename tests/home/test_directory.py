@@ -1,4 +1,4 @@
-"""The node's home: keys that stay private, settings that say what is wrong with them, and the lock."""
+"""The node's home: key permissions, settings validation and the lock."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ async def nothing() -> None:
     return None
 
 
-def test_keys_and_folder_are_the_owners_alone(home: Home) -> None:
+def test_keys_and_folder_are_private(home: Home) -> None:
     key = home.write_site_key(SEED)
     assert home.site_key() == key
     assert stat.S_IMODE(home.path.stat().st_mode) == 0o700
@@ -42,7 +42,7 @@ def test_keys_and_folder_are_the_owners_alone(home: Home) -> None:
     assert SEED.hex() not in repr(key)
 
 
-def test_an_unfinished_foundings_key_is_kept(home: Home) -> None:
+def test_the_key_of_an_unfinished_init_is_reused(home: Home) -> None:
     first = home.write_site_key(SEED)
     assert home.write_site_key(bytes(32)) == first
 
@@ -72,7 +72,7 @@ def test_a_folder_that_others_can_enter_is_refused(home: Home) -> None:
 
 
 @pytest.mark.parametrize("settings", [None, "port = 4747\n"])
-def test_an_open_folder_of_no_other_use_is_closed(tmp_path: Path, settings: str | None) -> None:
+def test_an_unused_folder_is_made_private(tmp_path: Path, settings: str | None) -> None:
     folder = tmp_path / "mine"
     folder.mkdir(mode=0o755)
     if settings is not None:
@@ -94,7 +94,7 @@ def test_a_missing_key_file_is_named(home: Home) -> None:
         home.site_key()
 
 
-def test_a_home_is_founded_once_its_incarnation_is_there(home: Home) -> None:
+def test_a_home_with_an_incarnation_is_initialized(home: Home) -> None:
     with pytest.raises(NotFoundError, match="meshnode init"):
         Home.load(home.path)
     home.write_incarnation(bytes(16))
@@ -160,20 +160,20 @@ def test_a_bad_setting_is_one_clear_line(text: str, says: str) -> None:
     assert "\n" not in str(caught.value)
 
 
-def test_a_settings_file_that_is_no_text_is_named(home: Home) -> None:
+def test_a_binary_settings_file_is_reported(home: Home) -> None:
     home.config_path.write_bytes(b"\xff")
     with pytest.raises(ConfigError, match=r"config\.toml"):
         Home(home.path)
 
 
-def test_the_command_line_stands_before_the_file() -> None:
+def test_the_command_line_overrides_the_file() -> None:
     with pytest.raises(ConfigError, match="port must be a number"):
         with_overrides(Config(), port=65536)
     assert with_overrides(Config(port=1, name="a"), port=2, name=None) == Config(port=2, name="a")
 
 
 @given(st.text(alphabet=st.characters(exclude_categories=["C", "Zl", "Zp", "Zs"]), max_size=20))
-def test_any_name_survives_the_file(name: str) -> None:
+def test_any_name_round_trips_through_the_file(name: str) -> None:
     config = Config(name=name, database=name)
     assert parse_config(config_text(config)) == config
 
@@ -223,7 +223,7 @@ def test_a_policy_in_a_home_without_settings_gets_a_file(home: Home) -> None:
         ("trusted_ssids", ["\udcff"], "trusted_ssids: '.udcff' is not valid Unicode"),
     ],
 )
-def test_a_policy_that_cannot_be_changes_nothing(home: Home, setting: str, value: object, says: str) -> None:
+def test_an_invalid_policy_changes_nothing(home: Home, setting: str, value: object, says: str) -> None:
     home.config_path.write_text("name = 'desk'\n")
     with pytest.raises(ConfigError, match=says):
         home.change_setting(setting, value)
@@ -285,6 +285,6 @@ async def test_the_lock_of_a_killed_process_is_free(home: Home) -> None:
         pass
 
 
-def test_a_lock_file_full_of_rubbish_is_another_process(home: Home) -> None:
+def test_a_corrupt_lock_file_is_reported_as_another_process(home: Home) -> None:
     home.lock_path.write_bytes(b"\xff" * 10_000)
     assert holder_of(home.lock_path) is None

@@ -1,4 +1,4 @@
-"""An encrypted database: without the key no byte of an event or a row is in any file, and all else is as ever."""
+"""An encrypted database leaves no plaintext in any file, and otherwise behaves like a plain one."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ async def worked(node: Node, peer: Node) -> None:
 
 
 @pytest.mark.parametrize("encrypt", [True, False])
-async def test_no_file_has_a_byte_of_an_event_or_a_row(tmp_path: Path, encrypt: bool) -> None:
+async def test_no_file_contains_plaintext_events_or_rows(tmp_path: Path, encrypt: bool) -> None:
     """The home that is not encrypted shows that the search finds what is there."""
     ports = free_port(), free_port()
     home = Home(tmp_path / "n", encrypt=encrypt)
@@ -127,7 +127,7 @@ def spilled(connection: Any) -> bool:
     return bool(seen)
 
 
-def test_what_sqlite_puts_aside_stays_in_memory(tmp_path: Path) -> None:
+def test_sqlite_temporary_data_stays_in_memory(tmp_path: Path) -> None:
     key = SiteKey.from_seed(bytes(32)).database_key()
     with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=key)) as database:
         assert not spilled(database._connection)
@@ -136,7 +136,7 @@ def test_what_sqlite_puts_aside_stays_in_memory(tmp_path: Path) -> None:
         assert spilled(database._connection), "nothing of this needed a temporary file"
 
 
-async def test_reading_takes_the_key_where_no_node_runs(tmp_path: Path) -> None:
+async def test_offline_reads_need_the_key(tmp_path: Path) -> None:
     home = tmp_path / "n"
     fd, word = ("--passphrase-fd", "0"), WORD.encode()
     assert (await meshnode("init", "--encrypt", *fd, home=home, stdin=word)).code == 0
@@ -152,7 +152,7 @@ async def test_reading_takes_the_key_where_no_node_runs(tmp_path: Path) -> None:
     assert (refused.code, "--passphrase-fd" in refused.err) == (1, True), refused
 
 
-async def test_a_verb_that_reads_before_it_writes_takes_the_passphrase_once(tmp_path: Path) -> None:
+async def test_a_command_reads_the_passphrase_only_once(tmp_path: Path) -> None:
     home = tmp_path / "n"
     fd, word = ("--passphrase-fd", "0"), WORD.encode()
     assert (await meshnode("init", "--name", "desk", "--encrypt", *fd, home=home, stdin=word)).code == 0
@@ -165,7 +165,7 @@ async def test_a_verb_that_reads_before_it_writes_takes_the_passphrase_once(tmp_
     assert "retired" in retired.err, retired
 
 
-async def test_another_key_opens_nothing_and_says_so(tmp_path: Path) -> None:
+async def test_a_wrong_key_gives_a_clear_error(tmp_path: Path) -> None:
     for name in ("a", "b"):
         assert (await meshnode("init", "--encrypt", home=tmp_path / name)).code == 0
     os.replace(tmp_path / "a" / "site.key", tmp_path / "b" / "site.key")
@@ -273,7 +273,7 @@ def kept() -> Iterator[tuple[str, str]]:
 
 
 @pytest.mark.parametrize(("encrypted", "encrypt"), [(True, False), (True, True), (False, True)])
-async def test_a_device_moves_encrypted_or_becomes_so(tmp_path: Path, encrypted: bool, encrypt: bool) -> None:
+async def test_moving_a_device_keeps_or_adds_encryption(tmp_path: Path, encrypted: bool, encrypt: bool) -> None:
     old = Home(tmp_path / "old", encrypt=encrypted)
     async with Node(old, config=loopback(name="old")) as node:
         await add_notes(node)
@@ -294,7 +294,7 @@ async def test_a_device_moves_encrypted_or_becomes_so(tmp_path: Path, encrypted:
     assert sorted(file.name for file in new.path.glob("*mov*")) == []
 
 
-async def test_an_applications_plain_database_is_not_encrypted_behind_its_back(tmp_path: Path) -> None:
+async def test_a_plain_application_database_is_not_silently_encrypted(tmp_path: Path) -> None:
     (tmp_path / "n").mkdir(mode=0o700)
     (tmp_path / "n" / "config.toml").write_text('database = "../app.db"\n')
     with closing(sqlite3.connect(tmp_path / "app.db")) as app:
@@ -305,7 +305,7 @@ async def test_an_applications_plain_database_is_not_encrypted_behind_its_back(t
         assert app.execute("SELECT name FROM sqlite_master").fetchall() == [("own",)]
 
 
-async def test_a_home_that_was_made_plain_is_not_taken_for_encrypted(tmp_path: Path) -> None:
+async def test_opening_a_plain_home_as_encrypted_fails(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()):
         pass
     home = Home(tmp_path / "n", encrypt=True)
@@ -316,7 +316,7 @@ async def test_a_home_that_was_made_plain_is_not_taken_for_encrypted(tmp_path: P
         open_database(home)
 
 
-def test_a_backup_is_opened_by_the_key_and_by_nothing_else(tmp_path: Path) -> None:
+def test_a_backup_opens_only_with_the_key(tmp_path: Path) -> None:
     key = SiteKey.from_seed(bytes(32)).database_key()
     with closing(Database(tmp_path / "e.db", sqlite=sqlcipher, key=key)) as database:
         with database.transaction() as tx:

@@ -1,4 +1,4 @@
-"""A pipe or a device where a file belongs: whoever opens it is told so, and nobody waits for a writer."""
+"""A pipe or device in place of a file gives an error instead of blocking."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def pipe(tmp_path: Path) -> Path:
     return path
 
 
-def test_a_pipe_is_no_file(pipe: Path) -> None:
+def test_a_pipe_is_rejected(pipe: Path) -> None:
     """A node that waits for a writer in a thread cannot even be stopped."""
     with pytest.raises(UsageError, match="no file"):
         BundleReader(pipe)
@@ -35,7 +35,7 @@ def test_a_pipe_is_no_file(pipe: Path) -> None:
     assert "no file" in str(stamp_of(pipe))
 
 
-def test_neither_is_a_device_or_a_folder(tmp_path: Path) -> None:
+def test_a_device_or_folder_is_rejected(tmp_path: Path) -> None:
     before = os.listdir("/dev/fd")
     for path in (Path("/dev/null"), Path("/dev/zero"), tmp_path):
         with pytest.raises(OSError, match=r"no file|directory"):

@@ -1,4 +1,4 @@
-"""Homes that were begun and never finished, or that lost a file since (profile §8, §9)."""
+"""Homes whose initialization was interrupted, or that later lost a file (profile §8, §9)."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def query(path: Path, sql: str) -> list[tuple[object, ...]]:
         connection.close()
 
 
-async def test_a_home_that_was_begun_is_made_again_with_the_same_key(tmp_path: Path) -> None:
+async def test_an_unfinished_home_is_initialized_with_the_same_key(tmp_path: Path) -> None:
     home = await founded(tmp_path)
     before = home.site_key()
     home.unfinished_path.touch()
@@ -51,7 +51,7 @@ async def test_a_home_that_was_begun_is_made_again_with_the_same_key(tmp_path: P
     assert not (tmp_path / ".site.key.4711").exists()
 
 
-async def test_where_joining_was_begun_no_mesh_is_founded_by_the_way(tmp_path: Path) -> None:
+async def test_an_unfinished_join_prevents_implicit_mesh_creation(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         invite = (await a.invite()).invite
         port = (await a.status()).port or 0
@@ -73,7 +73,7 @@ async def test_where_joining_was_begun_no_mesh_is_founded_by_the_way(tmp_path: P
     assert (said.code, said.json["name"]) == (0, "c"), said
 
 
-async def test_in_a_database_of_the_application_only_the_nodes_tables_are_made_again(tmp_path: Path) -> None:
+async def test_reinitializing_keeps_application_tables(tmp_path: Path) -> None:
     database = tmp_path / "app.db"
     query(database, "CREATE TABLE own (a)")
     (tmp_path / "home").mkdir()
@@ -87,7 +87,7 @@ async def test_in_a_database_of_the_application_only_the_nodes_tables_are_made_a
 
 
 @pytest.mark.parametrize("lost", ["incarnation", "site.key", "config.toml"])
-async def test_a_home_that_lost_a_file_is_never_made_over(tmp_path: Path, lost: str) -> None:
+async def test_a_home_with_a_missing_file_is_not_reinitialized(tmp_path: Path, lost: str) -> None:
     home = await founded(tmp_path)
     before = query(home.database_path, "SELECT value FROM meshnode_meta WHERE name = 'mesh_id'")
     (tmp_path / lost).unlink()
@@ -104,12 +104,12 @@ async def test_a_lost_database_is_not_replaced_by_an_empty_one(tmp_path: Path) -
     assert not home.database_path.exists()
 
 
-async def test_the_database_is_for_its_owner_alone(tmp_path: Path) -> None:
+async def test_the_database_is_private(tmp_path: Path) -> None:
     home = await founded(tmp_path)
     assert stat.S_IMODE(home.database_path.stat().st_mode) == 0o600
 
 
-def test_a_kind_of_notice_is_one_line_a_minute(caplog: pytest.LogCaptureFixture) -> None:
+def test_each_notice_kind_is_logged_once_a_minute(caplog: pytest.LogCaptureFixture) -> None:
     now = [0.0]
     log = NoticeLog(lambda: now[0])
     notice = Notice("skew", b"s" * 16, "", 1, 0, 0, "too far ahead")
@@ -121,13 +121,13 @@ def test_a_kind_of_notice_is_one_line_a_minute(caplog: pytest.LogCaptureFixture)
     assert "count=100" in caplog.records[-1].getMessage()
 
 
-def test_good_news_is_no_warning(caplog: pytest.LogCaptureFixture) -> None:
+def test_informational_notices_are_not_warnings(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO, "meshnode.notices")
     NoticeLog(lambda: 0.0).tell([Notice(kind, b"s" * 16, "", 1, 0, 0, "text") for kind in ("joined", "skew")])
     assert [record.levelname for record in caplog.records] == ["INFO", "WARNING"]
 
 
-async def test_a_port_is_kept_beside_settings_without_one(tmp_path: Path) -> None:
+async def test_the_port_is_stored_separately_if_the_config_has_none(tmp_path: Path) -> None:
     (tmp_path / "config.toml").write_text('name = "mine"\n')
     home = await founded(tmp_path)
     assert home.port == Home.load(tmp_path).port != 0

@@ -1,4 +1,4 @@
-"""Pages of rows, changes and events are bounded by bytes, and go both ways."""
+"""Rows, changes and events are paged by size, forward and backward."""
 
 from __future__ import annotations
 
@@ -38,7 +38,7 @@ def ids(page: list[RowView]) -> list[str]:
     return [row.key["id"] for row in page]
 
 
-async def test_a_page_of_rows_holds_so_many_bytes_and_an_empty_one_is_the_end(node: LocalNode) -> None:
+async def test_row_pages_are_limited_by_bytes_and_end_with_an_empty_page(node: LocalNode) -> None:
     page, seen = await node.rows("notes"), []
     while page:
         assert len(page) <= 4
@@ -47,7 +47,7 @@ async def test_a_page_of_rows_holds_so_many_bytes_and_an_empty_one_is_the_end(no
     assert seen == IDS
 
 
-async def test_rows_go_back_from_a_key(node: LocalNode) -> None:
+async def test_rows_page_backward_from_a_key(node: LocalNode) -> None:
     assert ids(await node.rows("notes", before={"id": "n05"}, limit=2)) == ["n03", "n04"]
     assert ids(await node.rows("notes", before={"id": "zzz"})) == IDS[-4:]
     assert await node.rows("notes", before={"id": "n00"}) == []
@@ -55,7 +55,7 @@ async def test_rows_go_back_from_a_key(node: LocalNode) -> None:
         await node.rows("notes", before={"id": "n05"}, after={"id": "n01"})
 
 
-async def test_changes_and_rows_in_their_stead_are_read_so_many_bytes_at_a_time(node: LocalNode) -> None:
+async def test_change_and_snapshot_pages_are_limited_by_bytes(node: LocalNode) -> None:
     for since in (0, -2):  # from the changes; as one who was away for too long
         place, sizes, told = change_cursor.ChangeCursor(since), [], []
         if since < 0:
@@ -73,7 +73,7 @@ async def test_changes_and_rows_in_their_stead_are_read_so_many_bytes_at_a_time(
         assert told[:ROWS] == IDS
 
 
-async def test_events_go_back_from_a_position_the_newest_first(node: LocalNode) -> None:
+async def test_events_page_backward_newest_first(node: LocalNode) -> None:
     newest = (await node.events(before=2**62, limit=1)).position
     pages: list[EventPage] = []
     at = newest + 1

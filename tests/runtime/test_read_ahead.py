@@ -1,4 +1,4 @@
-"""The short way of a live write: staged in its own transaction, and read for a subscriber by the writer."""
+"""The fast path of a live write: its frame shares its transaction, and the writer reads ahead for subscribers."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ async def test_a_write_and_its_frame_have_one_commit(pair: tuple[Node, Node]) ->
     pytest.fail("each frame had a transaction of its own")
 
 
-async def test_what_cancelled_callers_wrote_goes_out_without_waiting_for_a_cycle(pair: tuple[Node, Node]) -> None:
+async def test_writes_of_cancelled_callers_are_sent_immediately(pair: tuple[Node, Node]) -> None:
     a, _ = pair
     grew = asyncio.Event()
     async with writer_held(a):
@@ -76,7 +76,7 @@ async def test_what_cancelled_callers_wrote_goes_out_without_waiting_for_a_cycle
 
 
 @pytest.mark.parametrize(("join_s", "commits"), [(3600.0, 1), (-1.0, 5)])
-async def test_writes_that_wait_join_for_a_bounded_time(
+async def test_group_commit_is_bounded_in_time(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, join_s: float, commits: int
 ) -> None:
     monkeypatch.setattr(storage, "JOIN_S", join_s)
@@ -90,7 +90,7 @@ async def test_writes_that_wait_join_for_a_bounded_time(
     assert sum("INTO meshnode_log " in each for each in "\n".join(statements).split("COMMIT")) == commits
 
 
-async def test_the_writer_reads_ahead_once_after_few_changes_and_fails_for_no_reader(tmp_path: Path) -> None:
+async def test_read_ahead_runs_once_after_small_commits_and_never_fails_the_writer(tmp_path: Path) -> None:
     def broken(tx: Tx) -> None:
         tx.execute("SELECT * FROM absent")
 
@@ -104,7 +104,7 @@ async def test_the_writer_reads_ahead_once_after_few_changes_and_fails_for_no_re
         assert standing.found == receipt.seq
 
 
-async def test_every_subscriber_is_told_every_change_once_whoever_reads_it(tmp_path: Path) -> None:
+async def test_every_subscriber_gets_each_change_exactly_once(tmp_path: Path) -> None:
     sizes = [1, 1, FEW_CHANGES + 1, 1, FEW_CHANGES, 1] * 10
     rows = [note(number) for number in range(sum(sizes))]
     async with Node(tmp_path, config=loopback()) as node:
@@ -130,7 +130,7 @@ async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
     assert "absent" not in caplog.text
 
 
-async def test_a_node_that_comes_back_is_not_synced_before_it_has_the_backlog(pair: tuple[Node, Node]) -> None:
+async def test_a_reconnected_node_is_not_synced_until_it_has_the_backlog(pair: tuple[Node, Node]) -> None:
     """Neither by what it heard before it left, nor by the newest events, which come first."""
     a, b = pair
     await b.wait_synced(timeout_s=PATIENCE_S)
@@ -141,7 +141,7 @@ async def test_a_node_that_comes_back_is_not_synced_before_it_has_the_backlog(pa
     assert (await b.status()).events == 3000
 
 
-async def test_a_staging_overtakes_no_job_that_its_link_wanted_before() -> None:
+async def test_staging_does_not_overtake_earlier_jobs_of_its_connection() -> None:
     """A restored copy asks for its own history first: only then does it claim nothing of it (SSP/1 §14.2)."""
     session, jobs = MagicMock(**{"next_timer.return_value": None}), AsyncMock()
     session.log_grew.return_value = [RolledBack(None, everything=False), Advance(bytes(8), (), 0, 1, False, True)]

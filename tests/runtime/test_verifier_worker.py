@@ -1,4 +1,4 @@
-"""Events that a process beside the node verifies: the same is found as here, whatever becomes of the process."""
+"""Worker processes give the same results as in-process verification, even when they fail."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def rush() -> list[bytes]:
     return [b""] * MANY_EVENTS
 
 
-def test_a_process_says_which_events_pass() -> None:
+def test_a_worker_reports_valid_events() -> None:
     events = all_sorts()
     keys = [(AUTHOR.site, AUTHOR.public_key)]
     with closing(ordinary()) as process:
@@ -85,7 +85,7 @@ def test_a_process_says_which_events_pass() -> None:
         assert process.opened(VerifyRequest(MESH_ID, [], events[:1])) == [None]
 
 
-def test_what_a_process_finds_is_what_is_found_here(rush: list[bytes]) -> None:
+def test_worker_results_match_local_results(rush: list[bytes]) -> None:
     events = all_sorts()
     with closing(VerifierPool(ordinary)) as pool:
         assert pool.verify(events, DOOR).result() == here(events)
@@ -114,7 +114,9 @@ def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
         f"import sys; sys.stdout.buffer.write({ONE_REFUSED}); sys.stdout.flush(); sys.stdin.buffer.read()",
     ],
 )
-def test_a_process_of_no_use_is_done_without(program: str, rush: list[bytes], caplog: pytest.LogCaptureFixture) -> None:
+def test_a_broken_worker_falls_back_to_a_thread(
+    program: str, rush: list[bytes], caplog: pytest.LogCaptureFixture
+) -> None:
     events, begun = all_sorts(), []
 
     def start() -> VerifierProcess:
@@ -139,7 +141,7 @@ def test_a_process_that_hangs_is_killed(rush: list[bytes]) -> None:
         assert not pool.pids
 
 
-def test_a_process_that_cannot_start_is_done_without(rush: list[bytes], tmp_path: Path) -> None:
+def test_a_failed_start_falls_back_to_a_thread(rush: list[bytes], tmp_path: Path) -> None:
     events = all_sorts()
     with closing(VerifierPool(lambda: VerifierProcess([str(tmp_path / "none")]))) as pool:
         pool.verify(rush, DOOR).result()
@@ -147,7 +149,7 @@ def test_a_process_that_cannot_start_is_done_without(rush: list[bytes], tmp_path
 
 
 @pytest.mark.parametrize(("name", "value"), [("frozen", True), ("executable", ""), ("executable", "/usr/bin/blender")])
-def test_a_program_that_is_no_python_starts_none(
+def test_a_frozen_or_embedding_program_starts_no_worker(
     name: str, value: object, rush: list[bytes], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(sys, name, value, raising=False)
@@ -157,7 +159,7 @@ def test_a_program_that_is_no_python_starts_none(
         assert not pool.pids
 
 
-def test_a_process_that_nobody_asks_ends(rush: list[bytes]) -> None:
+def test_an_idle_worker_is_stopped(rush: list[bytes]) -> None:
     """And the next rush has another."""
     line = command()
     assert line is not None
@@ -171,7 +173,7 @@ def test_a_process_that_nobody_asks_ends(rush: list[bytes]) -> None:
         assert pool._seats[-1].process is not first
 
 
-def test_a_process_is_given_no_secret_of_the_environment(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_worker_inherits_no_environment_secrets(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setenv("MESHNODE_PASSPHRASE", "a secret")
     program = "import os, sys; sys.stdin.buffer.read(1); assert 'MESHNODE_PASSPHRASE' not in os.environ"
     with closing(saying(f"{program}; sys.stdout.buffer.write({ONE_REFUSED})")) as process:
@@ -192,7 +194,7 @@ def test_a_process_that_was_killed_is_replaced_after_a_while(rush: list[bytes]) 
 
 
 @pytest.mark.parametrize(("cores", "processes"), [(1, 1), (2, 2), (64, verifier_pool.MOST_PROCESSES)])
-def test_batches_that_wait_have_a_process_for_each_core(cores: int, processes: int, rush: list[bytes]) -> None:
+def test_a_backlog_starts_one_worker_per_core(cores: int, processes: int, rush: list[bytes]) -> None:
     side_by_side = threading.Barrier(processes, timeout=60)
 
     def start() -> VerifierProcess:
@@ -206,7 +208,7 @@ def test_batches_that_wait_have_a_process_for_each_core(cores: int, processes: i
         assert len(pool.pids) == processes
 
 
-def test_a_process_ends_with_the_node_that_was_killed() -> None:
+def test_a_worker_exits_when_the_node_is_killed() -> None:
     """Nobody is left to end it: its input ends."""
     program = (
         "import sys\n"

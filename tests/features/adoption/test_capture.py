@@ -1,4 +1,4 @@
-"""Profile §5: what any program writes into an adopted table by plain SQL becomes events, in order, and nothing else."""
+"""Plain SQL writes to adopted tables become events, in order (profile §5)."""
 
 from __future__ import annotations
 
@@ -112,7 +112,7 @@ def bench(request: pytest.FixtureRequest, tmp_path_factory: pytest.TempPathFacto
 
 
 @pytest.mark.parametrize("case", list(CASES))
-def test_what_a_transaction_says_is_signed(case: str, bench: Bench) -> None:
+def test_sql_transactions_are_signed(case: str, bench: Bench) -> None:
     statements, expected = CASES[case]
     bench.sql("DELETE FROM t")
     bench.sql("INSERT INTO t (id, a, b) VALUES ('r', 1, 'b')")
@@ -122,7 +122,7 @@ def test_what_a_transaction_says_is_signed(case: str, bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("recursive", [False, True], ids=["plain", "recursive"])
-def test_replace_says_the_same_with_recursive_triggers(recursive: bool, tmp_path: Path) -> None:
+def test_replace_is_captured_the_same_with_recursive_triggers(recursive: bool, tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     assert signed(bench, "INSERT INTO t VALUES ('r', 1, 2)")
     events = signed(bench, "REPLACE INTO t (id, a) VALUES ('r', 3)", recursive=recursive)
@@ -130,7 +130,7 @@ def test_replace_says_the_same_with_recursive_triggers(recursive: bool, tmp_path
     assert bench.get({"id": "r"}) == {"a": 3, "b": None}
 
 
-def test_rows_that_are_there_are_signed_once_and_a_stop_in_between_is_no_harm(tmp_path: Path) -> None:
+def test_existing_rows_are_signed_once_despite_a_restart(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql("CREATE TABLE t (id INTEGER PRIMARY KEY, a)")
     bench.sql(
@@ -149,7 +149,7 @@ def test_rows_that_are_there_are_signed_once_and_a_stop_in_between_is_no_harm(tm
     assert ({"id": 1}, {"a": 2}) in events
 
 
-def test_what_the_node_writes_is_not_captured(tmp_path: Path) -> None:
+def test_node_writes_are_not_captured(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": "x"}, {"a": 1}), bench.event(2, 2, {"id": "y"}, {"a": 1})])
     bench.deliver([bench.event(2, 3, {"id": "x"}, None)])
@@ -158,7 +158,7 @@ def test_what_the_node_writes_is_not_captured(tmp_path: Path) -> None:
     assert authored(bench) == []
 
 
-def test_what_the_node_writes_leaves_the_notes_of_the_application(tmp_path: Path) -> None:
+def test_node_writes_preserve_pending_captures(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     bench.sql("INSERT INTO t VALUES ('mine', 1, 2)")
     bench.deliver([bench.event(2, 1, {"id": "theirs"}, {"a": 1})])
@@ -188,7 +188,7 @@ def test_a_remote_change_in_between_does_not_swallow_the_local_one(tmp_path: Pat
     assert events[3:] == [({"id": "x"}, {"a": "local"}), ({"id": "y"}, None), ({"id": "z"}, {"a": "local"})]
 
 
-def test_a_local_write_by_the_node_comes_after_what_sql_said_before(tmp_path: Path) -> None:
+def test_a_node_write_is_ordered_after_earlier_sql_writes(tmp_path: Path) -> None:
     from meshnode.engine.apply.local_writes import LocalChange
 
     bench = adopted(tmp_path)
@@ -200,7 +200,7 @@ def test_a_local_write_by_the_node_comes_after_what_sql_said_before(tmp_path: Pa
     assert bench.sql("SELECT a, b FROM t") == [("api", "sql")]
 
 
-def test_rows_of_the_table_are_signed_before_what_was_held_for_it(tmp_path: Path) -> None:
+def test_existing_rows_are_signed_before_held_events_apply(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     assert bench.deliver([bench.event(2, 1, {"id": "x"}, {"a": "remote", "b": "remote"})]) == ["held"]
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY, a, b)")
@@ -224,7 +224,7 @@ REBUILT = [
 ]
 
 
-def test_triggers_that_a_rebuilt_table_lost_come_back_and_nothing_written_meanwhile_is_lost(tmp_path: Path) -> None:
+def test_a_rebuilt_table_regains_its_triggers_and_loses_no_writes(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('x', 1, 2), ('y', 3, 4), ('z', 5, 6)")
     bench.sql("UPDATE t SET b = 'before' WHERE id = 'y'")
@@ -248,7 +248,7 @@ def test_triggers_that_a_rebuilt_table_lost_come_back_and_nothing_written_meanwh
     ["ADD COLUMN c DEFAULT 5", "RENAME COLUMN id TO key", "RENAME COLUMN b TO c", "DROP COLUMN b"],
     ids=["add", "rename-key", "rename", "drop"],
 )
-def test_altered_while_the_node_is_away(change: str, tmp_path: Path) -> None:
+def test_a_table_altered_while_the_node_is_stopped_is_captured(change: str, tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('x', 1, 2)")
     bench.engine.close()
@@ -266,7 +266,7 @@ def test_altered_while_the_node_is_away(change: str, tmp_path: Path) -> None:
         assert capture_triggers.is_watched(tx, destination)
 
 
-def test_what_waits_to_be_signed_is_not_put_back_when_the_schema_changes(tmp_path: Path) -> None:
+def test_a_schema_change_does_not_revert_unsigned_writes(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     bench.sql(
         "WITH n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 400) INSERT INTO t SELECT i, 'x', 1 FROM n"
@@ -280,7 +280,7 @@ def test_what_waits_to_be_signed_is_not_put_back_when_the_schema_changes(tmp_pat
     assert [columns for _, columns in authored(bench)[400:]] == [{"a": None}] * 400
 
 
-def test_what_no_event_can_carry_stays_here_and_stops_nothing(tmp_path: Path) -> None:
+def test_unsyncable_values_stay_local_and_block_nothing(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     statements = (
         "INSERT INTO t VALUES ('inf', 9e999, 1)",
@@ -309,7 +309,7 @@ def raw(bench: Bench, sql: bytes) -> None:
     subprocess.run(["sqlite3", str(bench.path)], input=sql, check=True)
 
 
-def test_a_name_that_is_not_utf_8_keeps_its_own_table_alone_from_being_signed(tmp_path: Path) -> None:
+def test_a_non_utf8_name_blocks_only_its_own_table(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     for name in ("t", "s"):
         bench.sql(f"CREATE TABLE {name} (id TEXT PRIMARY KEY, a)")
@@ -326,7 +326,7 @@ def test_a_name_that_is_not_utf_8_keeps_its_own_table_alone_from_being_signed(tm
     assert authored(bench)[2:] == [({"id": "x"}, {"c": 2})]
 
 
-def test_a_table_of_as_many_columns_as_sqlite_has(tmp_path: Path) -> None:
+def test_a_table_at_the_sqlite_column_limit_is_captured(tmp_path: Path) -> None:
     names = [f"c{number}" for number in range(1999)]
     bench = adopted(tmp_path, f"CREATE TABLE t (id TEXT PRIMARY KEY, {', '.join(names)})")
     bench.sql("INSERT INTO t (id, c0, c1998) VALUES ('x', 1, 2)")
@@ -346,7 +346,7 @@ def test_triggers_and_cascades_of_the_application_are_captured(tmp_path: Path) -
     assert sorted(signed(bench, "DELETE FROM t WHERE id = 'a'")) == [("a", None), ("b", None), ("c", None)]
 
 
-def test_a_device_that_may_not_write_keeps_its_rows_to_itself_until_it_may(tmp_path: Path) -> None:
+def test_rows_stay_local_until_the_device_may_write(tmp_path: Path) -> None:
     from support.engines import members
     from support.records import site_key
 
@@ -363,7 +363,7 @@ def test_a_device_that_may_not_write_keeps_its_rows_to_itself_until_it_may(tmp_p
     assert authored(bench) == [({"id": "x"}, {"a": 1, "b": 2})]
 
 
-def test_nothing_is_kept_of_a_row_that_is_forgotten_before_it_is_signed(tmp_path: Path) -> None:
+def test_a_row_forgotten_before_signing_leaves_no_trace(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('secret', 1, 2)")
     bench.sql("UPDATE t SET a = 3")
@@ -376,7 +376,7 @@ def test_nothing_is_kept_of_a_row_that_is_forgotten_before_it_is_signed(tmp_path
     assert "secret" not in notice.sample
 
 
-def test_a_table_that_is_renamed_is_watched_no_longer_until_it_is_back(tmp_path: Path) -> None:
+def test_a_renamed_table_is_not_captured_until_renamed_back(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('x', 1, 2)")
     bench.sql("ALTER TABLE t RENAME TO u")
@@ -389,7 +389,7 @@ def test_a_table_that_is_renamed_is_watched_no_longer_until_it_is_back(tmp_path:
     assert authored(bench)[1:] == [({"id": "x"}, {"a": 3})]
 
 
-def test_a_number_of_a_row_is_changed_under_any_of_its_names(tmp_path: Path) -> None:
+def test_a_rowid_update_is_captured_under_every_alias(tmp_path: Path) -> None:
     bench = adopted(tmp_path, "CREATE TABLE t (id INTEGER PRIMARY KEY, a)", own_numbers=True)
     for name in ("id", "rowid", "oid", "_rowid_"):
         signed(bench, "INSERT INTO t VALUES (1, 'a')")
@@ -397,7 +397,7 @@ def test_a_number_of_a_row_is_changed_under_any_of_its_names(tmp_path: Path) -> 
         signed(bench, "DELETE FROM t")
 
 
-def test_keys_of_several_columns(tmp_path: Path) -> None:
+def test_composite_keys_are_captured(tmp_path: Path) -> None:
     key = ", ".join(f"k{at}" for at in range(16))
     bench = adopted(tmp_path, f"CREATE TABLE t ({key}, a, PRIMARY KEY ({key}))")
     bench.sql(f"INSERT INTO t VALUES ({', '.join(map(str, range(16)))}, 'a')")
@@ -406,7 +406,7 @@ def test_keys_of_several_columns(tmp_path: Path) -> None:
     assert [(named["k15"], columns) for named, columns in authored(bench)] == [("moved", {"a": "a"})]
 
 
-def test_no_trigger_of_the_file_says_what_an_older_sqlite_does_not_read(tmp_path: Path) -> None:
+def test_triggers_use_only_syntax_that_older_sqlite_supports(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     found = [sql for (sql,) in bench.sql("SELECT upper(sql) FROM sqlite_master WHERE type = 'trigger'")]
     assert len(found) == 6
@@ -414,7 +414,7 @@ def test_no_trigger_of_the_file_says_what_an_older_sqlite_does_not_read(tmp_path
     assert [sql for sql in found if any(word in sql for word in newer)] == []
 
 
-def test_check_says_what_is_not_signed_yet(tmp_path: Path) -> None:
+def test_check_reports_unsigned_writes(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     bench.sql("INSERT INTO t VALUES ('x', 1, 2)")
     found: Findings = bench.read(check_store, sqlite3, bench.membership.key_of)
@@ -426,7 +426,7 @@ def test_check_says_what_is_not_signed_yet(tmp_path: Path) -> None:
     assert found.differences == []
 
 
-def test_a_change_of_what_was_captured_tells_what_was_signed_before(tmp_path: Path) -> None:
+def test_a_captured_change_reports_the_previous_signed_values(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     signed(bench, "INSERT INTO t VALUES ('x', 'old', 1)")
     signed(bench, "UPDATE t SET a = 'new' WHERE id = 'x'")
@@ -439,7 +439,7 @@ def test_a_change_of_what_was_captured_tells_what_was_signed_before(tmp_path: Pa
     ]
 
 
-def test_triggers_of_the_format_before_are_made_anew_and_what_they_noted_is_signed(tmp_path: Path) -> None:
+def test_old_format_triggers_are_replaced_and_their_captures_signed(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 400)"
     signed(bench, f"INSERT INTO t {numbers} SELECT i, i, 0 FROM n")

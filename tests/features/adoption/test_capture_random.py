@@ -1,7 +1,7 @@
-"""Two applications that write SQL at random, events between them, crashes anywhere: rows end equal, nothing is lost.
+"""Two applications converge without loss under random SQL writes, syncs and crashes.
 
-What each transaction of an application changed is known from the table before and after it; each such value has to be
-in an event sooner or later, whatever came from the other node meanwhile, and an idle pair falls silent.
+Every value that a transaction changed must eventually appear in an event, whatever the other node sent meanwhile. An
+idle pair must stop producing events.
 """
 
 from __future__ import annotations
@@ -193,7 +193,7 @@ class Pair:
 
 @pytest.mark.parametrize("table", list(TABLES))
 @pytest.mark.parametrize("seed", range(6))
-def test_rows_end_equal_and_nothing_is_lost(seed: int, table: str, tmp_path: Path) -> None:
+def test_rows_converge_and_nothing_is_lost(seed: int, table: str, tmp_path: Path) -> None:
     pair = Pair(tmp_path, seed, table)
     for _ in range(60):
         pair.step()

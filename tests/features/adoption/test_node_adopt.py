@@ -1,4 +1,4 @@
-"""Adopted databases: SQL that any program writes on one device is a row on the other, and `release` gives it back."""
+"""`adopt` replicates an application's plain SQL writes, and `release` undoes the adoption."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple
     return homes, apps
 
 
-async def test_two_applications_that_know_sql_alone(tmp_path: Path) -> None:
+async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
     ports = [free_port(), free_port()]
     there = "INSERT INTO notes VALUES ('n1', 'Milk', 0), ('n2', 'Bread', 1); INSERT INTO tags VALUES ('n1', 'a')"
     homes, apps = await adopted_pair(tmp_path, ports, there)
@@ -138,7 +138,7 @@ async def until_count(app: Path, number: int) -> None:
             await asyncio.sleep(0.01)
 
 
-async def test_nodes_that_are_killed_while_both_applications_write(tmp_path: Path) -> None:
+async def test_killing_nodes_during_writes_loses_nothing(tmp_path: Path) -> None:
     ports = [free_port(), free_port()]
     homes, apps = await adopted_pair(tmp_path, ports)
     writers = [Application(app, name) for app, name in zip(apps, "ab", strict=True)]
@@ -180,7 +180,7 @@ def test_adopt_lists_every_problem_and_advises_no_sql(tables: tuple[str, ...], t
     assert "CREATE TABLE" not in refused.err
 
 
-async def test_a_program_adopts_tables_of_the_database_that_its_node_is_in(tmp_path: Path) -> None:
+async def test_an_embedded_node_adopts_tables_in_its_database(tmp_path: Path) -> None:
     home = Home(tmp_path / "n")
     home.prepare()
     home.config_path.write_text(f'database = "{tmp_path}/app.db"\n')
@@ -220,7 +220,7 @@ def test_tables_and_triggers_of_the_application_stay_whatever_their_names(tmp_pa
 
 
 @pytest.mark.parametrize("name", ["meshnode_log", "meshnode_meta", "MESHNODE_SITES"])
-def test_a_table_of_the_application_with_the_name_of_one_of_the_node_s_is_told(name: str, tmp_path: Path) -> None:
+def test_a_reserved_table_name_is_reported(name: str, tmp_path: Path) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     shell(app, SCHEMA + f"CREATE TABLE {name} (x); INSERT INTO {name} VALUES (1)")
@@ -246,7 +246,7 @@ def test_a_table_of_the_application_with_the_name_of_one_of_the_node_s_is_told(n
     ],
     ids=["table", "column", "key", "default", "index", "other-index", "comment"],
 )
-def test_a_schema_that_is_not_utf_8_is_refused_in_words(sql: bytes, told: str, tmp_path: Path) -> None:
+def test_a_non_utf8_schema_gives_a_clear_error(sql: bytes, told: str, tmp_path: Path) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     subprocess.run(["sqlite3", str(app)], input=sql, check=True)
@@ -270,7 +270,7 @@ STOPS = {
 
 
 @pytest.mark.parametrize("stop", STOPS["release"])
-def test_release_goes_on_after_a_stop(stop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_release_resumes(stop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     shell(app, SCHEMA + "INSERT INTO notes VALUES ('n1', 'Milk', 0)")
@@ -288,7 +288,7 @@ def test_release_goes_on_after_a_stop(stop: str, tmp_path: Path, monkeypatch: py
 
 
 @pytest.mark.parametrize("stop", STOPS["adopt"])
-def test_adopt_goes_on_after_a_stop(stop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_interrupted_adopt_resumes(stop: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home, app = tmp_path / "n", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     done(home, "table", "add", "own", "--key", "id:TEXT")
@@ -302,7 +302,7 @@ def test_adopt_goes_on_after_a_stop(stop: str, tmp_path: Path, monkeypatch: pyte
     done(home, "check")
 
 
-async def test_long_work_tells_how_far_it_is(tmp_path: Path) -> None:
+async def test_adopt_reports_progress(tmp_path: Path) -> None:
     app, told = tmp_path / "app.db", list[tuple[int, int]]()
     shell(app, SCHEMA)
     with closing(sqlite3.connect(app)) as connection:
@@ -316,9 +316,7 @@ async def test_long_work_tells_how_far_it_is(tmp_path: Path) -> None:
     assert len(told) > 3
 
 
-def test_an_application_has_its_turns_while_its_rows_are_signed(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_the_application_can_write_during_signing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home, app, slept = tmp_path / "n", tmp_path / "app.db", list[float]()
     done(home, "init", "--name", "desk")
     shell(app, SCHEMA)
@@ -343,7 +341,7 @@ def test_an_application_has_its_turns_while_its_rows_are_signed(
     assert rows(app, "SELECT count(*), (SELECT count(*) FROM meshnode_captured) FROM meshnode_log") == [(300, 0)]
 
 
-def test_an_encrypted_database_is_refused_as_what_it_is(tmp_path: Path) -> None:
+def test_an_encrypted_database_is_rejected(tmp_path: Path) -> None:
     home, app, noise = tmp_path / "n", tmp_path / "app.db", tmp_path / "noise.db"
     done(home, "init")
     with closing(sqlcipher.connect(str(app))) as connection:
@@ -370,7 +368,7 @@ def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None
         assert call(*arguments).code == 130
 
 
-def test_what_was_done_to_a_table_while_it_was_released_is_found_when_it_is_adopted_again(tmp_path: Path) -> None:
+def test_readopting_finds_changes_made_while_released(tmp_path: Path) -> None:
     home, app = tmp_path / "home", tmp_path / "app.db"
     done(home, "init", "--name", "desk")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 300)"

@@ -1,4 +1,4 @@
-"""Apps that are attached to one node: their own schemas and files, which follow the node and are made again."""
+"""Attached apps keep a copy of their schema in their own file, and rebuild it when needed."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ async def test_two_apps_have_their_own_schemas_and_files(node: Node, tmp_path: P
             ]
 
 
-async def test_it_has_the_tables_that_a_node_has(node: Node, tmp_path: Path) -> None:
+async def test_an_app_has_the_same_table_api_as_a_node(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         async with app.transaction() as rows:
@@ -103,7 +103,7 @@ async def test_it_has_the_tables_that_a_node_has(node: Node, tmp_path: Path) -> 
         assert await app.until("SELECT id FROM items", timeout_s=PATIENCE_S) == [{"id": "b"}]
 
 
-async def test_it_reads_and_writes_no_other_schema(node: Node, tmp_path: Path) -> None:
+async def test_an_app_cannot_access_other_schemas(node: Node, tmp_path: Path) -> None:
     await node.add_table("tasks.items", {"id": "TEXT"}, {"title": "TEXT"})
     await node.put("tasks.items", {"id": "x"}, {"title": "secret"})
     await node.add_table("items", {"id": "TEXT"}, {"title": "TEXT"})
@@ -131,7 +131,7 @@ async def test_it_reads_and_writes_no_other_schema(node: Node, tmp_path: Path) -
     assert [row.columns for row in await node.rows("tasks.items")] == [{"title": "secret"}]
 
 
-async def test_cleared_and_unmaterialized_columns_are_told_apart(node: Node, tmp_path: Path) -> None:
+async def test_cleared_and_unmaterialized_columns_are_distinct(node: Node, tmp_path: Path) -> None:
     await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT", "number": "INTEGER"})
     await node.put("notes.items", {"id": "a"}, {"title": "Milk"})
     await node.put("notes.items", {"id": "b"}, {"title": "Bread", "number": 1})
@@ -150,7 +150,7 @@ async def test_cleared_and_unmaterialized_columns_are_told_apart(node: Node, tmp
                     break
 
 
-async def test_what_one_app_writes_shows_in_the_other_device_s(tmp_path: Path) -> None:
+async def test_writes_reach_the_app_on_another_device(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     async with serving_node(tmp_path / "a", loopback(port=ports[0], name="a")) as a:
         await join(tmp_path / "b", (await a.invite()).invite, name="b")
@@ -169,7 +169,7 @@ async def test_what_one_app_writes_shows_in_the_other_device_s(tmp_path: Path) -
             assert [peer.name for peer in await here.peers()] == ["b"]
 
 
-async def test_a_file_that_is_lost_is_made_again(node: Node, tmp_path: Path) -> None:
+async def test_a_lost_file_is_rebuilt(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         await items.upsert(*(Item(f"{number:04}", "Milk", number) for number in range(700)))
@@ -202,7 +202,7 @@ async def _so_far(app: Attached, since: int = 0) -> AsyncIterator[change_feed.Ch
                 return
 
 
-async def test_an_app_that_lags_too_far_is_told_every_row(node: Node, tmp_path: Path) -> None:
+async def test_an_app_too_far_behind_gets_a_snapshot(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         await items.upsert(Item("gone"), Item("same", "Rye"), Item("other", "Milk"))
@@ -228,7 +228,7 @@ async def test_an_app_that_lags_too_far_is_told_every_row(node: Node, tmp_path: 
         ]  # what is as it was is no change
 
 
-async def test_it_finds_a_node_that_was_restarted(tmp_path: Path) -> None:
+async def test_an_app_reconnects_after_a_node_restart(tmp_path: Path) -> None:
     home = tmp_path / "desk"
     async with serving_node(home):
         app = await attached(tmp_path, home).__aenter__()
@@ -247,7 +247,7 @@ async def test_it_finds_a_node_that_was_restarted(tmp_path: Path) -> None:
         await app.close()
 
 
-async def test_a_node_that_was_restored_makes_it_again(tmp_path: Path) -> None:
+async def test_the_copy_is_rebuilt_after_a_restore(tmp_path: Path) -> None:
     """Also where the restored one gave the same numbers out to other changes meanwhile."""
     home, backup = tmp_path / "desk", tmp_path / "backup"
     async with serving_node(home), attached(tmp_path, home) as app:
@@ -267,7 +267,7 @@ async def test_a_node_that_was_restored_makes_it_again(tmp_path: Path) -> None:
         assert follower(app).rebuilds == 0
 
 
-async def test_a_device_that_became_another_makes_it_again(node: Node, tmp_path: Path) -> None:
+async def test_the_copy_is_rebuilt_after_an_identity_change(node: Node, tmp_path: Path) -> None:
     """As by `meshnode identity renew`: whose writes are this device's own is another question then."""
     await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT"})
     await node.put("notes.items", {"id": "a"}, {"title": "Milk"})
@@ -285,7 +285,7 @@ async def test_a_device_that_became_another_makes_it_again(node: Node, tmp_path:
         projection.close()
 
 
-async def test_another_mesh_or_schema_or_a_node_s_own_file_is_refused(node: Node, tmp_path: Path) -> None:
+async def test_a_file_of_another_mesh_schema_or_node_is_rejected(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path):
         with pytest.raises(BusyError, match="attached"):
             await attached(tmp_path, node.home.path, patience_s=0).__aenter__()
@@ -301,7 +301,7 @@ async def test_another_mesh_or_schema_or_a_node_s_own_file_is_refused(node: Node
 
 
 @pytest.mark.parametrize("verb", ["adopt", "release"])
-async def test_its_file_is_neither_adopted_nor_released(verb: str, tmp_path: Path) -> None:
+async def test_an_app_file_cannot_be_adopted_or_released(verb: str, tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "notes.db"
     async with serving_node(home), attached(tmp_path, home) as app:
         await (await app.table("items", Item).create(key="id")).upsert(Item("a", "Milk"))
@@ -312,7 +312,7 @@ async def test_its_file_is_neither_adopted_nor_released(verb: str, tmp_path: Pat
         assert await rows_of(app) == {"a": Item("a", "Milk")}
 
 
-async def test_a_table_of_the_app_s_own_is_not_taken(node: Node, tmp_path: Path) -> None:
+async def test_an_app_table_with_the_same_name_is_not_overwritten(node: Node, tmp_path: Path) -> None:
     await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT"})
     with closing(sqlite3.connect(tmp_path / "notes.db")) as plain:
         plain.execute("CREATE TABLE items (id TEXT PRIMARY KEY, mine TEXT)")
@@ -329,7 +329,7 @@ async def test_a_table_of_the_app_s_own_is_not_taken(node: Node, tmp_path: Path)
             break
 
 
-async def test_columns_that_the_node_gains_and_tables_that_the_app_lost_come_here(node: Node, tmp_path: Path) -> None:
+async def test_new_columns_and_dropped_tables_are_synced(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         await items.upsert(Item("a", "Milk"))
@@ -345,7 +345,7 @@ async def test_columns_that_the_node_gains_and_tables_that_the_app_lost_come_her
         assert await rows_of(app) == {"a": Item("a", "Milk")}
 
 
-async def test_values_are_kept_as_the_node_keeps_them(node: Node, tmp_path: Path) -> None:
+async def test_values_are_stored_as_on_the_node(node: Node, tmp_path: Path) -> None:
     with closing(sqlite3.connect(node.home.database_path)) as plain:
         plain.execute(
             'CREATE TABLE "notes.strict" (id INT NOT NULL, k ANY NOT NULL, v ANY, r REAL, PRIMARY KEY (id, k)) STRICT'
@@ -366,7 +366,7 @@ async def test_values_are_kept_as_the_node_keeps_them(node: Node, tmp_path: Path
             assert here == sorted(repr(row.key | row.columns) for row in await node.rows(f"notes.{name}"))
 
 
-async def test_a_row_that_is_forgotten_leaves_the_copy(node: Node, tmp_path: Path) -> None:
+async def test_a_forgotten_row_is_erased_from_the_copy(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         items = await app.table("items", Item).create(key="id")
         await items.upsert(Item("a", "unforgettable-title"), Item("b"))
@@ -392,7 +392,7 @@ async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node,
         assert plain.execute(schema).fetchall() == before
 
 
-async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It reads nothing: pages are made as they are read, peers get their acknowledgements, other apps their rows."""
     told: list[int] = []
     page_of = apps_service._next_page
@@ -431,7 +431,7 @@ async def test_an_app_that_hangs_costs_the_node_nothing(tmp_path: Path, monkeypa
             writer.close()
 
 
-async def test_what_is_not_attached_says_so(node: Node, tmp_path: Path) -> None:
+async def test_using_an_unattached_app_raises(node: Node, tmp_path: Path) -> None:
     app = attached(tmp_path, node.home.path)
     with pytest.raises(ClosedError, match="not attached"):
         await app.tables()
@@ -445,7 +445,7 @@ async def test_what_is_not_attached_says_so(node: Node, tmp_path: Path) -> None:
         await app.__aenter__()
 
 
-async def test_threads_have_it_too(node: Node, tmp_path: Path) -> None:
+async def test_the_blocking_api_works(node: Node, tmp_path: Path) -> None:
     await asyncio.to_thread(_from_a_thread, node.home.path, tmp_path / "notes.db")
 
 

@@ -1,4 +1,4 @@
-"""An attached app that dies at any moment goes on where its database is: nothing is missing, and nothing is twice."""
+"""An attached app that is killed at any point resumes without gaps or duplicates."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ asyncio.run(main())
 BATCH = 200
 
 
-async def test_an_app_that_is_killed_goes_on_without_gap_or_duplicate(tmp_path: Path) -> None:
+async def test_a_killed_app_resumes_without_gaps_or_duplicates(tmp_path: Path) -> None:
     home, database = tmp_path / "desk", tmp_path / "notes.db"
     async with serving_node(home) as node:
         async with attached(tmp_path, home) as app:
@@ -81,7 +81,7 @@ async def _write(node: Node) -> None:
         await asyncio.sleep(0.05)
 
 
-async def test_wherever_a_page_is_cut_short_it_is_applied_once(tmp_path: Path) -> None:
+async def test_an_interrupted_page_is_applied_exactly_once(tmp_path: Path) -> None:
     """Every statement of it is one at which the process may end."""
     async with serving_node(tmp_path / "desk") as node:
         await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT", "number": "INTEGER"})

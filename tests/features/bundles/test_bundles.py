@@ -36,7 +36,7 @@ def file(tmp_path: Path) -> Path:
     return tmp_path / "x.bundle"
 
 
-def test_to_and_fro_until_both_are_equal_and_nothing_is_left_to_carry(tmp_path: Path, file: Path) -> None:
+def test_exchanging_bundles_converges_and_then_sends_nothing(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(3):
         left.write(f"n{number}", "Milk")
@@ -55,7 +55,7 @@ def test_to_and_fro_until_both_are_equal_and_nothing_is_left_to_carry(tmp_path: 
     assert carry(right, left, file)[0].no == 0
 
 
-def test_a_bundle_repeats_what_no_answer_acknowledged(tmp_path: Path, file: Path) -> None:
+def test_a_bundle_repeats_unacknowledged_events(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     first, second = tmp_path / "first", tmp_path / "second"
     left.write("n1", "Milk")
@@ -72,7 +72,7 @@ def test_a_bundle_repeats_what_no_answer_acknowledged(tmp_path: Path, file: Path
     assert export(left, right, file).events == 0
 
 
-def test_a_process_that_dies_anywhere_in_an_import_goes_on_with_it(tmp_path: Path, file: Path) -> None:
+def test_an_import_resumes_after_a_crash_at_any_point(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(5):
         left.write(f"n{number}", "Milk")
@@ -96,7 +96,7 @@ def test_a_process_that_dies_anywhere_in_an_import_goes_on_with_it(tmp_path: Pat
     assert set(died) == {0, 2, 4, 5}
 
 
-def test_what_was_rejected_is_not_acknowledged_and_comes_again(tmp_path: Path, file: Path) -> None:
+def test_rejected_events_are_not_acknowledged_and_are_resent(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     ahead = left.time.now_ms + SKEW_MS + 10
     left.write("n0", "in time")
@@ -117,7 +117,7 @@ def test_what_was_rejected_is_not_acknowledged_and_comes_again(tmp_path: Path, f
     assert start(left, right) == 2
 
 
-def test_events_of_a_table_that_is_not_there_are_held_and_acknowledged(tmp_path: Path, file: Path) -> None:
+def test_events_for_a_missing_table_are_held_and_acknowledged(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("r1", "x", table=("main", "absent"))
     assert carry(left, right, file)[1].verdicts == {"held": 1}
@@ -125,7 +125,7 @@ def test_events_of_a_table_that_is_not_there_are_held_and_acknowledged(tmp_path:
     assert start(left, right) == 1
 
 
-def test_a_receiver_that_lost_its_database_asks_and_gets_everything_whole(tmp_path: Path, file: Path) -> None:
+def test_a_receiver_that_lost_its_database_gets_the_full_history(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     empty = right.backup()
     left.write("n1", "Milk")
@@ -147,9 +147,7 @@ def test_a_receiver_that_lost_its_database_asks_and_gets_everything_whole(tmp_pa
     assert export(left, right, file).events == 0
 
 
-def test_a_gap_is_doubted_though_the_receiver_asked_for_everything_as_a_restored_copy(
-    tmp_path: Path, file: Path
-) -> None:
+def test_a_gap_is_detected_after_a_restored_receiver_requested_everything(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     empty = right.backup()
     left.write("n1", "Milk")
@@ -169,7 +167,7 @@ def test_a_gap_is_doubted_though_the_receiver_asked_for_everything_as_a_restored
     assert watermarks(right) == watermarks(left)
 
 
-def test_a_receiver_that_says_it_holds_nothing_is_sent_everything_at_once(tmp_path: Path, file: Path) -> None:
+def test_a_receiver_reporting_no_state_is_sent_everything(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     empty = right.backup()
     left.write("n1", "Milk")
@@ -183,7 +181,7 @@ def test_a_receiver_that_says_it_holds_nothing_is_sent_everything_at_once(tmp_pa
     assert watermarks(right) == watermarks(left)
 
 
-def test_a_sender_restored_from_an_old_copy_begins_anew(tmp_path: Path, file: Path) -> None:
+def test_a_restored_sender_starts_over(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     backup = left.backup()
@@ -203,7 +201,7 @@ def test_a_sender_restored_from_an_old_copy_begins_anew(tmp_path: Path, file: Pa
     assert left.rows() == {"n1": "Milk", "n2": "lost here", "n3": "at the position of n2"}
 
 
-def test_what_a_link_acknowledged_is_not_carried_again(tmp_path: Path, file: Path) -> None:
+def test_events_acknowledged_on_a_connection_are_omitted(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     wire = Wire(left, right)
@@ -217,7 +215,7 @@ def test_what_a_link_acknowledged_is_not_carried_again(tmp_path: Path, file: Pat
     assert left.events() == right.events()
 
 
-def test_what_a_link_answered_is_not_answered_by_a_bundle(tmp_path: Path, file: Path) -> None:
+def test_requests_answered_on_a_connection_are_omitted(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     empty = right.backup()
     left.write("n1", "Milk")
@@ -236,7 +234,7 @@ def test_what_a_link_answered_is_not_answered_by_a_bundle(tmp_path: Path, file: 
     assert start(left, right) == 2
 
 
-def test_what_a_link_has_still_to_offer_again_is_carried(tmp_path: Path, file: Path) -> None:
+def test_events_in_the_resend_queue_are_included(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     ahead = left.time.now_ms + SKEW_MS + 10
     left.context.clock = Hlc(ahead, 0)
@@ -251,7 +249,7 @@ def test_what_a_link_has_still_to_offer_again_is_carried(tmp_path: Path, file: P
 
 
 @pytest.mark.parametrize("narrow", ["class", "raw", "budget", "scope of the peer", "own scope"])
-def test_policy_holds_at_both_ends(tmp_path: Path, file: Path, narrow: str) -> None:
+def test_policy_applies_at_both_ends(tmp_path: Path, file: Path, narrow: str) -> None:
     left, right = mesh(tmp_path, 2)
     early = tmp_path / "early"
     left.write("n1", "Milk")
@@ -277,7 +275,7 @@ def test_policy_holds_at_both_ends(tmp_path: Path, file: Path, narrow: str) -> N
     assert export(left, right, file).events == 0
 
 
-def test_a_policy_that_changes_while_a_bundle_is_written_ends_it(tmp_path: Path, file: Path) -> None:
+def test_a_policy_change_aborts_an_export(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     from meshnode.features.bundles import exporter
@@ -289,7 +287,7 @@ def test_a_policy_that_changes_while_a_bundle_is_written_ends_it(tmp_path: Path,
 
 
 @pytest.mark.parametrize("side", ["sender", "receiver"])
-def test_opting_in_brings_what_was_passed_over(tmp_path: Path, file: Path, side: str) -> None:
+def test_opting_in_delivers_skipped_events(tmp_path: Path, file: Path, side: str) -> None:
     left, right = mesh(tmp_path, 2)
     node = left if side == "sender" else right
     node.classify(TableClass.PRIVATE)
@@ -305,7 +303,7 @@ def test_opting_in_brings_what_was_passed_over(tmp_path: Path, file: Path, side:
     assert watermarks(right) == watermarks(left)
 
 
-def test_a_member_that_the_receiver_never_heard_of_shows_what_makes_it_one(tmp_path: Path, file: Path) -> None:
+def test_an_unknown_member_proves_its_membership(tmp_path: Path, file: Path) -> None:
     first, second, third = (
         Node(tmp_path / str(n), n, time) for time in [mesh(tmp_path / "m", 1)[0].time] for n in (1, 2, 3)
     )
@@ -337,7 +335,7 @@ def test_a_vouch_travels_before_the_events_that_need_it(tmp_path: Path, file: Pa
     assert (taken.verdicts, taken.records) == ({"applied": 1}, 1)
 
 
-def test_a_bundle_for_any_serves_every_member_and_each_acknowledges_it(tmp_path: Path, file: Path) -> None:
+def test_an_unaddressed_bundle_is_imported_and_acknowledged_by_every_member(tmp_path: Path, file: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     first.write("n1", "Milk")
     second.write("n2", "Bread")
@@ -354,7 +352,7 @@ def test_a_bundle_for_any_serves_every_member_and_each_acknowledges_it(tmp_path:
         assert (take(node, file).gap, node.events()) == (False, first.events())
 
 
-def test_who_is_out_writes_and_takes_nothing(tmp_path: Path, file: Path) -> None:
+def test_a_retired_device_cannot_export_or_import(tmp_path: Path, file: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     second.write("n1", "x")
     export(second, None, file)
@@ -373,7 +371,7 @@ def test_who_is_out_writes_and_takes_nothing(tmp_path: Path, file: Path) -> None
         take(second, file)
 
 
-def test_positions_taken_out_on_purpose_are_passed(tmp_path: Path, file: Path) -> None:
+def test_removed_log_positions_are_skipped(tmp_path: Path, file: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "superseded")
     left.write("n1", "newest")
@@ -384,7 +382,7 @@ def test_positions_taken_out_on_purpose_are_passed(tmp_path: Path, file: Path) -
     assert (pages.events, taken.verdicts, right.rows()) == (1, {"applied": 1}, {"n1": "newest"})
 
 
-def test_bundles_that_cross_go_on_from_one_another(tmp_path: Path) -> None:
+def test_bundles_that_cross_in_transit_leave_no_gap(tmp_path: Path) -> None:
     """Both write before either reads: what the other says it holds is always one bundle old by then."""
     left, right = mesh(tmp_path, 2)
     for number in range(5):

@@ -1,4 +1,4 @@
-"""Bundles that are damaged, cut short, of elsewhere or written to do harm: one clear error, or verdicts."""
+"""Damaged, truncated, misdirected and malicious bundles give a clear error or per-event verdicts."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def nodes(tmp_path: Path) -> tuple[Node, Node]:
     return left, right
 
 
-def test_every_cut_and_every_flipped_byte_is_told_and_nothing_is_used(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_truncation_and_corruption_are_rejected_before_import(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     file = tmp_path / "x.bundle"
     export(left, right, file)
@@ -65,14 +65,14 @@ def test_every_cut_and_every_flipped_byte_is_told_and_nothing_is_used(nodes: tup
     assert take(right, file).verdicts == {"applied": 1}
 
 
-def test_a_length_beyond_the_bound_reserves_nothing(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_an_oversized_length_allocates_nothing(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     file = tmp_path / "x.bundle"
     file.write_bytes(MAGIC + (FRAME_BYTES + 1).to_bytes(4, "big") + b"x")
     with pytest.raises(BundleError, match="it is damaged"):
         take(nodes[1], file)
 
 
-def test_of_another_mesh_for_somebody_else_and_ones_own(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_a_wrong_mesh_recipient_or_writer_is_rejected(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     file = tmp_path / "x.bundle"
     other = bytes(16)
@@ -134,7 +134,7 @@ DEEP = b"\xa1at" + b"\x81" * 20 + b"\x00"
         "many requests",
     ],
 )
-def test_what_a_member_sealed_and_is_no_bundle(
+def test_a_sealed_but_malformed_bundle_is_rejected(
     nodes: tuple[Node, Node], tmp_path: Path, parts: list[Frame | bytes]
 ) -> None:
     left, right = nodes
@@ -143,9 +143,7 @@ def test_what_a_member_sealed_and_is_no_bundle(
     assert right.events() == set()
 
 
-def test_what_came_before_a_fault_was_taken_in_and_is_known_when_it_comes_whole(
-    nodes: tuple[Node, Node], tmp_path: Path
-) -> None:
+def test_frames_before_a_malformed_one_are_imported_once(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     good = Batch(EPOCH, 1, {}, [left.event("n2", "Bread").data])
     with pytest.raises(BundleError, match="first 1 frames were imported"):
@@ -155,7 +153,7 @@ def test_what_came_before_a_fault_was_taken_in_and_is_known_when_it_comes_whole(
     assert (again.verdicts, again.repeated) == ({"duplicate": 1}, 1)
 
 
-def test_events_are_judged_one_by_one(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_events_are_validated_individually(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     stranger = author_event(
         site_key(7), MESH_ID, schema="main", table="notes", row_key={"id": "x"}, columns={"title": "x"}, hlc=Hlc(5, 0)
@@ -175,7 +173,7 @@ def test_events_are_judged_one_by_one(nodes: tuple[Node, Node], tmp_path: Path) 
     assert (taken.records_dropped, taken.settled, right.rows()) == (1, False, {"n2": "Bread"})
 
 
-def test_a_word_of_what_was_never_written_moves_no_cursor_forward(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_a_false_acknowledgement_does_not_advance_the_cursor(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     file = tmp_path / "x"
     pages = export(left, right, file)
@@ -189,7 +187,7 @@ def test_a_word_of_what_was_never_written_moves_no_cursor_forward(nodes: tuple[N
         assert export(left, right, file).events == 1
 
 
-def test_what_is_told_of_the_future_or_asked_without_end_is_bounded(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_future_watermarks_and_excess_requests_are_bounded(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = nodes
     far = WatermarkEntry(left.site, "main", "notes", 2**62, 0)
     parts = [head(left.key), Open(EPOCH, 1), Answered(EPOCH, 1, bytes(8)), Watermarks(After(EPOCH, 1), (far,))]
@@ -198,7 +196,7 @@ def test_what_is_told_of_the_future_or_asked_without_end_is_bounded(nodes: tuple
     assert ("skew",) in right.query("SELECT kind FROM meshnode_notices")
 
 
-def test_a_stick_that_gives_other_bytes_the_second_time(nodes: tuple[Node, Node], tmp_path: Path) -> None:
+def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node], tmp_path: Path) -> None:
     """Else a member's seal would stand for frames that it never wrote, and what is missing be acknowledged."""
     left = nodes[0]
     file, other = tmp_path / "x", tmp_path / "y"
@@ -215,7 +213,7 @@ def test_a_stick_that_gives_other_bytes_the_second_time(nodes: tuple[Node, Node]
             list(reader.parts())
 
 
-def test_a_bundle_takes_nobodys_place_and_leaves_nothing_unfinished(tmp_path: Path) -> None:
+def test_export_neither_overwrites_nor_leaves_partial_files(tmp_path: Path) -> None:
     path = tmp_path / "x"
     path.write_text("mine")
     with pytest.raises(UsageError, match="--force"):
@@ -239,7 +237,7 @@ def test_a_bundle_takes_nobodys_place_and_leaves_nothing_unfinished(tmp_path: Pa
         reader.check(MESH_ID)
 
 
-def test_what_a_killed_export_left_behind_goes_with_the_next_one_there(tmp_path: Path) -> None:
+def test_export_removes_leftovers_of_a_killed_export(tmp_path: Path) -> None:
     killed, alive = (BundleWriter(tmp_path / name, force=False) for name in ("killed", "alive"))
     killed._file.close()  # as the system does for a process that ends
     assert len(list(tmp_path.iterdir())) == 2
@@ -252,7 +250,7 @@ def test_what_a_killed_export_left_behind_goes_with_the_next_one_there(tmp_path:
 
 
 @pytest.mark.parametrize("force", [False, True])
-def test_a_full_disk_leaves_nothing_of_a_bundle(tmp_path: Path, force: bool) -> None:
+def test_a_full_disk_leaves_no_partial_bundle(tmp_path: Path, force: bool) -> None:
     path = tmp_path / "x"
     if force:
         path.write_text("mine")
@@ -269,7 +267,7 @@ def test_a_full_disk_leaves_nothing_of_a_bundle(tmp_path: Path, force: bool) -> 
     assert [each.read_text() for each in tmp_path.iterdir()] == (["mine"] if force else [])
 
 
-def test_a_stick_whose_file_system_has_no_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_export_works_without_hard_links(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def link(*_: object) -> None:
         raise PermissionError(1, "Operation not permitted")
 

@@ -1,8 +1,8 @@
-"""Any order of writes, bundles, links, deaths and restored copies: what is left running converges (SSP/1 §14).
+"""Nodes converge after any order of writes, bundles, connections, crashes and restores (SSP/1 §14).
 
-Bundles are lost, taken in late, twice, or by another member than the last; a process dies at any statement; the third
-node loses its database or gets an old one. The laws: no watermark claims an event that is not there, and once bundles
-go round undisturbed every node has every event, and the last ones carry nothing.
+Bundles are lost, delayed, duplicated or imported by another member. Processes crash at any statement, and the third
+node loses its database or restores an old one. No watermark may cover a missing event. Once the faults stop, every node
+must get every event and the last bundles must be empty.
 """
 
 from __future__ import annotations
@@ -166,7 +166,7 @@ class World:
 
 @cases(6)
 @given(actions=st.lists(ACTIONS, min_size=5, max_size=24))
-def test_bundles_lose_nothing_and_claim_nothing(actions: list[tuple[Any, ...]]) -> None:
+def test_bundles_lose_no_events_and_overstate_no_watermarks(actions: list[tuple[Any, ...]]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         world = World(Path(folder))
         for action in actions:

@@ -1,4 +1,4 @@
-"""The erasure that a forgetting promises: durable across a crash at any point, told while it is due, and done."""
+"""Erasure of a forgotten row survives crashes and is reported until it completes."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def assert_erased(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_a_forgetting_that_was_cut_short_is_finished_after_the_restart(bench: Bench, point: str) -> None:
+def test_an_interrupted_erasure_finishes_after_restart(bench: Bench, point: str) -> None:
     """The files are taken as they lie when the power goes."""
     image = bench.path.with_name("image.db")
 
@@ -103,7 +103,7 @@ def test_a_forgetting_that_was_cut_short_is_finished_after_the_restart(bench: Be
 
 
 @pytest.mark.parametrize("point", POINTS)
-def test_a_killed_process_leaves_what_the_next_one_finishes(bench: Bench, point: str) -> None:
+def test_erasure_finishes_after_the_process_is_killed(bench: Bench, point: str) -> None:
     def fault(statement: str) -> None:
         if statement == point:
             os.kill(os.getpid(), signal.SIGKILL)
@@ -123,7 +123,7 @@ def test_a_killed_process_leaves_what_the_next_one_finishes(bench: Bench, point:
     assert_erased(bench)
 
 
-def test_it_is_told_from_the_restart_on_until_it_is_done(bench: Bench) -> None:
+def test_the_notice_stays_active_from_restart_to_completion(bench: Bench) -> None:
     def fault(statement: str) -> None:
         if statement == "VACUUM":
             seen.append(ERASURE_DUE in bench.notices())
@@ -140,7 +140,7 @@ def test_it_is_told_from_the_restart_on_until_it_is_done(bench: Bench) -> None:
     assert_erased(bench)
 
 
-def test_a_reader_in_the_way_is_told_and_the_file_is_written_anew_once(bench: Bench) -> None:
+def test_a_blocking_reader_is_reported_and_the_file_is_rewritten_once(bench: Bench) -> None:
     """A busy checkpoint is not done; but what it waits for is the WAL alone."""
     points: list[str] = []
     bench.fault = points.append
@@ -163,7 +163,7 @@ def test_a_reader_in_the_way_is_told_and_the_file_is_written_anew_once(bench: Be
     assert bench.path.with_name(bench.path.name + "-wal").stat().st_size < 25_000  # the taking away of the note alone
 
 
-def test_a_reader_that_outlives_the_process_changes_nothing_of_it(bench: Bench) -> None:
+def test_erasure_completes_despite_a_reader_that_outlives_the_process(bench: Bench) -> None:
     bench.engine.context.db._connection.execute(f"PRAGMA busy_timeout = {WAIT_MS}")
     with reading(bench):
         with pytest.raises(BusyError):
@@ -186,7 +186,7 @@ def test_another_row_that_is_forgotten_meanwhile_is_erased_as_well(bench: Bench)
     assert_erased(bench)
 
 
-def test_a_full_disk_is_told_and_tried_again(bench: Bench) -> None:
+def test_a_full_disk_is_reported_and_retried(bench: Bench) -> None:
     def full(point: str) -> None:
         if point == "VACUUM":
             raise sqlite3.OperationalError("database or disk is full")
@@ -201,7 +201,7 @@ def test_a_full_disk_is_told_and_tried_again(bench: Bench) -> None:
     assert_erased(bench)
 
 
-def test_where_nothing_is_due_nothing_is_rewritten(bench: Bench) -> None:
+def test_nothing_is_rewritten_if_no_erasure_is_due(bench: Bench) -> None:
     points: list[str] = []
     bench.fault = points.append
     resume_erasure(bench.engine.context, WAIT_MS)

@@ -70,14 +70,14 @@ def filled(bench: Bench) -> Bench:
     return bench
 
 
-def test_eviction_changes_no_row_and_keeps_each_row_s_winners(bench: Bench) -> None:
+def test_eviction_keeps_rows_and_winning_events(bench: Bench) -> None:
     before = filled(bench).digest()
     assert evict(bench, 60) == 2  # the second write of a, and the write under the delete
     assert (bench.digest(), log_size(bench)) == (before, 3)
     assert bench.get(ROW) == {"a": 3, "b": "first"}
 
 
-def test_a_joiner_gets_today_s_rows_from_what_is_kept(bench: Bench, tmp_path: Path) -> None:
+def test_a_new_member_gets_current_rows_from_retained_events(bench: Bench, tmp_path: Path) -> None:
     evict(filled(bench), 60)
     (tmp_path / "j").mkdir()
     joiner = Bench(tmp_path / "j", own=3)
@@ -87,7 +87,7 @@ def test_a_joiner_gets_today_s_rows_from_what_is_kept(bench: Bench, tmp_path: Pa
     assert joiner.digest() == bench.digest()
 
 
-def test_all_takes_the_winners_too_and_rows_stay(bench: Bench) -> None:
+def test_evict_all_removes_winners_but_keeps_rows(bench: Bench) -> None:
     before = filled(bench).digest()
     assert evict(bench, 60, everything=True) == 5
     assert (bench.digest(), log_size(bench)) == (before, 0)
@@ -95,13 +95,13 @@ def test_all_takes_the_winners_too_and_rows_stay(bench: Bench) -> None:
     assert bench.digest() == before
 
 
-def test_only_what_is_below_the_horizon_goes(bench: Bench) -> None:
+def test_only_events_below_the_horizon_are_removed(bench: Bench) -> None:
     filled(bench)
     assert evict(bench, 20, everything=True) == 1
     assert log_size(bench) == 4  # the event at exactly the horizon is not below it
 
 
-def test_a_withheld_row_keeps_its_evidence_even_from_all(tmp_path: Path) -> None:
+def test_evict_all_keeps_the_events_of_a_withheld_row(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.time.now_ms = NOW + 100_000
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY NOT NULL, a, b NOT NULL)")
@@ -113,7 +113,7 @@ def test_a_withheld_row_keeps_its_evidence_even_from_all(tmp_path: Path) -> None
     assert bench.get(ROW) == {"a": "kept", "b": 1}
 
 
-def test_a_row_that_is_withheld_after_its_evidence_went_comes_back_partial(tmp_path: Path) -> None:
+def test_a_row_withheld_after_eviction_returns_as_partial(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.time.now_ms = NOW + 100_000
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY NOT NULL, a, b CHECK (b > 0))")
@@ -144,7 +144,7 @@ def test_removed_positions_are_recorded(bench: Bench) -> None:
     assert gone == [2, 4]
 
 
-def test_an_interrupted_eviction_goes_on_after_a_restart(bench: Bench) -> None:
+def test_an_interrupted_eviction_resumes_after_restart(bench: Bench) -> None:
     filled(bench)
     sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(NOW + 60, 0))
     sweep.step()
@@ -166,7 +166,7 @@ def test_work_between_the_steps_is_not_lost(bench: Bench) -> None:
     assert log_size(bench) == 4
 
 
-def test_a_horizon_only_rises_and_lies_in_the_past(bench: Bench) -> None:
+def test_a_horizon_must_advance_and_be_in_the_past(bench: Bench) -> None:
     evict(filled(bench), 60)
     with pytest.raises(UsageError, match="rehydrate"):
         evict(bench, 50)
@@ -228,7 +228,7 @@ def test_rehydration_drops_the_horizon_and_asks_durably_once(bench: Bench) -> No
         assert bench.engine.context.tables.entry(tx, "main", "t").horizon == ZERO
 
 
-def test_a_rehydrated_table_takes_its_history_again(bench: Bench) -> None:
+def test_a_rehydrated_table_accepts_old_events(bench: Bench) -> None:
     history = [bench.event(2, 10, ROW, {"a": 1, "b": 2}), bench.event(2, 20, ROW, {"a": 3})]
     bench.deliver(history)
     before = bench.digest()
@@ -252,12 +252,12 @@ def test_compaction_drops_what_is_superseded_and_changes_no_row(bench: Bench) ->
     assert bench.digest() == before
 
 
-def test_compaction_keeps_values_of_columns_that_are_not_here_yet(bench: Bench) -> None:
+def test_compaction_keeps_values_of_unknown_columns(bench: Bench) -> None:
     bench.deliver([bench.event(2, 10, ROW, {"later": 1}), bench.event(2, 20, ROW, {"a": 2})])
     assert compact(bench) == 0
 
 
-def test_compaction_keeps_what_a_strict_column_elsewhere_would_show(bench: Bench) -> None:
+def test_compaction_keeps_values_that_a_stricter_peer_would_show(bench: Bench) -> None:
     """A STRICT INTEGER column ignores the later text and shows the earlier number (profile §5)."""
     bench.deliver([bench.event(2, 10, ROW, {"a": 1}), bench.event(2, 20, ROW, {"a": "text"})])
     assert compact(bench) == 0

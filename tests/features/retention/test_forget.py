@@ -1,4 +1,4 @@
-"""Forgetting a row: nothing of its text is left in any file of the database, and nothing of it comes back."""
+"""Forgetting a row removes it from all database files and keeps it from returning."""
 
 from __future__ import annotations
 
@@ -93,7 +93,7 @@ def test_later_events_are_acknowledged_and_not_kept(bench: Bench) -> None:
         bench.engine.write([LocalChange("main", "t", KEY, {"a": 1})])
 
 
-def test_undo_takes_the_row_again_and_asks_for_it(bench: Bench) -> None:
+def test_unforget_accepts_the_row_and_requests_its_history(bench: Bench) -> None:
     event = bench.event(2, 10, KEY, {"a": "back"})
     bench.deliver([event])
     context = bench.engine.context
@@ -144,7 +144,7 @@ def stage(bench: Bench, peer: bytes, epoch: bytes) -> list[bytes]:
     return [each.cbor for each in advanced.frames]
 
 
-def test_notices_and_changes_say_nothing_of_it_any_more(tmp_path: Path) -> None:
+def test_notices_and_changes_no_longer_mention_the_row(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.time.now_ms = NOW + 100_000
     bench.sql("CREATE TABLE t (id TEXT PRIMARY KEY NOT NULL, a, b NOT NULL)")
@@ -158,7 +158,7 @@ def test_notices_and_changes_say_nothing_of_it_any_more(tmp_path: Path) -> None:
     assert [(each.change.op, each.key) for each in bench.changes()] == [("forget", {})]
 
 
-def test_held_events_of_the_row_go_too(bench: Bench) -> None:
+def test_held_events_are_removed_too(bench: Bench) -> None:
     bench.deliver([bench.event(2, 10, KEY, {"a": "SECRET"})])
     bench.sql("ALTER TABLE t RENAME TO away")
     assert bench.deliver([bench.event(2, 20, KEY, {"a": "SECRET held"})]) == ["held"]
@@ -168,7 +168,7 @@ def test_held_events_of_the_row_go_too(bench: Bench) -> None:
     assert bench.read(lambda tx: held.held_bytes(tx, 2)) == 0
 
 
-def test_a_key_of_another_shape_is_refused(bench: Bench) -> None:
+def test_an_invalid_key_is_rejected(bench: Bench) -> None:
     with pytest.raises(UsageError, match="exactly the columns id"):
         forget(bench.engine.context, "main", "t", {"id": "x", "more": 1})
 
@@ -188,7 +188,7 @@ def test_a_trigger_that_keeps_the_row_is_an_error_and_nothing_is_forgotten(bench
     assert bench.deliver([bench.event(2, 11, KEY, {"a": 2})]) == ["applied"]
 
 
-def test_what_could_not_be_erased_is_said_and_erased_the_next_time(bench: Bench) -> None:
+def test_a_failed_erasure_is_reported_and_retried(bench: Bench) -> None:
     bench.deliver([bench.event(2, 10, KEY, {"a": "SECRET"})])
 
     def fail(point: str) -> None:
@@ -205,7 +205,7 @@ def test_what_could_not_be_erased_is_said_and_erased_the_next_time(bench: Bench)
     assert found(bench) == []
 
 
-def test_a_reader_in_the_way_is_said(bench: Bench) -> None:
+def test_a_blocking_reader_is_reported(bench: Bench) -> None:
     bench.deliver([bench.event(2, 10, KEY, {"a": "SECRET"})])
     bench.engine.context.db._connection.execute("PRAGMA busy_timeout = 50")
     with closing(sqlite3.connect(bench.path, isolation_level=None)) as reader:

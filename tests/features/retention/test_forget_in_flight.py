@@ -1,4 +1,4 @@
-"""Forgetting on a live link: frames in flight that carry the row are discarded with their epoch (profile §8; NEOTH)."""
+"""Forgetting a row discards the frames in flight that carry it, and their epoch (profile §8; NEOTH)."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def linked_with_frames_in_flight(folder: Path) -> tuple[Node, Node, Wire]:
 
 
 @pytest.mark.parametrize("arrives", [True, False], ids=["the frames arrive", "the frames are lost"])
-def test_the_sender_forgets_what_is_on_its_way(arrives: bool, tmp_path: Path) -> None:
+def test_the_sender_forgets_a_row_in_flight(arrives: bool, tmp_path: Path) -> None:
     left, right, wire = linked_with_frames_in_flight(tmp_path)
     before = epoch(left)
     assert forget_row(left) == 1
@@ -89,7 +89,7 @@ def test_the_sender_forgets_what_is_on_its_way(arrives: bool, tmp_path: Path) ->
     assert [each.kind for each in left.notices + right.notices] == []
 
 
-def test_the_link_goes_on_with_what_comes_later(tmp_path: Path) -> None:
+def test_the_connection_delivers_later_writes(tmp_path: Path) -> None:
     left, right, wire = linked_with_frames_in_flight(tmp_path)
     forget_row(left)
     arrive(wire.right)
@@ -108,7 +108,7 @@ def test_the_link_goes_on_with_what_comes_later(tmp_path: Path) -> None:
     assert right.rows() == {**left.rows(), "PRIVATE": "the PRIVATE title"}
 
 
-def test_the_receiver_forgets_what_is_on_its_way_to_it(tmp_path: Path) -> None:
+def test_the_receiver_forgets_a_row_in_flight(tmp_path: Path) -> None:
     """It acknowledges the event by its receipt, keeps nothing of it, and the sender settles the frame."""
     left, right, wire = linked_with_frames_in_flight(tmp_path)
     assert forget_row(right) == 0
@@ -124,7 +124,7 @@ def test_the_receiver_forgets_what_is_on_its_way_to_it(tmp_path: Path) -> None:
     assert left.rows()["PRIVATE"] == "another PRIVATE title"
 
 
-def test_a_relay_that_forgets_passes_nothing_of_it_on(tmp_path: Path) -> None:
+def test_a_relay_does_not_forward_a_forgotten_row(tmp_path: Path) -> None:
     """Frames by another author are discarded alike, and those without the row stay as they are."""
     first, relay, third = mesh(tmp_path, 3)
     first.write("PRIVATE", "the PRIVATE title")

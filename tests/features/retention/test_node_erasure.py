@@ -1,4 +1,4 @@
-"""An erasure that is due is finished by the node itself: at its next start, and as soon as nobody reads any more."""
+"""A node finishes a due erasure at its next start, or once readers have gone."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ async def left_due(home: Path) -> Home:
         return node.home
 
 
-async def test_the_next_start_finishes_it(tmp_path: Path) -> None:
+async def test_the_next_start_finishes_the_erasure(tmp_path: Path) -> None:
     home = await left_due(tmp_path / "n")
     assert found(home)
     async with Node(home.path, config=loopback()) as node:
@@ -66,14 +66,14 @@ async def test_the_next_start_finishes_it(tmp_path: Path) -> None:
         assert len(await node.rows(TABLE)) == 29
 
 
-async def test_a_verb_that_writes_finishes_it_without_a_node(tmp_path: Path) -> None:
+async def test_an_offline_write_command_finishes_the_erasure(tmp_path: Path) -> None:
     home = await left_due(tmp_path / "n")
     async with open_local(home, writing=True) as local:
         assert not await told(local)
         assert not found(home)
 
 
-async def test_a_running_node_finishes_it_once_nobody_reads_any_more(tmp_path: Path) -> None:
+async def test_a_running_node_finishes_the_erasure_after_readers_close(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await filled(node)
         node.storage.engine.context.db._connection.execute("PRAGMA busy_timeout = 50")

@@ -1,4 +1,4 @@
-"""Eviction, rehydration, forgetting and compaction on running nodes: what comes back from a peer, and what does not."""
+"""Eviction, rehydration, forgetting and compaction on connected nodes."""
 
 from __future__ import annotations
 
@@ -102,7 +102,7 @@ async def test_compaction_and_eviction_do_not_disturb_delivery(tmp_path: Path) -
         assert (await events(a), await events(b)) == (52, 52)
 
 
-async def test_an_eviction_that_was_cut_short_is_finished_by_the_next_start(tmp_path: Path) -> None:
+async def test_the_next_start_finishes_an_interrupted_eviction(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await node.add_table(TABLE, {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"})
         await node.import_rows(TABLE, [note(number) for number in range(10)])

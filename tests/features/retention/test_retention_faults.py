@@ -1,4 +1,4 @@
-"""The process ends before any statement of an eviction, a compaction or a forgetting: nothing is wrong afterwards."""
+"""Crash safety of eviction, compaction and forgetting."""
 
 from __future__ import annotations
 
@@ -71,7 +71,7 @@ def assert_sound(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("work", [evict, evict_all, compact, forget_row])
-def test_the_process_ends_before_any_statement(work: Callable[[Bench], None], tmp_path: Path) -> None:
+def test_a_crash_at_any_statement_leaves_a_consistent_database(work: Callable[[Bench], None], tmp_path: Path) -> None:
     whole = filled(tmp_path / "whole")
     before = whole.digest()
     work(whole)

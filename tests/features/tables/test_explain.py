@@ -1,4 +1,4 @@
-"""Every column of a row is written, cleared or unmaterialized, by a clock that can be named (profile §5)."""
+"""Row explanations report the state and clock of each column (profile §5)."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ def test_each_clock_names_its_event(tmp_path: Path) -> None:
     assert (found.existence.event, found.tombstone.event) == (written.event_id.hex(), removed.event_id.hex())
 
 
-def test_an_explicit_null_a_cleared_column_and_one_never_written_are_three_things(tmp_path: Path) -> None:
+def test_null_cleared_and_unwritten_columns_are_distinct(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, ROW, {"a": None})])
     assert get(bench) == RowView(key=ROW, columns={"a": None}, unmaterialized=["b", "c"])
@@ -99,7 +99,7 @@ def test_an_explicit_null_a_cleared_column_and_one_never_written_are_three_thing
     assert bench.read(row_queries.row_page, "main", "t", 10, None) == [get(bench)]
 
 
-def test_a_cleared_column_is_null_whatever_somebody_put_into_sql(tmp_path: Path) -> None:
+def test_a_cleared_column_is_null_despite_direct_sql_writes(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 2, ROW, None), bench.event(2, 3, ROW, {"b": 1})])
     bench.sql("UPDATE t SET a = 'by hand'")
@@ -107,7 +107,7 @@ def test_a_cleared_column_is_null_whatever_somebody_put_into_sql(tmp_path: Path)
     assert cells(explain(bench))[0] == ("a", "cleared", None)
 
 
-def test_a_default_that_sql_shows_is_no_value(tmp_path: Path) -> None:
+def test_a_sql_default_is_not_a_written_value(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a NOT NULL DEFAULT 'd', b)")
     bench.deliver([bench.event(2, 1, ROW, {"b": 1})])
     assert bench.sql("SELECT a, b FROM t") == [("d", 1)]
@@ -142,7 +142,7 @@ def test_a_withheld_row_is_explained_with_its_reason_and_its_values(tmp_path: Pa
     assert cells(found) == [("a", "unmaterialized", NO_VALUE), ("b", "written", 1), ("c", "unmaterialized", NO_VALUE)]
 
 
-def test_a_value_whose_event_was_evicted_while_sql_did_not_hold_it_is_not_made_up(tmp_path: Path) -> None:
+def test_an_evicted_value_missing_from_sql_is_left_unset(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a, b CHECK (b > 0))")
     bench.deliver([bench.event(2, 10, ROW, {"a": "gone", "b": 1})])
     sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 60, 0), everything=True)
@@ -154,7 +154,7 @@ def test_a_value_whose_event_was_evicted_while_sql_did_not_hold_it_is_not_made_u
     assert (found.withheld, found.columns[0].clock, found.horizon) == (True, clock(2, 10), (START_MS + 60, 0))
 
 
-def test_a_row_that_somebody_took_out_of_sql_says_so(tmp_path: Path) -> None:
+def test_a_row_deleted_by_direct_sql_is_reported(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, ROW, {"a": 1})])
     bench.sql("DELETE FROM t")
@@ -164,7 +164,7 @@ def test_a_row_that_somebody_took_out_of_sql_says_so(tmp_path: Path) -> None:
     assert cells(found)[0] == ("a", "written", 1)
 
 
-def test_a_deleted_row_that_a_trigger_keeps_says_why(tmp_path: Path) -> None:
+def test_a_delete_blocked_by_a_trigger_is_reported(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.sql("CREATE TRIGGER kept BEFORE DELETE ON t BEGIN SELECT RAISE(ABORT, 'kept by the application'); END")
     bench.deliver([bench.event(2, 1, ROW, {"a": 1})])
@@ -176,7 +176,7 @@ def test_a_deleted_row_that_a_trigger_keeps_says_why(tmp_path: Path) -> None:
     assert cells(found)[0] == ("a", "cleared", None)
 
 
-def test_what_was_never_heard_of_or_is_forgotten_has_no_explanation(tmp_path: Path) -> None:
+def test_unknown_and_forgotten_rows_have_no_explanation(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, ROW, {"a": 1})])
     assert bench.read(explain_row, "main", "t", {"id": "y"}) is None
@@ -188,7 +188,7 @@ def test_what_was_never_heard_of_or_is_forgotten_has_no_explanation(tmp_path: Pa
         bench.read(explain_row, "main", "u", ROW)
 
 
-def test_a_column_view_says_not_null_where_the_table_does(tmp_path: Path) -> None:
+def test_column_views_report_not_null(tmp_path: Path) -> None:
     bench = bench_with(
         tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a NOT NULL, b NOT NULL DEFAULT 1, c DEFAULT 2)"
     )

@@ -1,4 +1,4 @@
-"""How values of Python are kept: what is written comes back, and the order of texts is that of times (SSP/1 §2)."""
+"""Conversion between Python values and column values (SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ VALUES: dict[type, st.SearchStrategy[Any]] = {
 
 
 @given(st.sampled_from(list(VALUES)).flatmap(lambda kind: st.tuples(st.just(kind), VALUES[kind])))
-def test_what_is_written_comes_back(pair: tuple[type, Any]) -> None:
+def test_values_round_trip(pair: tuple[type, Any]) -> None:
     kind, value = pair
     stored = FIELD_CODECS[kind].write(value)
     back = FIELD_CODECS[kind].read(stored)
@@ -38,7 +38,7 @@ def test_what_is_written_comes_back(pair: tuple[type, Any]) -> None:
 
 
 @given(TIMES, st.sampled_from([0, 1, 500_000, 999_999, 1_000_000]), ZONES)
-def test_the_order_of_texts_is_that_of_times(time: datetime, later_us: int, zone: timezone) -> None:
+def test_timestamp_text_sorts_chronologically(time: datetime, later_us: int, zone: timezone) -> None:
     one = time.replace(microsecond=0)
     other = (one + timedelta(microseconds=later_us)).astimezone(zone)
     first, second = FIELD_CODECS[datetime].write(one), FIELD_CODECS[datetime].write(other)
@@ -71,7 +71,7 @@ def test_the_order_of_texts_is_that_of_times(time: datetime, later_us: int, zone
     ],
     ids=range(19),
 )
-def test_what_others_wrote_is_read_or_refused(kind: type, stored: Any, value: Any) -> None:
+def test_foreign_values_are_converted_or_rejected(kind: type, stored: Any, value: Any) -> None:
     if value is None:
         with pytest.raises(ValueError, match=rf"expected {kind.__name__}|not an ISO-8601"):
             FIELD_CODECS[kind].read(stored)

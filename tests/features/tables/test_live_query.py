@@ -1,4 +1,4 @@
-"""`node.live(…)`: a SELECT whose rows are told again when they are others, and only then."""
+"""`node.live(…)` yields the result of a SELECT whenever it changes."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def following(results: AsyncIterator[list[Any]]) -> list[Any]:
         return await anext(results)
 
 
-async def test_a_result_is_told_at_once_and_again_when_it_differs(node: EmbeddedOperations) -> None:
+async def test_yields_the_initial_result_and_each_change(node: EmbeddedOperations) -> None:
     table = node.table("t")
     results = node.live("SELECT count(*) AS n FROM t WHERE n > ?", (1,))
     assert await following(results) == [{"n": 0}]
@@ -57,7 +57,7 @@ async def test_a_result_is_told_at_once_and_again_when_it_differs(node: Embedded
     await results.aclose()  # type: ignore[attr-defined]
 
 
-async def test_what_is_not_read_is_not_looked_at_again(
+async def test_unrelated_writes_do_not_rerun_the_query(
     node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     query = live_query.LiveQuery(node.storage.file, "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
@@ -74,9 +74,7 @@ async def test_what_is_not_read_is_not_looked_at_again(
     query.close()
 
 
-async def test_tables_of_the_program_are_looked_at_too(
-    node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_unreplicated_tables_are_polled(node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_query, "LOOK_S", 0.01)
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as own:
         own.execute("CREATE TABLE own (label TEXT)")
@@ -111,7 +109,7 @@ async def test_only_a_select_can_be_live(node: EmbeddedOperations, monkeypatch: 
     assert await following(node.live('SELECT 1 AS "a b"')) == [{"a b": 1}]
 
 
-async def test_who_closes_it_does_not_wait_for_a_query_that_takes_for_ever(node: EmbeddedOperations) -> None:
+async def test_closing_interrupts_an_endless_query(node: EmbeddedOperations) -> None:
     endless = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT max(n) AS n FROM c"
     task = asyncio.ensure_future(following(node.live(endless)))
     done, _ = await asyncio.wait({task}, timeout=0.1)

@@ -1,4 +1,4 @@
-"""`node.table(…)`: rows as dataclasses, Structs and dicts, mapped as SSP/1 §2 says; a misfit names its column."""
+"""`node.table(…)`: rows as dataclasses, Structs and dicts (SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -61,9 +61,7 @@ def sql(node: EmbeddedOperations, text: str, *parameters: Any) -> list[tuple[Any
         return connection.execute(text, parameters).fetchall()
 
 
-async def test_every_type_comes_back_as_it_went_and_lies_there_as_the_spec_says(
-    node: EmbeddedOperations, notes: Table[Note]
-) -> None:
+async def test_every_type_round_trips_and_is_stored_as_specified(node: EmbeddedOperations, notes: Table[Note]) -> None:
     tokyo = timezone(timedelta(hours=9))
     row = Note("a", "Mühe", True, NOON.astimezone(tokyo), Decimal("1.10"), b"\0\xff", 2**63 - 1, 0.1)
     receipt = await notes.upsert(row)
@@ -100,7 +98,7 @@ UNFIT = [
 ]
 
 
-async def test_what_cannot_be_kept_names_table_and_column(notes: Table[Note]) -> None:
+async def test_an_invalid_value_names_table_and_column(notes: Table[Note]) -> None:
     await notes.upsert(Note("a"))
     for column, value, why in UNFIT:
         named = f"column '{column}' of table 'notes': .*{why}"
@@ -118,7 +116,7 @@ async def test_what_cannot_be_kept_names_table_and_column(notes: Table[Note]) ->
     assert await all_of(notes) == [Note("a")]
 
 
-async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(node: EmbeddedOperations) -> None:
+async def test_unsupported_field_and_row_types_are_rejected(node: EmbeddedOperations) -> None:
     @dataclass
     class Day:
         id: str
@@ -140,7 +138,7 @@ async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(n
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]
 
 
-async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(
+async def test_upsert_writes_changed_columns_and_patch_writes_named_ones(
     node: EmbeddedOperations, notes: Table[Note]
 ) -> None:
     first = await notes.upsert(Note("a", "one", price=Decimal(1)), Note("b"))
@@ -167,7 +165,7 @@ async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(
     assert [row.id for row in await all_of(notes)] == ["b"]
 
 
-async def test_rows_of_several_key_columns_and_structs(node: EmbeddedOperations) -> None:
+async def test_composite_keys_and_struct_rows(node: EmbeddedOperations) -> None:
     tags = await node.table("app.tags", Tag).create(key=["note", "no"])
     assert tags.name == "app.tags"
     await tags.upsert(*(Tag("a", number) for number in (3, -1, 2)), Tag("B", 1, "x"))
@@ -190,7 +188,7 @@ async def test_rows_without_a_type_are_dicts(node: EmbeddedOperations) -> None:
         await table.create(key="id")
 
 
-async def test_rows_are_chosen_by_equals_or_sql_and_read_page_by_page(notes: Table[Note]) -> None:
+async def test_rows_are_filtered_and_paged(notes: Table[Note]) -> None:
     await notes.upsert(*(Note(f"n{number:03}", rank=number, done=number % 2 == 0) for number in range(600)))
     assert [row.rank for row in await all_of(notes)] == list(range(600))
     assert len(await all_of(notes, {"done": True})) == 300
@@ -212,7 +210,7 @@ async def test_rows_are_chosen_by_equals_or_sql_and_read_page_by_page(notes: Tab
         Where("due = ?", datetime(2026, 1, 1))  # noqa: DTZ001
 
 
-async def test_a_row_that_the_type_has_no_place_for_ends_the_rows_or_is_told(
+async def test_a_mismatched_row_raises_or_goes_to_the_misfit_handler(
     node: EmbeddedOperations, notes: Table[Note]
 ) -> None:
     await notes.upsert(Note("a"), Note("c"))
@@ -228,7 +226,7 @@ async def test_a_row_that_the_type_has_no_place_for_ends_the_rows_or_is_told(
         _ = change.row
 
 
-async def test_nothing_and_null_become_the_default_or_are_named(node: EmbeddedOperations) -> None:
+async def test_unwritten_and_null_columns_use_the_default_or_raise(node: EmbeddedOperations) -> None:
     @dataclass
     class Whole:
         id: str
@@ -247,7 +245,7 @@ async def test_nothing_and_null_become_the_default_or_are_named(node: EmbeddedOp
         await whole.get("b")
 
 
-async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_used(node: EmbeddedOperations) -> None:
+async def test_a_schema_mismatch_is_reported_on_use(node: EmbeddedOperations) -> None:
     @dataclass
     class Priced:
         id: str
@@ -266,7 +264,7 @@ async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_
         await node.table("u", Priced).upsert(Priced("a", Decimal(1)))
 
 
-async def test_a_change_says_what_became_of_a_row_and_what_it_was(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_a_change_has_old_and_new_values(node: EmbeddedOperations, notes: Table[Note]) -> None:
     await notes.upsert(Note("a", "one", due=NOON))
     await notes.delete("a")
     await node.put("notes", {"id": "a"}, {"title": "two"})

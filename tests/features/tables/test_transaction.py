@@ -1,4 +1,4 @@
-"""`node.transaction()`: several rows of several tables, all of them or none."""
+"""`node.transaction()` writes several rows and tables atomically."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ async def test_an_error_in_the_block_writes_nothing(node: LocalNode) -> None:
         transactions[0].put("a", {"id": "x"}, {"n": 1})
 
 
-async def test_one_row_that_cannot_be_written_keeps_all_others_out(node: LocalNode) -> None:
+async def test_an_invalid_write_aborts_the_transaction(node: LocalNode) -> None:
     with pytest.raises(NotFoundError):
         await write(node, ("a", "x", {"n": 1}), ("s.b", "none", None))
     with pytest.raises(UsageError, match="no column"):
@@ -86,7 +86,7 @@ async def test_one_row_that_cannot_be_written_keeps_all_others_out(node: LocalNo
     assert await events(node) == 0
 
 
-async def test_a_row_that_its_table_refuses_keeps_all_others_out(node: LocalNode) -> None:
+async def test_a_constraint_violation_aborts_the_transaction(node: LocalNode) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE c (id TEXT PRIMARY KEY, n NOT NULL)")
     await node.add_table("c", {}, {})
