@@ -1,4 +1,4 @@
-"""`BlockingNode`: from any thread, with iterators and callbacks, to whatever end the program comes."""
+"""`BlockingNode`: calls from any thread, iterators, callbacks and shutdown."""
 
 from __future__ import annotations
 
@@ -85,9 +85,7 @@ def _fail_in_a_transaction(node: BlockingNode, notes: BlockingTable[Note]) -> No
         raise ZeroDivisionError
 
 
-def test_iterators_wait_for_what_comes_and_end_when_they_are_cancelled_or_the_node_is(
-    node: BlockingNode, notes: BlockingTable[Note]
-) -> None:
+def test_iterators_block_and_end_on_cancel_or_close(node: BlockingNode, notes: BlockingTable[Note]) -> None:
     seen: SimpleQueue[Any] = SimpleQueue()
 
     def follow(items: Any) -> None:
@@ -118,7 +116,7 @@ def test_iterators_wait_for_what_comes_and_end_when_they_are_cancelled_or_the_no
         next(again.changes(table="nothing"))
 
 
-def test_callbacks_run_where_they_belong_and_may_call_the_node(tmp_path: Path) -> None:
+def test_callbacks_run_on_the_chosen_thread_and_may_call_the_node(tmp_path: Path) -> None:
     calls, seen = CallQueue(), []
     here = threading.get_ident()
 
@@ -160,7 +158,7 @@ def test_callbacks_run_where_they_belong_and_may_call_the_node(tmp_path: Path) -
         again.cancel()
 
 
-def test_callbacks_have_a_thread_of_their_own_and_one_that_fails_ends_nothing(
+def test_callbacks_get_their_own_thread_and_survive_exceptions(
     notes: BlockingTable[Note], node: BlockingNode, caplog: pytest.LogCaptureFixture
 ) -> None:
     seen: SimpleQueue[Any] = SimpleQueue()
@@ -179,9 +177,7 @@ def test_callbacks_have_a_thread_of_their_own_and_one_that_fails_ends_nothing(
     assert "an application callback" in caplog.text
 
 
-def test_what_is_written_right_after_a_subscription_is_told_to_it(
-    node: BlockingNode, notes: BlockingTable[Note]
-) -> None:
+def test_a_write_right_after_subscribing_is_delivered(node: BlockingNode, notes: BlockingTable[Note]) -> None:
     """Following begins on the node's thread, later than the call: a write must not come in between."""
     seen: SimpleQueue[Any] = SimpleQueue()
     following = node.changes(table="notes"), notes.changes()
@@ -194,14 +190,14 @@ def test_what_is_written_right_after_a_subscription_is_told_to_it(
     assert {seen.get(timeout=PATIENCE_S).seq for _ in range(80)} == {node.seq() - 1, node.seq()}
 
 
-def test_a_callback_that_is_none_is_told_at_once(node: BlockingNode) -> None:
+def test_a_non_callable_callback_is_rejected(node: BlockingNode) -> None:
     """In the order of `live`, the query would be the callback: nobody would ever hear that it is none."""
     swapped: Any = node.on_live
     with pytest.raises(UsageError, match="not 'SELECT 1'"):
         swapped("SELECT 1", print)
 
 
-def test_a_call_that_would_wait_for_itself_is_told(tmp_path: Path) -> None:
+def test_a_call_that_would_deadlock_raises(tmp_path: Path) -> None:
     told: SimpleQueue[Any] = SimpleQueue()
     with BlockingNode.open(tmp_path / "n", deliver=lambda call: call(), **alone()) as node:
         notes = node.table("notes", Note).create(key="id")
@@ -217,7 +213,7 @@ def test_a_call_that_would_wait_for_itself_is_told(tmp_path: Path) -> None:
         assert "would wait for itself" in told.get(timeout=PATIENCE_S)
 
 
-def test_after_closing_from_any_thread_every_call_says_so(tmp_path: Path) -> None:
+def test_calls_raise_after_closing_from_any_thread(tmp_path: Path) -> None:
     node = BlockingNode.open(tmp_path / "n", **alone())
     outcome: SimpleQueue[Any] = SimpleQueue()
 
@@ -243,7 +239,7 @@ def test_after_closing_from_any_thread_every_call_says_so(tmp_path: Path) -> Non
         pass  # lock and port are free
 
 
-def test_a_fork_is_told_that_the_node_is_not_its_own(node: BlockingNode) -> None:
+def test_a_forked_child_cannot_use_the_node(node: BlockingNode) -> None:
     assert in_a_fork(node.status).startswith("this node belongs to process")
     assert in_a_fork(node.close) == ""  # and ends nothing
     assert node.status().running
@@ -275,7 +271,7 @@ print("runs", flush=True)
 @pytest.mark.parametrize(
     ("end", "code"), [("raise SystemExit(3)", 3), ("next(table.changes())", -signal.SIGINT)], ids=["ends", "Ctrl-C"]
 )
-def test_a_program_that_never_closes_ends_all_the_same(tmp_path: Path, end: str, code: int) -> None:
+def test_a_program_exits_without_closing_the_node(tmp_path: Path, end: str, code: int) -> None:
     program = subprocess.Popen(
         [sys.executable, "-c", PROGRAM + end, str(tmp_path / "n"), str(free_port())],
         stderr=subprocess.PIPE,

@@ -1,4 +1,4 @@
-"""A program that embeds a node and says nothing of logging: nothing of the node's is on its standard error."""
+"""An embedded node writes nothing to standard error unless the program configures logging."""
 
 from __future__ import annotations
 
@@ -22,12 +22,12 @@ def ran(code: str, *arguments: str) -> str:
     return subprocess.run([sys.executable, "-c", code, *arguments], check=True, capture_output=True, text=True).stderr
 
 
-def test_what_the_node_logs_goes_where_the_program_says_and_nowhere_else(tmp_path: Path) -> None:
+def test_logs_go_only_to_configured_handlers(tmp_path: Path) -> None:
     assert ran(WARNS, str(tmp_path / "n")) == ""
     assert "kind scope" in ran(f"import logging; logging.basicConfig()\n{WARNS}", str(tmp_path / "n"))
 
 
-def test_a_verb_warns_on_standard_error_all_the_same() -> None:
+def test_commands_still_warn_on_standard_error() -> None:
     code = (
         "import logging; import meshnode.util.log_events; from meshnode.cli import connect\n"
         "async def work(): logging.getLogger('meshnode.notices').warning('clock')\n"

@@ -1,4 +1,4 @@
-"""What a program asks of its node in one call: a query, a wait, a count, rows that go, where to go on from."""
+"""One-call helpers for applications: query, until, count, delete_where and resuming the change feed."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ async def test_a_query_gives_the_rows_of_a_select_once(node: EmbeddedOperations,
     assert await notes.count() == 600
 
 
-async def test_until_waits_for_a_row_or_for_what_the_caller_says(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_until_waits_for_a_row_or_a_predicate(node: EmbeddedOperations, notes: Table[Note]) -> None:
     waiting = asyncio.ensure_future(node.until("SELECT * FROM notes WHERE n = ?", [-1], row=Note))
     many = asyncio.ensure_future(node.until("SELECT count(*) AS n FROM notes", when=lambda rows: rows[0]["n"] == 602))
     await notes.upsert(Note("other"))
@@ -130,13 +130,13 @@ async def test_many_rows_are_deleted_in_one_transaction(node: EmbeddedOperations
     assert (await node.check()).count == 0
 
 
-async def test_what_plain_sql_put_there_is_no_row_to_delete(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_delete_where_skips_unreplicated_rows(node: EmbeddedOperations, notes: Table[Note]) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("INSERT INTO notes (id, n) VALUES ('plain', 1), (x'00', 1)")
     assert (await notes.delete_where({"n": 1})).events == 1
 
 
-async def test_what_an_application_wrote_into_an_adopted_table_goes_too(node: EmbeddedOperations) -> None:
+async def test_delete_where_includes_unsigned_rows_of_adopted_tables(node: EmbeddedOperations) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE own (id TEXT PRIMARY KEY, n INTEGER)")
         await node.adopt("own")
@@ -146,7 +146,7 @@ async def test_what_an_application_wrote_into_an_adopted_table_goes_too(node: Em
     assert (await node.check()).count == 0
 
 
-async def test_changes_go_on_from_a_receipt_without_a_gap(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_changes_resume_from_a_receipt_without_a_gap(node: EmbeddedOperations, notes: Table[Note]) -> None:
     seen, place = [note async for note in notes.rows()], await node.seq()
     receipt = await notes.patch("n001", n=7)
     assert (len(seen), receipt.seq) == (600, place + 1)
@@ -162,7 +162,7 @@ async def test_changes_go_on_from_a_receipt_without_a_gap(node: EmbeddedOperatio
         ]
 
 
-def test_a_blocking_node_has_the_same(desk: BlockingNode) -> None:
+def test_a_blocking_node_has_the_same_methods(desk: BlockingNode) -> None:
     notes = desk.table("notes", Note).create(key="id", table_class=TableClass.RAW)
     place = desk.seq()
     notes.upsert(Note("a", 1), Note("b", 2))

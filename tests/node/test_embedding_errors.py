@@ -1,4 +1,4 @@
-"""What an embedder does wrong: each time one error of the tree, which says what happened and what to do."""
+"""Misusing the embedding API raises a MeshError that explains the problem and the fix."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def node(tmp_path: Path) -> Iterator[BlockingNode]:
         ({}, {"n": 1}, "nothing is no key of table 't': it has exactly the key columns id TEXT"),
     ],
 )
-def test_a_value_that_cannot_be_kept_is_told_with_its_column(
+def test_an_invalid_value_names_its_column(
     node: BlockingNode, key: dict[str, Any], columns: dict[str, Any], told: str
 ) -> None:
     with pytest.raises(UsageError, match=told):
@@ -67,14 +67,14 @@ class Measure:
     good: bool = True
 
 
-def test_a_field_that_cannot_be_a_key_is_told_when_the_table_is_made(node: BlockingNode) -> None:
+def test_create_rejects_an_invalid_key_type(node: BlockingNode) -> None:
     for field, kind in (("at", "float"), ("good", "bool")):
         with pytest.raises(RowError, match=f"column '{field}' of table 'm': a {kind} cannot be a key; use str"):
             node.table("m", Measure).create(key=field)
     assert [table.table for table in node.tables()] == ["t"]
 
 
-def test_what_is_of_the_wrong_type_altogether(node: BlockingNode, tmp_path: Path) -> None:
+def test_arguments_of_the_wrong_type_are_rejected(node: BlockingNode, tmp_path: Path) -> None:
     nothing: Any = None
     with pytest.raises(UsageError, match="None names no table"):
         node.put(nothing, {"id": "a"}, {})
@@ -109,7 +109,7 @@ CALLS: dict[str, Callable[[Node], Awaitable[object]]] = {
 }
 
 
-async def test_a_node_that_is_not_entered_was_left_or_is_of_another_loop_says_so(tmp_path: Path) -> None:
+async def test_use_before_open_after_close_or_from_another_loop_raises(tmp_path: Path) -> None:
     node = Node.open(tmp_path / "n", **alone())
     told: dict[str, dict[str, str]] = {"before": {}, "elsewhere": {}, "after": {}}
 
@@ -134,7 +134,7 @@ async def test_a_node_that_is_not_entered_was_left_or_is_of_another_loop_says_so
     assert {len(each) for each in told.values()} == {len(CALLS), len(CALLS) - 1}
 
 
-def test_a_blocking_node_that_was_closed_gives_no_empty_answer(tmp_path: Path) -> None:
+def test_a_closed_blocking_node_raises_instead_of_returning_nothing(tmp_path: Path) -> None:
     with BlockingNode.open(tmp_path / "n", **alone()) as node:
         notes = node.table("notes", Note).create(key="id")
         notes.upsert(*[Note(f"{number:04}") for number in range(1000)])
@@ -155,7 +155,7 @@ async def refused(error: type[Exception], told: str, home: Path, **given: Any) -
             pass
 
 
-async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_made_of_it(tmp_path: Path) -> None:
+async def test_an_unusable_database_is_rejected_before_the_home_is_created(tmp_path: Path) -> None:
     text, noise, home = tmp_path / "text.db", tmp_path / "noise.db", tmp_path / "n"
     text.write_text("no database " * 1000)
     noise.write_bytes(random_bytes(8192))  # as an encrypted one looks
@@ -168,14 +168,14 @@ async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_mad
         await refused(StoreError, "belongs to a node: open the home of", tmp_path / "m", database=tmp_path / "app.db")
 
 
-async def test_a_home_that_is_no_folder(tmp_path: Path) -> None:
+async def test_a_home_that_is_not_a_folder_is_rejected(tmp_path: Path) -> None:
     file = tmp_path / "app.db"
     file.touch()
     await refused(ConfigError, "app.db is not a folder", file)
     await refused(ConfigError, "is not a folder", file / "below")
 
 
-async def test_a_database_of_a_newer_format(tmp_path: Path) -> None:
+async def test_a_newer_database_format_is_rejected(tmp_path: Path) -> None:
     async with Node.open(tmp_path / "n", **alone()):
         pass
     with closing(sqlite3.connect(tmp_path / "n" / "meshnode.db")) as connection:

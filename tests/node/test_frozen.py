@@ -1,4 +1,4 @@
-"""A program that embeds a node, frozen by PyInstaller with the hooks of the package, is a device like any other."""
+"""A program frozen with the package's PyInstaller hooks works like any other device."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def freeze(script: Path, folder: Path) -> Path:
     return folder / "dist" / script.stem / script.stem
 
 
-def test_the_frozen_notes_sync_with_a_node_that_is_not(tmp_path: Path) -> None:
+def test_a_frozen_app_syncs_with_a_regular_node(tmp_path: Path) -> None:
     program = freeze(ROOT / "examples" / "notes_tk.py", tmp_path)
     assert not (program.parent / "_internal" / "meshnode" / "control").exists()  # an embedded node has no pages
     ports = {"desk": free_port(), "lap": free_port()}
@@ -65,7 +65,7 @@ def test_the_frozen_notes_sync_with_a_node_that_is_not(tmp_path: Path) -> None:
                 assert [row["title"] for row in node.table("notes").rows()] == ["Milk", "Bread"]
 
 
-def test_the_hooks_lead_to_every_verb_page_and_file() -> None:
+def test_the_hooks_include_every_command_page_and_file() -> None:
     """Of the verbs and pages, frozen: what names alone lead to. To freeze them too would take as long again."""
     found: dict[str, set[str]] = {"hiddenimports": set(), "datas": set()}
     for hook in Path(get_hook_dirs()[0]).glob("hook-*.py"):

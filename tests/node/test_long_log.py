@@ -1,6 +1,6 @@
-"""Verbs that neither walk a log or table nor wait do as much on a long log as on a short one, told without a clock.
+"""Commands that neither scan nor wait do the same work on a long log as on a short one.
 
-Counted are the instructions of SQLite's machine, in which shows what a query reads, and its plans are looked at.
+Work is measured by SQLite's instruction counts and query plans, not by time.
 """
 
 from __future__ import annotations
@@ -91,7 +91,7 @@ async def work_of(home: Home, monkeypatch: pytest.MonkeyPatch) -> tuple[dict[str
     return {labels[0]: number * STEP for labels, number in counts.read().items()}, statements
 
 
-async def test_no_verb_does_more_for_a_longer_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_command_cost_does_not_grow_with_the_log(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(queries, "ROWS_COUNTED", ROWS_COUNTED)
     homes = [await of_length(tmp_path / str(each), each) for each in (SHORT, LONG)]
     (short, _), (long, statements) = [await work_of(home, monkeypatch) for home in homes]
@@ -113,7 +113,7 @@ def walks(home: Home, statements: set[str]) -> list[str]:
         ]
 
 
-async def test_rows_are_counted_up_to_a_bound_and_no_further(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_row_counts_are_capped(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     home = await of_length(tmp_path / "n", 30)
     async with open_local(home, writing=False) as node:
         (whole,) = await node.tables()

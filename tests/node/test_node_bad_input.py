@@ -1,4 +1,4 @@
-"""Whatever a person or a file gets wrong ends in one clear line and an exit code, through the program itself."""
+"""Invalid arguments and files give a one-line error and an exit code."""
 
 from __future__ import annotations
 
@@ -76,7 +76,7 @@ def sealed(fields: object) -> str:
         (replace(INVITE, expires_ms=1).text(), "expired"),
     ],
 )
-def test_an_invite_that_is_none(tmp_path: Path, capsys: Capture, invite: str, says: str) -> None:
+def test_a_malformed_invite_is_rejected(tmp_path: Path, capsys: Capture, invite: str, says: str) -> None:
     complains(capsys, tmp_path / "new", "join", invite, "--yes", code=1, says=says)
     assert not (tmp_path / "new" / "incarnation").exists()
 
@@ -118,7 +118,7 @@ async def test_an_invite_that_cannot_be_used(tmp_path: Path) -> None:
         ("a.jsonl", b"[" * 100_000 + b"\n", 1, "JSON"),
     ],
 )
-def test_a_row_that_is_none(
+def test_an_invalid_row_is_rejected(
     home: Path, tmp_path: Path, capsys: Capture, name: str, content: bytes, line: int, says: str
 ) -> None:
     file = tmp_path / name
@@ -152,12 +152,12 @@ def test_a_row_that_is_none(
     ],
 )
 @pytest.mark.parametrize("verb", ["status", "up"])
-def test_a_setting_that_is_none(home: Path, capsys: Capture, verb: str, settings: bytes, says: str) -> None:
+def test_an_invalid_setting_is_rejected(home: Path, capsys: Capture, verb: str, settings: bytes, says: str) -> None:
     (home / "config.toml").write_bytes(settings)
     complains(capsys, home, verb, code=2, says=says)
 
 
-def test_a_scope_that_is_none(home: Path, capsys: Capture) -> None:
+def test_an_invalid_scope_is_rejected(home: Path, capsys: Capture) -> None:
     (home / "config.toml").write_text("scope = ['a.b*c']")
     complains(capsys, home, "up", code=2, says="scope")
 
@@ -232,7 +232,7 @@ def test_a_home_that_is_a_file(tmp_path: Path, capsys: Capture) -> None:
 
 
 @pytest.mark.parametrize("verb", ["status", "peers", "digest"])
-def test_reading_a_database_that_is_none(home: Path, capsys: Capture, verb: str) -> None:
+def test_reading_an_invalid_database_fails(home: Path, capsys: Capture, verb: str) -> None:
     _replaced("meshnode.db", b"no database at all" * 500)(home)
     complains(capsys, home, verb, code=1, says="not a database")
     (home / "meshnode.db").unlink()

@@ -1,4 +1,4 @@
-"""Node as a program embeds it: its life, its errors, and subscriptions that resume without a gap."""
+"""An embedded Node: lifecycle, errors and resumable subscriptions."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ from meshnode import Config, Home, Node, RowChange, join
 from meshnode.errors import BusyError, IdentityError, NotFoundError, StoreError, TransportError, UsageError
 
 
-async def test_entering_founds_a_mesh_and_leaving_gives_everything_back(tmp_path: Path) -> None:
+async def test_entering_creates_a_mesh_and_exiting_releases_resources(tmp_path: Path) -> None:
     port = free_port()
     async with Node(tmp_path / "n", config=loopback(port=port, name="desk")) as node:
         status = await node.status()
@@ -49,7 +49,7 @@ async def test_entering_founds_a_mesh_and_leaving_gives_everything_back(tmp_path
     assert Home.load(tmp_path / "n").recovery_key_path.exists()
 
 
-async def test_a_node_that_fails_to_start_lets_go_of_its_home(tmp_path: Path) -> None:
+async def test_a_failed_start_releases_the_home(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback()) as a:
         taken = (await a.status()).port
         assert taken is not None
@@ -125,7 +125,7 @@ async def test_only_an_authority_invites(tmp_path: Path) -> None:
                 await join(tmp_path / "b", (await a.invite()).invite, name="b")
 
 
-async def test_offline_a_node_goes_on_writing_and_catches_up_when_it_is_back(tmp_path: Path) -> None:
+async def test_an_offline_node_accepts_writes_and_catches_up_later(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         await join(tmp_path / "b", (await a.invite()).invite, name="b")
         async with Node(tmp_path / "b", config=loopback()) as b:
@@ -176,7 +176,7 @@ async def test_changes_resume_without_a_gap_across_a_restart(tmp_path: Path) -> 
         await node.put(TABLE, {"id": "n000001"}, {})
 
 
-async def test_changes_end_with_the_node_and_begin_now_where_no_number_is_given(tmp_path: Path) -> None:
+async def test_changes_start_now_by_default_and_end_with_the_node(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         await node.put(TABLE, {"id": "before"}, {})
@@ -190,7 +190,7 @@ async def test_changes_end_with_the_node_and_begin_now_where_no_number_is_given(
         await anext(changes)
 
 
-async def test_a_subscriber_older_than_the_kept_changes_gets_every_row_and_can_stop_in_between(tmp_path: Path) -> None:
+async def test_a_subscriber_too_far_behind_gets_a_restartable_snapshot(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         await node.import_rows(TABLE, [note(number) for number in range(20)])

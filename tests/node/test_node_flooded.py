@@ -1,4 +1,4 @@
-"""A hostile dialer that opens thousands of handshakes keeps no member of a whole node out (profile §7, §12)."""
+"""A flood of handshakes does not keep members from connecting (profile §7, §12)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ LINKED_S = 3.0
 TESTS = Path(__file__).parents[1]
 
 
-async def test_a_member_that_dials_under_a_flood_of_handshakes_is_linked_within_seconds(tmp_path: Path) -> None:
+async def test_a_member_connects_during_a_handshake_flood(tmp_path: Path) -> None:
     port = free_port()
     homes = await pair_of_homes(tmp_path, [port, free_port()])
     member = msgspec.structs.replace(loopback(port, name="b"), listen="127.0.0.2")  # the flood is at 127.0.0.1

@@ -1,4 +1,4 @@
-"""A disk that is full: its owner reads so in `status`, and what did not fit comes once there is room."""
+"""`status` reports a full disk, and replication resumes once there is room."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def full(point: str) -> None:
         raise sqlite3.OperationalError("database or disk is full")
 
 
-async def test_a_full_disk_is_named_on_the_device_that_has_it_and_to_nobody_else(tmp_path: Path) -> None:
+async def test_a_full_disk_is_reported_only_on_the_affected_device(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback()) as a:
         await add_notes(a)
         await join(tmp_path / "b", (await a.invite()).invite, name="b")

@@ -1,4 +1,4 @@
-"""Three hosts on a LAN that were told no address: discovery, pairing, sync (profile §10, §11)."""
+"""Three hosts on a LAN discover, pair and sync without configured addresses (profile §10, §11)."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def join(lan: Lan, host: int, home: Path, invite: str) -> subprocess.Popen[str]:
     return program
 
 
-async def test_three_hosts_from_nothing_to_the_first_row(tmp_path: Path) -> None:
+async def test_three_hosts_discover_pair_and_sync(tmp_path: Path) -> None:
     homes = [tmp_path / name for name in ("one", "two", "three")]
     with Lan(3) as lan:
         nodes = [

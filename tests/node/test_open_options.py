@@ -1,4 +1,4 @@
-"""`Node.open(…)`: settings by name, a mesh to join, the program's own database; and what misuse is told."""
+"""`Node.open(…)` options: settings, invites and the application's own database."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def alone(*peers: int) -> Settings:
     return {"listen": "127.0.0.1", "port": free_port(), "mdns_enabled": False, "peers": dialed}
 
 
-def test_every_setting_can_be_given_but_the_database_which_is_a_path() -> None:
+def test_every_setting_except_database_is_an_override() -> None:
     hints = {name: getattr(hint, "__origin__", hint) for name, hint in get_type_hints(Config).items()}
     del hints["database"]
     assert {name: getattr(hint, "__origin__", hint) for name, hint in get_type_hints(Settings).items()} == hints
@@ -85,9 +85,7 @@ async def test_the_program_keeps_its_own_database(tmp_path: Path) -> None:
         await _enter(Node.open(tmp_path / "n", database=tmp_path / "other.db", **alone()))
 
 
-async def test_what_is_loaded_is_frozen_once_unless_told_otherwise(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_gc_is_frozen_once_unless_disabled(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     frozen: list[int] = []
     monkeypatch.setattr(gc, "get_freeze_count", lambda: len(frozen))
     monkeypatch.setattr(gc, "freeze", lambda: frozen.append(1))
@@ -96,7 +94,7 @@ async def test_what_is_loaded_is_frozen_once_unless_told_otherwise(
         assert len(frozen) == count
 
 
-async def test_settings_stand_for_one_run_and_cannot_be_anything(tmp_path: Path) -> None:
+async def test_overrides_are_validated_and_last_for_one_run(tmp_path: Path) -> None:
     async with Node.open(tmp_path / "n", name="once", max_links=3, **alone()) as node:
         config = {each.setting: (each.value, each.source) for each in (await node.config()).settings}
         assert config["max_links"] == (3, "command line")
@@ -106,7 +104,7 @@ async def test_settings_stand_for_one_run_and_cannot_be_anything(tmp_path: Path)
         Node.open(tmp_path / "n", max_links=0)
 
 
-async def test_misuse_is_told_what_to_do(tmp_path: Path) -> None:
+async def test_misuse_errors_name_the_fix(tmp_path: Path) -> None:
     early = Node.open(tmp_path / "n", **alone())
     with pytest.raises(ClosedError, match="enter the node first"):
         await early.put("t", {"id": "a"}, {})
@@ -155,7 +153,7 @@ async def _enter(context: Any) -> None:
         pass
 
 
-async def test_nothing_of_the_disk_is_waited_for_on_the_loop(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_event_loop_never_waits_for_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """From founding to leaving: statements, connections, syncs and new keys, each on some other thread."""
     here: list[str] = []
     loop_thread = threading.get_ident()
