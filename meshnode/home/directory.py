@@ -79,8 +79,8 @@ class Home:
             return not self.unfinished_path.exists() and any(path.exists() for path in traces)
         except OSError as error:
             raise ConfigError(
-                f"cannot access {self.path}: {error.strerror}; run meshnode as the user who owns it, or choose another "
-                "--home"
+                f"cannot access {self.path}: {error.strerror}; "
+                "run meshnode as the user who owns it, or choose another --home"
             ) from error
 
     @property

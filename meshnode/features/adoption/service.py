@@ -165,8 +165,8 @@ def _clear(tx: Tx, path: Path, site: bytes) -> None:
     if not migrations.is_present(tx):
         if names := migrations.names_in_use(tx):
             raise StoreError(
-                f"{path} has {', '.join(map(repr, names))}: these names are reserved for the node; rename or drop them "
-                "first"
+                f"{path} has {', '.join(map(repr, names))}: these names are reserved for the node; "
+                "rename or drop them first"
             )
         return
     _check_not_attached(tx, path)

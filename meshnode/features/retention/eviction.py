@@ -40,8 +40,8 @@ def evict(
         entry = _registered(context, tx, schema, name)
         if horizon < entry.horizon:
             raise UsageError(
-                f"table {entry.text!r} already has a later horizon, {tuple(entry.horizon)}; use `rehydrate` to remove "
-                "it"
+                f"table {entry.text!r} already has a later horizon, {tuple(entry.horizon)}; "
+                "use `rehydrate` to remove it"
             )
         if horizon.physical > context.env.wall_ms():
             raise UsageError(f"the horizon of table {entry.text!r} must be in the past, or it would reject new writes")
