@@ -149,7 +149,7 @@ def test_settings_are_read_and_written(home: Home) -> None:
         ("announce_on_untrusted_wifi = 'no'", "announce_on_untrusted_wifi"),
         ("trusted_ssids = 'Home'", "trusted_ssids"),
         ("trusted_ssids = ['']", "1 to 32 bytes, got ''"),
-        (f"trusted_ssids = ['{'é' * 17}']", "has 1 to 32 bytes"),
+        (f"trusted_ssids = ['{'é' * 17}']", "1 to 32 bytes"),
         (f"trusted_ssids = {['x'] * 65}", "at most 64 names, not 65"),
     ],
 )

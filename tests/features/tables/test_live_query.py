@@ -95,7 +95,7 @@ async def test_only_a_select_can_be_live(node: EmbeddedOperations, monkeypatch: 
         ("SELECT * FROM pragma_table_info('t')", "only a SELECT can be run"),
         ("SELECT 1; SELECT 2", "one statement"),
         ("SELECT zzz FROM t", "no such column: zzz"),
-        ("SELECT n, n FROM t", "several columns 'n'"),
+        ("SELECT n, n FROM t", "several columns named 'n'"),
         ("SELECT ?", "Incorrect number of bindings"),
         ("", "not a SELECT"),
         ("WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT n FROM c", "more than 3 rows"),
