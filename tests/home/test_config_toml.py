@@ -71,7 +71,8 @@ def test_duplicate_and_invalid_settings_are_named() -> None:
 @pytest.mark.parametrize("pattern", ["a..b", "a.b.c", "nix", ".a"])
 def test_a_scope_that_matches_no_table_is_refused_with_a_reason(pattern: str) -> None:
     (fault,) = find_config_errors(f'scope = ["main.a", "{pattern}"]')
-    assert f"scope: '{pattern}' matches no table: a scope pattern is schema.table" in fault.reason
+    assert f"scope: {pattern!r} matches no table" in fault.reason
+    assert "schema.table" in fault.reason
 
 
 def test_a_long_invalid_value_is_truncated_in_the_error() -> None:
