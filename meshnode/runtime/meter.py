@@ -1,14 +1,11 @@
-"""The one object in which a node counts and measures what it does; `features/status/metrics.py` shows it.
-
-Made with the node's storage and handed down from there: no part knows of any other, and nothing is measured per event.
-"""
+"""A node's counters and histograms, exposed by `features/status/metrics.py`. Nothing is measured per event."""
 
 from __future__ import annotations
 
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Final
+from collections.abc import Awaitable, Callable, Iterable
+from typing import Final, ParamSpec
 
 from meshnode.errors import TransportError
 from meshnode.model.counters import Counts, Histogram
@@ -18,16 +15,14 @@ from meshnode.store.log.notices import Notice
 from meshnode.store.sqlite.database import Timing
 from meshnode.sync.frame_counts import FrameCounts
 
-if TYPE_CHECKING:  # of no use to verbs that only read
-    from meshnode.features.discovery.dialer import Dial
-    from meshnode.net.host.addresses import Address
+P = ParamSpec("P")
 
 SECONDS: Final = (0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0, 10.0)
 EVENTS: Final = (1.0, 4.0, 16.0, 64.0, 256.0, 512.0, 1024.0, 4096.0)
 
 
 class Meter:
-    """`now` is a monotonic clock in seconds."""
+    """All metrics of one node, owned by its storage. `now` is a monotonic clock in seconds."""
 
     def __init__(self, now: Callable[[], float]) -> None:
         self.now = now
@@ -42,11 +37,11 @@ class Meter:
         self.applies = Histogram(SECONDS)
         self.waits = Histogram(SECONDS)
         self.batches = Histogram(EVENTS)
-        self.reads = 0  # queries that wait or run
+        self.reads = 0  # queued or running queries
 
     @property
     def timing(self) -> Timing:
-        """For the database that it measures."""
+        """The hooks through which the database reports transaction times."""
         return Timing(self.now, self._committed, time.sleep)
 
     def _committed(self, worked_s: float, synced_s: float) -> None:
@@ -54,7 +49,7 @@ class Meter:
         self.commits.observe(synced_s)
 
     def judged(self, judged: Counter[ValidationResult], seconds: float) -> None:
-        """One job that took in events, or wrote some."""
+        """Record the verdicts and duration of a job that ingested or wrote events."""
         if not judged:
             return
         self.applies.observe(seconds)
@@ -63,16 +58,16 @@ class Meter:
             self.verdicts.add(judgement.verdict.value, judgement.reason or "", number=number)
 
     def surfaced(self, notices: Iterable[Notice]) -> None:
-        """Conditions that were stored."""
+        """Count recorded notices."""
         for notice in notices:
             self.notices.add(notice.kind, number=notice.count)
 
-    def counted(self, dial: Dial) -> Dial:
-        """The same, with how it ended counted."""
+    def counted(self, dial: Callable[P, Awaitable[bytes]]) -> Callable[P, Awaitable[bytes]]:
+        """Wrap a dial function so that its outcomes are counted."""
 
-        async def counting(address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
+        async def counting(*args: P.args, **kwargs: P.kwargs) -> bytes:
             try:
-                site = await dial(address, expect_site, on_proven)
+                site = await dial(*args, **kwargs)
             except TransportError as error:
                 self.dials.add("no-answer" if error.code is None else outcome_of(error.code))
                 raise

@@ -1,4 +1,4 @@
-"""`node.transaction()`: several rows of several tables, all of them or none."""
+"""`node.transaction()` writes several rows and tables atomically."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def test_rows_of_several_tables_are_written_together(node: LocalNode) -> N
         rows.remove("a", {"id": "old"})
         rows.put("a", {"id": "x"}, {"n": 3})
         assert await events(node) == 1
-        with pytest.raises(UsageError, match="ask after it"):
+        with pytest.raises(UsageError, match="when the block ends"):
             _ = rows.receipt
     assert (rows.receipt.table, rows.receipt.events, len(rows.receipt.event_ids)) == ("a, s.b", 4, 4)
     assert [row.flat() for row in await node.rows("a")] == [{"id": "x", "n": 3}]
@@ -70,13 +70,13 @@ async def test_an_error_in_the_block_writes_nothing(node: LocalNode) -> None:
     with pytest.raises(ZeroDivisionError):
         await block()
     assert await events(node) == 0
-    with pytest.raises(UsageError, match="nothing of this transaction was written: an error ended it"):
+    with pytest.raises(UsageError, match="nothing was written: an error ended it"):
         _ = transactions[0].receipt
     with pytest.raises(UsageError, match="has ended"):
         transactions[0].put("a", {"id": "x"}, {"n": 1})
 
 
-async def test_one_row_that_cannot_be_written_keeps_all_others_out(node: LocalNode) -> None:
+async def test_an_invalid_write_aborts_the_transaction(node: LocalNode) -> None:
     with pytest.raises(NotFoundError):
         await write(node, ("a", "x", {"n": 1}), ("s.b", "none", None))
     with pytest.raises(UsageError, match="no column"):
@@ -86,7 +86,7 @@ async def test_one_row_that_cannot_be_written_keeps_all_others_out(node: LocalNo
     assert await events(node) == 0
 
 
-async def test_a_row_that_its_table_refuses_keeps_all_others_out(node: LocalNode) -> None:
+async def test_a_constraint_violation_aborts_the_transaction(node: LocalNode) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE c (id TEXT PRIMARY KEY, n NOT NULL)")
     await node.add_table("c", {}, {})
