@@ -1,4 +1,4 @@
-"""The engine: what the node asks of the store, one transaction per call (SSP/1 §12: one door for every event)."""
+"""The engine facade: opens a node's database and runs one transaction per call (SSP/1 §12)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 
 
 class Engine:
-    """One node's database and all that may be done to it. Every method but `verify` runs on the writer thread."""
+    """The write operations on one node's database. Every method except `verify` runs on the writer thread."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
@@ -49,7 +49,7 @@ class Engine:
         incarnation: bytes,
         load: LoadMembership = load_membership,
     ) -> Engine:
-        """Make the node's tables in a database that has none yet, for this site in this mesh."""
+        """Initialize a database for this site and mesh. Raises StoreError if it already belongs to a node."""
         with database.transaction() as tx:
             migrations.migrate(tx)
             if meta.read(tx, meta.SITE) is not None:
@@ -67,7 +67,7 @@ class Engine:
     def open(
         cls, database: Database, env: Environment, key: SiteKey | None, *, load: LoadMembership = load_membership
     ) -> Engine:
-        """Open what `create` made, bring its format up to date, and look at every destination again."""
+        """Open a node's database, migrate its format, and check the replicated tables for schema changes."""
         with database.transaction() as tx:
             migrations.migrate(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)
@@ -91,11 +91,11 @@ class Engine:
 
     @property
     def incarnation(self) -> bytes:
-        """What was made with this database (profile §8)."""
+        """The random ID that identifies this copy of the database (profile §8)."""
         return self.context.incarnation
 
     def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
-        """The door's first step, over bytes from anywhere; any thread may run it."""
+        """Verify the signatures of untrusted events. Thread-safe."""
         snapshot = self.context.snapshot
         assert snapshot is not None
         return verify_untrusted(
@@ -103,23 +103,23 @@ class Engine:
         )
 
     def write(self, changes: Sequence[LocalChange]) -> list[Event]:
-        """Author, apply and keep local changes; on disk when this returns."""
+        """Sign and apply local changes. They are durable when this returns."""
         return self.context.transact(lambda tx: write_changes(self.context, tx, changes))
 
     def run_group(self, first: Job, waiting: Iterable[Job]) -> None:
-        """Do jobs of the writer with one commit, as far as they allow it."""
+        """Run writer jobs, sharing one commit where possible."""
         commit_group(self.context, first, waiting)
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
-        """Create or check a table, make it a destination, apply what was held for it, adopt the rows that it has."""
+        """Create or check a table, register it, apply its held events and publish its existing rows."""
         destination = self.context.transact(lambda tx: registry.register(self.context, tx, spec, linked=linked))
         adopt_rows(self.context, spec.schema, spec.name)
         return destination
 
     def adopt_tables(self, specs: Sequence[TableSpec], *, linked: Collection[bytes] = NO_PEERS) -> None:
-        """Make destinations of tables, and events of what anybody writes into them by SQL; all of them or none.
+        """Register tables atomically and start capturing plain SQL writes to them.
 
-        What they hold now is signed by `sign_captured`, some rows at a time.
+        `sign_captured` then publishes their existing rows in batches.
         """
         context = self.context
 
@@ -132,11 +132,14 @@ class Engine:
         context.transact(work)
 
     def sign_captured(self) -> bool:
-        """Sign some of what was written by SQL; whether there may be more."""
+        """Sign one batch of captured SQL writes. Return whether more may remain."""
         return self.context.transact(lambda tx: capture.step(self.context, tx))
 
     def follow_schema(self) -> bool:
-        """One step of bringing rows up to a changed membership or schema; whether there may be more (SSP/1 §13.6)."""
+        """Run one step of updating rows after a membership or schema change (SSP/1 §13.6).
+
+        Returns whether more may remain.
+        """
         context = self.context
         more = context.transact(
             lambda tx: capture.step(context, tx) or purge.step(context, tx) or schema_changes.step(context, tx)
@@ -146,7 +149,7 @@ class Engine:
         return context.transact(lambda tx: withheld_retry.step(context, tx))
 
     def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
-        """Every registered table, with the destination where it can be used."""
+        """Return every registered table with its definition, which is None if the table is unusable."""
         context = self.context
         with context.transaction() as tx:
             return [(entry, context.destination(tx, entry)) for entry in context.tables.registered(tx)]
@@ -166,7 +169,7 @@ class Engine:
             entry.forgotten = True
 
     def close(self) -> None:
-        """Close the writing connection."""
+        """Close the write connection."""
         self.context.db.close()
 
 
@@ -176,7 +179,7 @@ def _begin(context: Context, tx: Tx) -> None:
 
 
 def _follow(context: Context, tx: Tx) -> None:
-    """The schema may be another: watch adopted tables again and sign what they say before their rows follow it."""
+    """Handle a schema change. Captured writes are signed first, so that rebuilding rows cannot undo them."""
     if context.adopted:
         capture.restore_triggers(context, tx)
         capture.step(context, tx)

@@ -1,4 +1,4 @@
-"""What one batch knows of the sites that signed its events and of the tables that they name (profile §6)."""
+"""Per-batch state for each signing site and each target table (profile §6)."""
 
 from __future__ import annotations
 
@@ -21,10 +21,10 @@ class Signer:
     retired: bool
     newest: Hlc | None  # highest clock in the log, this batch included
     pending: dict[Hlc, tuple[bytes, ...]] = field(default_factory=dict)  # ids appended by this batch, by clock
-    gap: tuple[Hlc, Hlc] = (ZERO, ZERO)  # the log has no clock from the first up to below the second
+    gap: tuple[Hlc, Hlc] = (ZERO, ZERO)  # a half-open range of clocks known to be absent from the log
     held_bytes: int = -1  # -1: not looked up yet
     unknown_groups: int = -1
-    unkept: Group | None = None  # what was rejected of groups that are not remembered
+    unkept: Group | None = None  # rejections in all of the site's untracked groups
 
 
 @dataclass(slots=True)
@@ -32,7 +32,7 @@ class Target:
     """One table, and the progress of each site in it."""
 
     entry: TableEntry
-    oldest_ms: int  # HLC below which its events do not come in (scope, class and replay budget)
+    oldest_ms: int  # older events are dropped (scope, class and replay budget)
     destination: ReplicatedTable | None
     groups: dict[int, Group | None] = field(default_factory=dict)  # by site number; None: nothing stored
-    whole: dict[int, bool] = field(default_factory=dict)  # by site number: whether nothing of the group is missing
+    whole: dict[int, bool] = field(default_factory=dict)  # by site number: whether the group is complete

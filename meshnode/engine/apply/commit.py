@@ -1,4 +1,4 @@
-"""The door's second step: a batch of verified events becomes log rows, table rows, notices, changes (profile §6)."""
+"""The second stage of ingest: write verified events to the log, tables, notices and change feed (profile §6)."""
 
 from __future__ import annotations
 
@@ -45,17 +45,16 @@ def commit_events(
     peer: bytes | None = None,
     whole: StreamCompleteness | None = None,
 ) -> list[ValidationResult]:
-    """Judge and apply `checked` in order, inside the caller's transaction; one judgement each.
+    """Validate and apply events in order, and return one result for each. Call within `Context.transact`.
 
-    `peer` is who delivered them, None for this node itself: unauthenticated bytes are put down to it, and where
-    `author_stream` says that this is its own stream, the watermarks of those of its own groups that the stream shows
-    whole may advance. Call it within `Context.transact`.
+    `peer` is the sender, or None for this node; unauthenticated bytes are attributed to it. If `author_stream` is set,
+    the watermarks of the sender's own groups may advance where `whole` says that they are complete.
     """
     return Batch(context, tx, author_stream=author_stream, scope=scope, peer=peer, whole=whole).run(checked)
 
 
 class Batch:
-    """One call of `commit_events`; afterwards it also knows which rows are withheld."""
+    """One batch of events being committed. Afterwards, `rows.withheld` lists the rows that a table refused."""
 
     def __init__(
         self,
@@ -83,7 +82,7 @@ class Batch:
         self._clock = context.clock
 
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
-        """Judge all, then write all; what is unsigned of their rows comes first (features/adoption/capture.py)."""
+        """Sign captured writes to the affected rows, validate all events, then write the results."""
         if self._context.adopted and not self._seen:
             self._context.settle(self._tx, self._keys(checked))
         judgements: list[ValidationResult] = []
@@ -106,7 +105,7 @@ class Batch:
         return keys
 
     def _again(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
-        """What was verified under another generation of the keyring is verified again."""
+        """Verify the events again if the keyring has changed since they were verified."""
         generation = self._context.generation
         if all(each.generation == generation for each in checked):
             return checked
@@ -116,12 +115,12 @@ class Batch:
         )
 
     def _drop(self, refused: InvalidEvent) -> ValidationResult:
-        """Unauthenticated bytes name nobody: a forgery must cost the forger (SSP/1 §4)."""
+        """Attribute an invalid event to its sender, because the author that it claims may be forged (SSP/1 §4)."""
         self._record_notice(refused.reason, self._peer, "", refused.detail)
         return ValidationResult(Verdict.DROPPED, refused.reason)
 
     def _judge_group(self, events: Sequence[Event]) -> list[ValidationResult]:
-        """Events of one group: each is judged by itself, and those that are applied in a row take effect together."""
+        """Validate one group's events individually, and apply each run of accepted events together."""
         signer, target = self._judge.signer(events[0].site), self._judge.target(events[0])
         judgements: list[ValidationResult] = []
         applied: list[Event] = []
@@ -149,7 +148,7 @@ class Batch:
         self._progress.settle(signer, target, clocks, advances=True)
 
     def _set_aside(self, event: Event, judgement: ValidationResult, signer: Signer, target: Target) -> None:
-        """What follows from every verdict but `applied`."""
+        """Handle any verdict other than `applied`."""
         verdict = judgement.verdict
         if verdict is Verdict.HELD:
             self._hold(event, signer, target)
@@ -158,13 +157,13 @@ class Batch:
         elif verdict is not Verdict.DUPLICATE:
             self._refuse(event, judgement)
         if verdict is Verdict.REJECTED:
-            if not self._judge.is_known(event, signer):  # a repeat that this clock, set back, takes for a future one
+            if not self._judge.is_known(event, signer):  # a duplicate can look future-dated after a clock step
                 self._progress.reject(signer, target, event.hlc)
         elif verdict is not Verdict.DROPPED or judgement.reason in ADVANCING_DROPS:
             self._progress.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
 
     def _retain(self, event: Event, signer: Signer, target: Target) -> None:
-        """Let the next event be judged knowing of this one, and surface what is remarkable about keeping it."""
+        """Make a kept event visible to the rest of the batch, and record notices for anomalies."""
         if self._judge.retain(event, signer):
             self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
         if signer.retired:
@@ -190,13 +189,13 @@ class Batch:
         self._held_bytes[group] += len(event.data)
 
     def _observe(self, clocks: Sequence[Hlc], signer: Signer) -> None:
-        """Merge the events' clocks (SSP/1 §12, step 5); one that ticked this very clock is in it already."""
+        """Merge the events' clocks into the HLC (SSP/1 §12, step 5), except those that it produced itself."""
         if signer.own:
             clocks = [each for each in clocks if each > self._clock]
         self._clock = observe_all(self._clock, clocks, self._judge.now_ms)
 
     def _refuse(self, event: Event, judgement: ValidationResult) -> None:
-        """Surface what is not kept; of a forgotten row's event the id is kept."""
+        """Record a notice for a discarded event, or only a receipt if its row is forgotten."""
         assert judgement.reason is not None
         if judgement.reason == FORGOTTEN:
             self._receipts.append(event.event_id)
@@ -226,7 +225,6 @@ class Batch:
 
 
 def _group(checked: VerificationResult) -> tuple[bytes, str, str] | None:
-    """Site, schema and table; what was refused is of none."""
     if isinstance(checked, VerifiedEvent):
         event = checked.event
         return event.site, event.schema, event.table
@@ -234,7 +232,7 @@ def _group(checked: VerificationResult) -> tuple[bytes, str, str] | None:
 
 
 def _describe(event: Event) -> str:
-    """One line that lets a person find the event; names and keys are a peer's words, so they are cut."""
+    """Describe an event in one line. The key is untrusted text, so it is truncated."""
     key = key_text(event.key)
     what = "delete" if event.columns is None else "upsert"
     return f"{what} of {event.table} {key} at {clock_text(event.hlc)}, event {event.event_id.hex()[:16]}"

@@ -1,4 +1,4 @@
-"""Local writes: checked, stamped, signed, and then through the same door as everybody's (profile §4, §6)."""
+"""Check, timestamp and sign local writes, then pass them to the ingest pipeline (profile §4, §6)."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 
 UNSIGNED: Final = "unsigned"
-"""The notice of rows that an application wrote and that this device may not sign."""
+"""The notice kind for captured SQL writes that this device could not sign."""
 
-_WHY = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # what the reasons of a judgement mean here
+_WHY = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
 
 class LocalChange(msgspec.Struct, frozen=True, gc=False):
-    """One row to write: these columns get these values, the others stay; None deletes the row."""
+    """A write to one row. Only the given columns change; `columns=None` deletes the row."""
 
     schema: str
     table: str
@@ -39,7 +39,7 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
 
 
 def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[Event]:
-    """Author one event per change, in order; all of them or, with an error that names what is wrong, none."""
+    """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed."""
     key = context.key
     if key is None:
         raise UsageError("this device's site key is not loaded: nothing can be written")
@@ -74,7 +74,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
 
 
 def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:
-    """Author what somebody wrote to adopted tables: SQL shows it, and goes on where it cannot be signed."""
+    """Sign writes that are already in adopted tables. A write that cannot be signed stays and gets a notice."""
     key = context.key
     if key is None or not changes:
         return
@@ -111,7 +111,7 @@ def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) ->
 
 
 def _check(change: LocalChange, destination: ReplicatedTable) -> None:
-    """A peer's unknown column is ignored; one's own is a mistake to be told about."""
+    """Reject a bad key, column or value. An unknown column is ignored in a peer's event, but is an error here."""
     if not destination.resolves(change.key):
         named = ", ".join(f"{column.name} {column.declared}".rstrip() for column in destination.key)
         raise UsageError(
@@ -137,7 +137,7 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
 def _check_deleted(
     tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable], events: Sequence[Event]
 ) -> None:
-    """Deleting what is not there is a mistake of the caller, except right after writing it in the same call."""
+    """Raise NotFoundError for a delete of a row that does not exist at that point in the batch."""
     exists: dict[tuple[int, bytes], bool] = {}
     for change, destination, event in zip(changes, destinations, events, strict=True):
         row = (destination.no, event.key_bytes)

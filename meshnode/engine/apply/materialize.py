@@ -1,6 +1,6 @@
-"""Applied events of one batch, folded per row in memory, become row states, table rows and changes (SSP/1 §13).
+"""Fold a batch's applied events into row states, table rows and change feed entries (SSP/1 §13).
 
-Every touched row is loaded once and written once, however many events of the batch are about it.
+Each affected row is loaded once and written once, however many events touch it.
 """
 
 from __future__ import annotations
@@ -31,9 +31,9 @@ from meshnode.store.tables.table_writer import RowWrite, TableWriter
 
 Ranked: TypeAlias = list[tuple[Rank, Event]]
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
-"""By key bytes, what the columns of rows held before."""
+"""Previous column values, by encoded row key."""
 
-_WHOLE: Final = frozenset((changes.RESURRECT, changes.SHOW))  # what nobody saw before is told whole
+_WHOLE: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row
 
 
 class Materializer:
@@ -51,21 +51,21 @@ class Materializer:
         self._context = context
         self._tx = tx
         self._contest = contest
-        self._again = again  # events that were applied before: what of them was ignored is metered already
-        self._seen = seen  # SQL shows what these events say: somebody wrote it there
+        self._again = again  # a replay: ignored columns have already been counted
+        self._seen = seen  # captured writes: the table already has these values
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str]] = Counter()
         self._changes: list[changes.ChangeRow] = []
         self.withheld: list[tuple[TableEntry, RowWrite]] = []
 
     def add(self, entry: TableEntry, destination: ReplicatedTable, *events: Event) -> None:
-        """Events that were judged `applied`."""
+        """Queue events whose verdict is `applied`."""
         _, _, by_key = self._tables.setdefault(destination.no, (entry, destination, {}))
         for event in events:
             by_key.setdefault(event.key_bytes, []).append((event.rank, event))
 
     def write(self, now_ms: int) -> None:
-        """Load, fold, write: rows of the destinations, their states, the changes, the meters."""
+        """Write the queued events' rows, row states, changes, conflicts and ignored-column counts."""
         for entry, destination, events in self._tables.values():
             self._write_table(entry, destination, events)
         changes.append(self._tx, self._changes)
@@ -80,7 +80,7 @@ class Materializer:
         names = [column.name for column in destination.key]
         contest = self._contest
         writes = []
-        seen_before: list[tuple[RowWrite, RowState]] = []  # rows that change under the eyes of readers, as they were
+        seen_before: list[tuple[RowWrite, RowState]] = []  # visible rows that change, with their previous state
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
             fold = self._fold(destination, before and before.copy(), ranked)
@@ -97,7 +97,7 @@ class Materializer:
         self._note_changes(entry, destination, writes, events, old)
 
     def _old_of_sql(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
-        """What these rows hold before they are written; nothing of one that SQL does not have."""
+        """Read the rows' values from the table before they are overwritten. A missing row has none."""
         found = visible_rows(self._tx, destination, [write.key for write, _ in changing])
         return {
             write.key_bytes: old_values(
@@ -107,7 +107,7 @@ class Materializer:
         }
 
     def _old_of_log(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
-        """The same where somebody wrote them in SQL already."""
+        """Read the previous values from the log, because the application has already overwritten them."""
         old = {}
         for write, before in changing:
             nulls = {name: None for name in destination.columns if name not in before.columns}
@@ -116,21 +116,21 @@ class Materializer:
         return old
 
     def retry(self, entry: TableEntry, destination: ReplicatedTable, keys: Sequence[bytes]) -> None:
-        """Try rows again that the table did not allow: its schema is another now."""
+        """Try again to write withheld rows, for example after a schema change."""
         for start in range(0, len(keys), BATCH_EVENTS):
             writes = []
             for key_bytes, (state, reason) in row_states.load(
                 self._tx, destination.no, keys[start : start + BATCH_EVENTS]
             ).items():
                 key: Any = cbor.decode_untrusted(key_bytes)
-                if destination.resolves(key):  # else it is of an earlier primary key
+                if destination.resolves(key):  # otherwise it belongs to a former primary key
                     names = [column.name for column in destination.key]
                     writes.append(RowWrite(key_bytes, tuple([key[name] for name in names]), RowFold(state), reason))
             self._write_rows(destination, writes)
             for write in writes:
                 if write.reason is None and write.fold.state.exists:
                     self._note_change(changes.SHOW, entry, destination, write, write.fold.state.upsert or b"", {})
-            changes.append(self._tx, self._changes)  # whole rows, and there may be many: none of them waits in memory
+            changes.append(self._tx, self._changes)  # flush each page, since full rows can be large
             self._changes = []
 
     def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
@@ -170,7 +170,7 @@ class Materializer:
                 self._ignored[(table_no, name)] += 1
 
     def _note_drift(self, now_ms: int) -> None:
-        """Ignoring is expected while a mesh rolls through an upgrade, and a fault when it persists (SSP/1 §13.6)."""
+        """Record a notice if columns stay ignored for longer than a rolling upgrade should take (SSP/1 §13.6)."""
         for entry, _, _ in self._tables.values():
             if not any(table_no == entry.no for table_no, _ in self._ignored):
                 continue
@@ -208,7 +208,7 @@ class Materializer:
         newest: Rank,
         old: dict[str, Any],
     ) -> None:
-        """What readers of the table are told; of a row that they do not see any more, only that."""
+        """Queue a change feed entry. It carries no new values if the row is no longer visible."""
         values: dict[str, Scalar] = {}
         cleared: list[str] = []
         partial = False
@@ -228,7 +228,7 @@ class Materializer:
         self._context.record_notice(self._tx, "withheld", None, sample, table=entry.text)
 
     def _note_resurrected(self, entry: TableEntry, write: RowWrite) -> None:
-        """SSP/1 §13.2, and §13.4 where the horizon may have taken what the row should get back."""
+        """Record a resurrection (SSP/1 §13.2), and whether the horizon may have left the row partial (§13.4)."""
         row = f"row {_key_text(write)}"
         self._context.record_notice(
             self._tx, "resurrected", None, f"{row} was deleted and exists again", table=entry.text
@@ -239,12 +239,12 @@ class Materializer:
 
 
 def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
-    """What of the events the table takes."""
+    """Return the events reduced to the columns that the table accepts."""
     return [(rank, None if event.columns is None else destination.accepted(event.columns)) for rank, event in ranked]
 
 
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: RowWrite) -> None:
-    """Surface a row that was out of SQL while the events of its values were evicted (profile §5)."""
+    """Record that a row is back without some values, which were evicted while it was hidden (profile §5)."""
     names = ", ".join(write.lost)[:100]
     sample = f"row {_key_text(write)} is shown again without its values of {names}: their events were evicted"
     context.record_notice(tx, "partial", None, sample, table=destination.text)
@@ -255,7 +255,7 @@ def _key_text(write: RowWrite) -> str:
 
 
 def _operation(write: RowWrite) -> str | None:
-    """What a reader of the table saw happen to the row, None where nothing."""
+    """Return the change that a reader of the table would observe, or None if there is none."""
     fold = write.fold
     if write.reason is not None and fold.state.exists:
         return changes.WITHHOLD if write.shown else None
@@ -269,7 +269,7 @@ def _operation(write: RowWrite) -> str | None:
 
 
 def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Scalar]:
-    """The columns that got another value, of a row that was not in SQL all that it has."""
+    """Return the changed columns, or all columns if the row was not in the table."""
     values = write.fold.values
     if not write.recalled and not write.lost:
         return values
@@ -278,7 +278,7 @@ def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Scalar]:
 
 
 def _cleared(op: str, write: RowWrite, destination: ReplicatedTable) -> list[str]:
-    """The columns that are cleared and were not: the first delete of a row clears what nobody ever wrote too."""
+    """Return the newly cleared columns. A row's first delete also clears those that were never written."""
     fold = write.fold
     if op in _WHOLE:
         return fold.state.cleared(destination.columns)
@@ -289,5 +289,5 @@ def _cleared(op: str, write: RowWrite, destination: ReplicatedTable) -> list[str
 
 
 def _is_cut(entry: TableEntry, state: RowState) -> bool:
-    """Whether what a row should get back above its tombstone may lie below the horizon (SSP/1 §13.4)."""
+    """Return whether writes newer than the row's tombstone may lie below the horizon (SSP/1 §13.4)."""
     return state.tombstone is not None and hlc_of_rank(state.tombstone) < entry.horizon

@@ -1,8 +1,8 @@
-"""Rows recomputed from the retained log: what feeds a rebuild and what stays as given (SSP/1 §13.4, profile §5, §9).
+"""Recompute rows from the retained log (SSP/1 §13.4, profile §5, §9).
 
-However many rows and events there are, it is done in small steps, between which other work goes on. A row keeps what it
-shows until its own step, which writes all its cells together; events that arrive meanwhile are in the log by then, and
-are taken in before any row is written. A process that ends in the middle begins again with what is left to do.
+A rebuild runs in bounded steps, interleaved with other work. Each row keeps its values until one step writes all its
+cells together. Events that arrive meanwhile are folded in before any further row is written. After a restart, the
+remaining work starts over.
 """
 
 from __future__ import annotations
@@ -26,22 +26,21 @@ from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.rebuild_buffer import RebuildBuffer
 
 Choice: TypeAlias = Callable[[bytes, RowState], bool]
-"""Whether the row with this key and these clocks is to be recomputed."""
+"""Selects the rows to recompute, given the encoded key and the row state."""
 
-ROWS_LOOKED_AT: Final = 1024  # rows whose clocks one step looks at
-POSITIONS_PER_STEP: Final = 1024  # positions of the log that one step reads
-BYTES_PER_STEP: Final = 4 * MIB  # of events that one step reads, and of rows that one writes; one of each always fits
+ROWS_LOOKED_AT: Final = 1024  # row states scanned per step
+POSITIONS_PER_STEP: Final = 1024  # log positions read per step
+BYTES_PER_STEP: Final = 4 * MIB  # event bytes read or row bytes written; a step always takes at least one
 
 
 class Rebuild:
-    """Call `step` until it returns False, each time in another transaction; one that fails ends it.
+    """A rebuild of one table. Call `step` in separate transactions until it returns False; discard it on a rollback.
 
-    Three passes: over the clocks, for the rows that `choice` names (None: every row of the table, and those of which
-    there are events alone), unless `keys` names them; over the log, whose events are folded row by row; and over these
-    rows, in the order of their keys. Events below the horizon never feed it, whether or not their bytes still exist;
-    what a state holds from there stays as given. A row whose winner above the horizon is not in the log any more is
-    *partial* where the horizon cut what was below that winner, and surfaced so. Held events count once they are
-    released.
+    There are three passes. The first selects rows with `choice`, unless `keys` lists them; with neither, every row in
+    the table or the log is selected. The second folds the log's events by row. The third writes the rows in key order.
+
+    Held events and events below the horizon are never used, and cells below the horizon keep their values. A row that
+    loses a winning event is reported as partial if the horizon may hide the previous value.
     """
 
     def __init__(
@@ -56,8 +55,8 @@ class Rebuild:
         keys: Collection[bytes] | None = None,
         given_below: Hlc = ZERO,
     ) -> None:
-        self.after = after  # the rows up to these key bytes are done
-        self.rewritten = 0  # rows of SQL that changed
+        self.after = after  # the encoded key of the last finished row
+        self.rewritten = 0  # number of table rows changed
         self._context = context
         self._entry = entry
         self._destination = destination
@@ -67,20 +66,20 @@ class Rebuild:
         self._all = choice is None and keys is None
         self._folds = RebuildBuffer("whole" if self._all else "chosen" if keys is None else "named")
         self._folds.create(tx)
-        self._looked: bytes | None = after  # rows up to here were looked at; None: all of them
+        self._looked: bytes | None = after  # the last key scanned; None once selection is done
         self._chosen = self._all  # whether there is any row to recompute
         if keys is not None:
             self._folds.expect(tx, keys)
             self._looked, self._chosen = None, True
-        self._read = 0  # positions of the log up to here are folded
+        self._read = 0  # the last log position folded
 
     def fits(self, entry: TableEntry, destination: ReplicatedTable) -> bool:
-        """Whether what was folded so far still holds: the table, its horizon and the membership are the same."""
+        """Return whether the rebuild is still valid: the table, its horizon and the membership are unchanged."""
         now = (entry.no, destination, entry.horizon, self._context.generation)
         return now == (self._entry.no, self._destination, self._horizon, self._generation)
 
     def step(self, tx: Tx) -> bool:
-        """One bounded step; whether there is more to do."""
+        """Run one bounded step. Return whether more remains."""
         newest = self._context.next_position - 1
         if self._looked is not None:
             self._look(tx, self._looked)
@@ -101,7 +100,7 @@ class Rebuild:
         self._looked = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
 
     def _feed(self, tx: Tx, newest: int) -> None:
-        """Fold the next events of the log that the table takes: not held, not below the horizon."""
+        """Fold the next page of the table's events, skipping those that are held or below the horizon."""
         top = min(self._read + POSITIONS_PER_STEP, newest)
         found, self._read = event_log.read_table_up(tx, self._destination.no, self._read, top, BYTES_PER_STEP)
         events: dict[bytes, list[Event]] = {}
@@ -140,15 +139,15 @@ class Rebuild:
         return True
 
     def _restater(self, tx: Tx) -> Rematerializer:
-        """Rows are recomputed because events of theirs were taken back, and here for no other reason."""
+        """Return the row writer, which by default reports changes as caused by a purge."""
         return Rematerializer(self._context, tx, self._entry, self._destination, taken_back=True)
 
     def _given(self, _tx: Tx, state: RowState) -> RowState:
-        """What stays of a state that no event of the log explains."""
+        """Return the part of a row state that is kept without support from the log."""
         return frozen_state(state, max(self._entry.horizon, self._given_below), self._context.membership)
 
     def _folded(self, tx: Tx, state: RowState | None, evidence: RowFold) -> RowFold:
-        """What the log says of a row, on top of what is given."""
+        """Merge the state folded from the log into the kept part of the stored state."""
         fold = RowFold(None if state is None else self._given(tx, state))
         found = evidence.state
         if found.tombstone is not None:
@@ -161,16 +160,16 @@ class Rebuild:
 
 
 def abandon(context: Context, tx: Tx) -> None:
-    """The log lost events: what was read of it does not hold any more, and is begun again."""
+    """Discard all rebuilds in progress, because events that they have read are being removed."""
     context.work.clear()
     for name in ("whole", "chosen", "named"):
         RebuildBuffer(name).drop(tx)
 
 
 def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:
-    """The part of a state that lies below the horizon: no event of the log may feed it again.
+    """Return the part of a row state below the horizon, which cannot be recomputed from the log.
 
-    Without what is no longer acceptable (profile §9): a rank names its signer, whether or not the event is still here.
+    Revoked writes are left out (profile §9). A rank identifies its signer even after the event is evicted.
     """
 
     def stays(rank: Rank) -> bool:
@@ -181,12 +180,12 @@ def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowSt
 
 
 def partial_state(state: RowState, stays: Callable[[Rank], bool]) -> RowState:
-    """What some of its clocks make of a state."""
+    """Return a row state reduced to the ranks that satisfy `stays`."""
     tombstone, upsert = state.tombstone, state.upsert
     below = {name: rank for name, rank in state.columns.items() if stays(rank)}
     upsert = upsert if upsert is not None and stays(upsert) else None
     if upsert is None and below:
-        upsert = max(below.values())  # of what was below, the highest that is known
+        upsert = max(below.values())  # the newest remaining upsert that is known
     return RowState(tombstone if tombstone is not None and stays(tombstone) else None, upsert, below)
 
 
@@ -198,7 +197,7 @@ def _fold(fold: RowFold, destination: ReplicatedTable, event: Event) -> None:
 
 
 def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...] | None:
-    """The key's values in the order of the primary key; None where the key is of an earlier primary key."""
+    """Decode a key into primary key order. Return None if it belongs to a former primary key."""
     key: Any = cbor.decode_untrusted(key_bytes)
     if not destination.resolves(key):
         return None
@@ -206,7 +205,7 @@ def key_values(destination: ReplicatedTable, key_bytes: bytes) -> tuple[Any, ...
 
 
 def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, each: RowUpdate) -> None:
-    """A clock above the horizon that no event explains any more replaced something that the horizon discarded."""
+    """Mark a row as partial if it lost a write whose predecessor may lie below the horizon."""
     if each.before is None or entry.horizon == ZERO:
         return
     after = each.after

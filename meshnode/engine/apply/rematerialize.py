@@ -1,7 +1,7 @@
-"""Rows brought to what their clocks say, whatever SQL shows of them now (profile §5, SSP/1 §13.4, §13.6).
+"""Rewrite table rows to match their row states (profile §5, SSP/1 §13.4, §13.6).
 
-A state names the event of every value by its rank, so a row that the application's schema change took out of SQL comes
-back from the log. What lies below the horizon is taken as it stands in SQL, and is never read from the log again.
+A row state identifies each value's event by rank, so a row lost in a schema change can be restored from the log. Values
+below the horizon are kept as the table has them, and are not read from the log again.
 """
 
 from __future__ import annotations
@@ -30,17 +30,17 @@ from meshnode.store.tables.previous_values import NOTHING, old_values, written_c
 from meshnode.store.tables.table_writer import RowWrite, TableWriter, is_row_level
 
 Shown: TypeAlias = Mapping[str, tuple[Any, bool]]
-"""Per column what SQL shows, and whether that is the column's default."""
+"""For each column, its value in the table and whether that equals the column's default."""
 
 _COLUMNS_AT_ONCE: Final = 500
 _CLOSING: Final = {'"': '"', "`": "`", "[": "]"}
 _KEYWORDS: Final = frozenset(("NULL", "TRUE", "FALSE", "CURRENT_DATE", "CURRENT_TIME", "CURRENT_TIMESTAMP"))
-_REBUILT: Final = "rebuilt"  # why a row is written whole; no table ever refused it
+_REBUILT: Final = "rebuilt"  # a placeholder withholding reason that forces a full row write
 
 
 @dataclass(slots=True)
 class RowUpdate:
-    """One row: its clocks before, its clocks as they should be, and the values that are known already."""
+    """A row's current state, its target state, and any values that are already known."""
 
     key_bytes: bytes
     key: tuple[Any, ...]  # in the order of the primary key
@@ -52,10 +52,9 @@ class RowUpdate:
 
 
 class Rematerializer:
-    """Compares rows of one table with SQL and writes those that differ.
+    """Compares one table's rows with their target states and writes those that differ.
 
-    `taken_back`: their clocks are others because events of theirs are not acceptable any more. `anew`: what SQL shows
-    is known to be another row, so each is written whole.
+    `taken_back` reports the changes as caused by a purge. `anew` skips the comparison and writes every row in full.
     """
 
     def __init__(
@@ -75,14 +74,14 @@ class Rematerializer:
         self._taken_back = taken_back
         self._anew = anew
         columns = list(destination.columns.values())
-        # Two values of each are read, and SQLite reads no more of them at once than a table has columns.
+        # Each column needs two result columns, and SQLite's column limit applies to results too.
         self._parts = [columns[at : at + _COLUMNS_AT_ONCE] for at in range(0, max(len(columns), 1), _COLUMNS_AT_ONCE)]
         where = " AND ".join(f"{quote(column.name)} = ?" for column in destination.key)
         self._from = f"FROM {destination.quoted} WHERE {where}"
         self._selects = [self._select([(column, self._is_known(column)) for column in part]) for part in self._parts]
 
     def shown(self, key: Sequence[Any]) -> Shown | None:
-        """What SQL shows of a row, None where it has none. A default that cannot be told now is no column's value."""
+        """Read a row, or return None if it is missing. A default that cannot be evaluated matches no value."""
         shown: dict[str, tuple[Any, bool]] = {}
         for part, select in zip(self._parts, self._selects, strict=True):
             try:
@@ -98,12 +97,12 @@ class Rematerializer:
         return shown
 
     def _select(self, columns: Sequence[tuple[Column, bool]]) -> str:
-        """The SQL that reads what a row shows in these columns, each with whether its default is to be told."""
+        """Build the query for these columns. Each flag says whether to compare the column with its default."""
         parts = ", ".join(_shown_sql(column, compared=compared) for column, compared in columns)
         return f"SELECT {parts or '1'} {self._from}"
 
     def _is_known(self, column: Column) -> bool:
-        """Whether the column's default can be told here: its expression may name what only the application has."""
+        """Return whether the column's default can be evaluated here. It may call an application-defined function."""
         if column.default is None:
             return False
         try:
@@ -116,7 +115,7 @@ class Rematerializer:
         return True
 
     def write(self, restated: Sequence[RowUpdate]) -> int:
-        """Write what differs, the changes with it; returns how many rows of SQL were rewritten."""
+        """Write the rows that differ and their change feed entries. Return the number of rows written."""
         found: list[tuple[RowUpdate, RowWrite, Shown | None]] = []
         writes: list[RowWrite] = []
         for each in restated:
@@ -126,7 +125,7 @@ class Rematerializer:
                 reason = _REBUILT if each.reason is None else each.reason
                 writes.append(RowWrite(each.key_bytes, each.key, fold, reason, lost=self._fill(each, fold)))
                 found.append((each, writes[-1], shown))
-            elif each.after != each.before:  # SQL shows the same null, of a column that is not cleared any more
+            elif each.after != each.before:  # still NULL in the table, but no longer counted as cleared
                 found.append((each, RowWrite(each.key_bytes, each.key, self._fold(each, {})), shown))
         sites, barred = self._context.sites, self._context.barred
         TableWriter(self._tx, self._context.env.sqlite, self._table, sites, barred).write(writes)
@@ -147,10 +146,10 @@ class Rematerializer:
         ]
         row_states.save(self._tx, stored)
 
-    # --- what differs
+    # --- Comparison
 
     def _differs(self, each: RowUpdate, shown: Shown | None) -> RowFold | None:
-        """The whole row to write, None where SQL shows it already."""
+        """Return the full row to write, or None if the table already matches."""
         after = each.after
         if not after.exists:
             return self._fold(each, {}) if shown is not None or each.reason is not None else None
@@ -162,7 +161,7 @@ class Rematerializer:
             if name in values or name not in self._table.columns:
                 continue
             if each.reason is not None or (hlc_of_rank(rank) >= self._entry.horizon and shown is None):
-                lost[name] = rank  # a withheld row has its values in the log only, whatever their clocks
+                lost[name] = rank  # a withheld row's values exist only in the log, even below the horizon
             elif shown is not None:
                 value = shown[name][0]
                 unreadable = isinstance(value, UnreadableText)
@@ -180,13 +179,13 @@ class Rematerializer:
         return fold
 
     def _fill(self, each: RowUpdate, fold: RowFold) -> tuple[str, ...]:
-        """Null for the columns whose winning event is nowhere any more; which ones those are."""
+        """Set columns whose winning event is gone to NULL, and return their names."""
         lost = tuple(name for name in each.after.columns if name in self._table.columns and name not in fold.values)
         fold.values = {**dict.fromkeys(each.after.columns), **fold.values}
         return lost
 
     def _agrees(self, each: RowUpdate, shown: Shown) -> bool:
-        """Whether SQL shows this row; a value is compared with the log where it may be a new column's default."""
+        """Return whether the table matches the target state. NULLs and defaults are checked against the log."""
         if self._anew:
             return False
         after, before = each.after, each.before.columns if each.before is not None else {}
@@ -197,7 +196,7 @@ class Rematerializer:
             if rank is None:
                 if column.shows_default and after.tombstone is None:
                     fits = is_default or name not in before
-                else:  # what the application itself put into a column that nobody wrote is left alone
+                else:  # keep a value that the application put in a column with no events
                     fits = value is None or not (is_default or name in before)
                 if not fits:
                     return False
@@ -214,11 +213,11 @@ class Rematerializer:
         return lookup_values(self._tx, self._context.sites, suspects)
 
     def _is_suspect(self, shown: Shown, name: str) -> bool:
-        """Whether a column of this name that was added anew would show the same."""
+        """Return whether dropping and re-adding the column would have produced its current value."""
         value, is_default = shown[name]
         return value is None or is_default
 
-    # --- what a reader saw
+    # --- Change feed
 
     def _change(self, each: RowUpdate, write: RowWrite, shown: Shown | None) -> changes.ChangeRow | None:
         existed = write.fold.existed and each.reason is None
@@ -241,7 +240,7 @@ class Rematerializer:
             change = self._seen(change, each, write, before, (existed and shown) or {})
             told = change.values or change.cleared or change.unmaterialized
             if existed and shown is not None and not told:
-                return None  # a default gave way to what nobody wrote: no reader of the table is shown either
+                return None  # only a default in an unwritten column changed, which readers are not shown
         return changes.row(self._context.allocate_change(), self._table.no, change)
 
     def _operation(self, each: RowUpdate, write: RowWrite) -> str:
@@ -254,7 +253,7 @@ class Rematerializer:
         return changes.SHOW if each.reason is not None and write.fold.existed else changes.UPSERT
 
     def _seen(self, change: RowChange, each: RowUpdate, write: RowWrite, before: RowState, shown: Shown) -> RowChange:
-        """The change with the columns that have another value than `shown`, and those that have none any more."""
+        """Complete a change with the columns that differ from `shown` or no longer have a value."""
         known = self._table.columns
         values = {
             name: value
@@ -275,24 +274,23 @@ class Rematerializer:
 
 
 def _old(each: RowUpdate, shown: Shown, table: ReplicatedTable) -> dict[str, Any]:
-    """What the row held, as SQL showed it."""
     held = NOTHING if each.before is None else written_columns(each.before, table)
     return old_values(((name, value) for name, (value, _) in shown.items()), held)
 
 
 def _shown_sql(column: Column, *, compared: bool) -> str:
-    """The column's value, and whether it is the default; most columns have none."""
+    """Return SQL that selects the column's value and whether it equals the default."""
     name = quote(column.name)
     if not compared or column.default is None:
         return f"{name}, 0"
     default = _default_sql(column.default)
-    # 1.0 IS 1; a column that makes nothing of its values holds either.
+    # In SQLite 1.0 IS 1, and a column without affinity can hold either.
     exact = f" AND typeof({name}) = typeof({default})" if column.affinity is Affinity.BLOB else ""
     return f"{name}, {name} IS ({default}){exact}"
 
 
 def _default_sql(text: str) -> str:
-    """SQLite takes a bare or double-quoted name as a default's text; in a query it would be a column."""
+    """Convert a default to an expression. An identifier is a string in DEFAULT, but a column in a query."""
     word = text.strip()
     if word[:1] in _CLOSING and word[-1:] == _CLOSING[word[:1]]:
         end = word[-1]
@@ -303,7 +301,7 @@ def _default_sql(text: str) -> str:
 
 
 def _alike(column: Column, value: Scalar, shown: Any) -> bool:
-    """Whether the column may have made `shown` of `value`: an affinity changes the type, hardly ever the text."""
+    """Return whether storing `value` could yield `shown`. Affinity changes the type, but rarely the text."""
     if isinstance(value, bool):
         value = int(value)
     if column.affinity is Affinity.BLOB:

@@ -1,7 +1,7 @@
-"""The one order of checks, from `retired-signer` on; the first that applies decides (profile §6, SSP/1 §12).
+"""Decide each verified event's verdict (profile §6, SSP/1 §12).
 
-What was decided before, over bytes alone, is in `engine.core.signature_verification`. Judging writes nothing but
-numbers for names.
+Checks run in a fixed order, starting at `retired-signer`, and the first match wins. The earlier checks are in
+`engine.core.signature_verification`. Validation writes nothing except new entries in the ID maps.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ UNRESOLVED_KEY: Final = ValidationResult(Verdict.DROPPED, reasons.UNRESOLVED_KEY
 
 
 class EventValidator:
-    """Judges the events of one batch, in order, inside its transaction."""
+    """Validates the events of one batch, in order, inside its transaction."""
 
     def __init__(
         self, context: Context, tx: Tx, scope: Scope, author: bytes | None, progress: WatermarkTracker, *, local: bool
@@ -46,14 +46,14 @@ class EventValidator:
         self._tx = tx
         self._scope = scope
         self._author = author
-        self._local = local  # written here: the policy decides what crosses, not what is written
+        self._local = local  # the policy limits replication, not local writes
         self._membership = context.membership
         self._signers: dict[bytes, Signer] = {}
         self._targets: dict[tuple[str, str], Target] = {}
         self.now_ms = context.env.wall_ms()
 
     def signer(self, site: bytes) -> Signer:
-        """The signer of an event, whose signature was verified."""
+        """Return the batch state of a verified event's signer."""
         signer = self._signers.get(site)
         if signer is None:
             number = self._context.sites.number(self._tx, site)
@@ -69,7 +69,7 @@ class EventValidator:
         return signer
 
     def target(self, event: Event) -> Target:
-        """The table that an event names."""
+        """Return the batch state of an event's table."""
         name = (event.schema, event.table)
         target = self._targets.get(name)
         if target is None:
@@ -84,7 +84,7 @@ class EventValidator:
         return 0 if self._local else self._context.policy.oldest_ms(entry.table_class, self.now_ms)
 
     def judge(self, event: Event, signer: Signer, target: Target) -> ValidationResult:
-        """The verdict on one verified event."""
+        """Return the verdict for one verified event."""
         reason = self._membership.judge(event.site, event.hlc)
         if reason is not None:
             return ValidationResult(Verdict.DROPPED, reason)
@@ -109,7 +109,7 @@ class EventValidator:
         return APPLIED if target.destination.resolves(key) else UNRESOLVED_KEY
 
     def retain(self, event: Event, signer: Signer) -> bool:
-        """Note an event that this batch appends to the log; whether another one has its clock (profile §4)."""
+        """Track an event that this batch appends. Return whether another event has the same clock (profile §4)."""
         hlc = event.hlc
         if signer.newest is None or hlc > signer.newest:
             signer.newest, signer.pending[hlc] = hlc, (event.event_id,)
@@ -118,25 +118,25 @@ class EventValidator:
         signer.pending[hlc] = (*others, event.event_id)
         if others or signer.gap[0] <= hlc < signer.gap[1]:
             return bool(others)
-        # A whole backlog lies below a live event that went ahead of it: one look serves all up to the next clock.
+        # A backlog sorts below the live event that overtook it. Cache the gap to avoid one lookup per event.
         following = event_log.clock_from(self._tx, signer.no, hlc)
         signer.gap = (hlc, following or signer.newest)
         return following == hlc
 
     def finish(self) -> None:
-        """Let later batches know the highest clocks."""
+        """Cache each signer's highest clock for later batches."""
         for signer in self._signers.values():
             if signer.newest is not None and signer.pending:
                 self._context.saw(signer.no, signer.newest)
 
     def record_own_returned(self) -> None:
-        """What this node had seen when it wrote what a peer now brings is not known here any more."""
+        """Record own events that a peer returned: what this node had seen when writing them is no longer known."""
         own = self._signers.get(self._context.site)
         if own is not None and own.pending:
             replay_bounds.record(self._tx, own.no, max(own.pending))
 
     def is_known(self, event: Event, signer: Signer) -> bool:
-        """Idempotency by event id: equal clocks are looked up and the bytes compared (SSP/1 §12, step 4)."""
+        """Return whether the event is already in this batch or in the log (SSP/1 §12, step 4)."""
         if signer.newest is None or event.hlc > signer.newest:
             return False
         if event.event_id in signer.pending.get(event.hlc, ()):

@@ -1,4 +1,4 @@
-"""Watermarks of one batch: which groups it touched and how far each may be claimed (SSP/1 §14.2, profile §6)."""
+"""Advance the watermarks of the groups that one batch touches (SSP/1 §14.2, profile §6)."""
 
 from __future__ import annotations
 
@@ -15,17 +15,17 @@ from meshnode.store.sqlite.database import Tx
 
 
 class WatermarkTracker:
-    """Collects what settled and what was rejected, per group, and writes each group once."""
+    """Collects settled and rejected events per group, and writes each group once."""
 
     def __init__(self, context: Context, tx: Tx, whole: StreamCompleteness) -> None:
         self._context = context
         self._tx = tx
         self._whole = whole
         self._groups: list[Group] = []
-        self._unkept: dict[int, Group] = {}  # by site number: those that changed
+        self._unkept: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
 
     def settle(self, signer: Signer, target: Target, clocks: Sequence[Hlc], *, advances: bool) -> None:
-        """Events got a verdict that offering them again would not change."""
+        """Record events whose verdict is final."""
         reaches = advances and signer.streams and self._shows_whole(signer, target)
         if signer.unkept is not None and signer.unkept.is_open:
             signer.unkept.settle(*clocks)
@@ -39,7 +39,7 @@ class WatermarkTracker:
             group.reach(max(clocks))
 
     def _shows_whole(self, signer: Signer, target: Target) -> bool:
-        """Whether nothing of the group is missing: our policy takes all of it, the stream shows it whole."""
+        """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
         whole = target.whole.get(signer.no)
         if whole is None:
             entry = target.entry
@@ -48,21 +48,21 @@ class WatermarkTracker:
         return whole
 
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:
-        """An event will be offered again: the watermark stays below it."""
+        """Keep the watermark below a rejected event, which the peer will resend."""
         group = self.open(signer, target)
         if group is None:
             signer.unkept = self._unkept[signer.no] = signer.unkept or Group(signer.no, UNTRACKED)
             signer.unkept.reject(hlc)
             return
-        if group.reached < hlc:  # what came before it in order may still be claimed
+        if group.reached < hlc:  # the watermark may still cover the earlier events
             group.advance(held=target.destination is None or self._is_barred(signer, group))
         group.reject(hlc)
 
     def open(self, signer: Signer, target: Target) -> Group | None:
-        """The group, remembered from now on; None where the bound on groups of unknown tables forbids it.
+        """Start tracking a group and return it, or return None if the site has too many unknown tables.
 
-        A group that is not remembered claims nothing; what was rejected of it is remembered for all such groups of the
-        site together, so that it claims nothing of that once it is opened after all.
+        An untracked group has no watermark. Rejections in all of a site's untracked groups are summarized together, so
+        that a group tracked later cannot advance past them.
         """
         group = self._find(signer, target)
         if group is None and self.may_open(signer, target):
@@ -74,7 +74,7 @@ class WatermarkTracker:
         return group
 
     def may_open(self, signer: Signer, target: Target) -> bool:
-        """Whether a group may be remembered: those of unknown tables are bounded per site (profile §6)."""
+        """Return whether a group may be tracked. Groups of unknown tables are limited per site (profile §6)."""
         if target.entry.registered or self._find(signer, target) is not None:
             return True
         if signer.unknown_groups < 0:
@@ -82,7 +82,7 @@ class WatermarkTracker:
         return signer.unknown_groups < UNKNOWN_GROUPS_PER_SITE
 
     def write(self) -> None:
-        """Advance what may advance and store what differs; a group with held events stands still (fail closed)."""
+        """Advance and store the watermarks. A group with held events does not advance (fail closed)."""
         unkept = [group for group in self._unkept.values() if group.changed]
         if unkept:
             watermarks.save(self._tx, unkept)
@@ -100,7 +100,7 @@ class WatermarkTracker:
 
     @staticmethod
     def _is_barred(signer: Signer, group: Group) -> bool:
-        """Whether rejected events that no row remembers may be of this group."""
+        """Return whether the site's untracked rejections may belong to this group."""
         return group.applied == ZERO and signer.unkept is not None and signer.unkept.is_open
 
     def _find(self, signer: Signer, target: Target) -> Group | None:

@@ -1,8 +1,8 @@
-"""Rows that were withheld for the sake of others are tried again, few at once (profile §5).
+"""Retry rows that were withheld only because other rows of their table kept causing rollbacks (profile §5).
 
-Where many rows of one job undo all of it by a trigger's RAISE(ROLLBACK), the rest of their table is left out of it.
-Each transaction here is undone as often at most, and settles every row or at least those that undid it: the work is
-bounded by the number of rows. A process that ends in the middle tries all withheld rows again at its next start.
+When triggers abort a job too often with RAISE(ROLLBACK), the job skips the rest of that table. Each step here has the
+same rollback limit and settles at least the rows that aborted it, so the work is bounded by the number of rows. After a
+restart, all withheld rows are retried.
 """
 
 from __future__ import annotations
@@ -15,15 +15,15 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.table_writer import UNTRIED
 
-ROWS_A_STEP: Final = 16  # tried in one transaction, so little is done again
+ROWS_A_STEP: Final = 16  # small, so that a rollback wastes little work
 
 
 def step(context: Context, tx: Tx) -> bool:
-    """Try the next rows; whether there may be more."""
+    """Retry the next rows. Return whether more may remain."""
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
         if destination is None:
-            continue  # all its withheld rows are tried once it can be used
+            continue  # its withheld rows are retried once the table is usable
         keys = row_states.withheld_because(tx, destination.no, UNTRIED, ROWS_A_STEP)
         if keys:
             materializer = Materializer(context, tx)

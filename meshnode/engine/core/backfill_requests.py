@@ -14,17 +14,18 @@ from meshnode.store.log import history_requests, watermarks
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import REQUEST_ID_BYTES, WHAT_SITE, WHAT_TABLE, Request, encode_frame
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
 
 def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
-    """Request these tables from every unretired peer that ever sent anything. Return the number of peers asked.
+    """Request tables from every unretired peer that has ever sent data. Return the number of peers asked.
 
-    `covering`: what the rows' states need is enough, their history is not wanted; what was rejected before comes only
-    if it is needed, so it is not waited for any more. An earlier request for the same table may be half answered with
-    what was passed over here, so it is replaced. A peer that never sent anything starts at genesis anyway. For more
-    tables than one peer need remember, one for everything.
+    Other peers start from genesis anyway. An earlier request for the same table is replaced, because part of its answer
+    may have been dropped here. Too many tables become one wildcard request.
+
+    With `covering`, only the events that the current rows depend on are requested. Previously rejected events may not
+    be among them, so watermarks stop waiting for those.
     """
     senders = history_requests.peers_that_sent(tx) if tables else []
     peers = [no for no in senders if context.membership.retired(context.sites.site_of(tx, no)) is None]
@@ -41,7 +42,6 @@ def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, s
 
 
 def table_request(context: Context, schema: str, table: str, *, covering: bool) -> Request:
-    """A request for a table, with an id of its own."""
     return Request(
         id=context.env.random_bytes(REQUEST_ID_BYTES),
         what=WHAT_TABLE,
@@ -52,27 +52,26 @@ def table_request(context: Context, schema: str, table: str, *, covering: bool) 
 
 
 def site_request(context: Context, site: bytes) -> Request:
-    """A request for the events of a site, with an id of its own."""
     return Request(id=context.env.random_bytes(REQUEST_ID_BYTES), what=WHAT_SITE, site=site)
 
 
 def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
-    """Ask one peer for a site's events, unless it is asked for them already."""
+    """Request a site's events from one peer, unless that request is already pending."""
     _ask_once(tx, peer_no, site_request(context, site))
 
 
 def request_everything(context: Context, tx: Tx, peer_no: int) -> None:
-    """This copy was restored: ask one peer for all that it holds, unless it is asked for that already."""
+    """Request a peer's whole log after a restore, when only relayed events can be missing from its stream."""
     _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False), restored=True)
 
 
 def request_history(context: Context, tx: Tx, peer_no: int) -> None:
-    """A stream goes on from what is not here: ask its peer for all that it holds, its own events included."""
+    """Request a peer's whole log when any event may be missing, including the peer's own."""
     _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False))
 
 
 def _ask_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
-    """One that a restored copy made already serves, and is doubted as well where more may be missing."""
+    """Store a request. If an equal one is pending, reuse it and widen what it marks as incomplete."""
     for request_id, number, body in history_requests.requests(tx):
         request = read_request(body) if number == peer_no else None
         if request is not None and replace(request, id=wanted.id) == wanted:
@@ -83,7 +82,7 @@ def _ask_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) 
 
 
 def cancel_table_request(tx: Tx, schema: str, table: str) -> None:
-    """Ask nobody for exactly this table any more."""
+    """Withdraw all requests for exactly this table."""
     for request_id, _, _ in _table_requests(tx, schema, table):
         history_requests.remove_request(tx, request_id)
 
@@ -103,7 +102,7 @@ def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, in
 
 
 def covers(request: Request | None, site: bytes, schema: str, table: str) -> bool:
-    """Whether events of this group are among what a request asks for."""
+    """Return whether a request includes this group. An unreadable request (None) includes all groups."""
     if request is None:
         return True
     if request.what == WHAT_SITE:

@@ -1,7 +1,7 @@
-"""Of which groups a peer's stream shows everything: only these may it move watermarks of (SSP/1 §14.2, profile §6).
+"""Decide for which groups a peer's stream is complete and may advance watermarks (SSP/1 §14.2, profile §6).
 
-Fail-closed. An epoch that was opened in the middle shows nothing whole, and what this node asked the peer to send once
-more has holes until it answered: something of it was dropped here, or never sent, while the stream went on.
+The check fails closed. An epoch joined midway is complete for no group. A group with an unanswered request is
+incomplete too, because some of its events were dropped here or never sent.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from meshnode.wire.frames import Request
 
 @dataclass(frozen=True, slots=True)
 class StreamCompleteness:
-    """What is known of one stream within one transaction; this node's own writes are whole by themselves."""
+    """The completeness of one stream within a transaction. The default, used for local writes, is complete."""
 
     peer: bytes = b""
-    epoch: bool = True  # every frame of it came, from the first on
-    requests: tuple[Request | None, ...] = ()  # of this node to the peer, not answered
-    restored: tuple[Request | None, ...] = ()  # likewise, where only events by others may be missing
+    epoch: bool = True  # every frame of the epoch was received
+    requests: tuple[Request | None, ...] = ()  # our unanswered requests to the peer
+    restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
 
     def shows(self, site: bytes, schema: str, table: str) -> bool:
-        """Whether nothing of the group is missing in what came so far."""
+        """Return whether the stream has delivered this group without gaps so far."""
         doubts = self.requests if site == self.peer else (*self.requests, *self.restored)
         return self.epoch and not any(covers(each, site, schema, table) for each in doubts)
 
 
 def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:
-    """As it is now: an `answered` that is committed changes it."""
+    """Read a stream's current completeness. Committing an `answered` frame changes it."""
     doubts = inbound.incomplete_requests(tx, stream)
     return StreamCompleteness(
         stream.peer,

@@ -1,4 +1,4 @@
-"""What the engine and the store are given instead of reaching for it: clock, randomness, faults, the SQLite module."""
+"""The injected dependencies of the engine and the store: clock, randomness, faults and the SQLite module."""
 
 from __future__ import annotations
 
@@ -15,15 +15,15 @@ if TYPE_CHECKING:
 
 @dataclass(frozen=True, slots=True)
 class Environment:
-    """Everything outside the program that the engine depends on; a test replays a run by giving its own."""
+    """The engine's view of the outside world. Tests supply their own to make runs reproducible."""
 
     wall_ms: Callable[[], int]
     """The wall clock in milliseconds since the Unix epoch."""
     random_bytes: Callable[[int], bytes]
-    """That many unpredictable bytes."""
+    """Returns the given number of unpredictable bytes."""
     sqlite: ModuleType
     """The DB-API module: sqlite3, or one that encrypts."""
     fault: Fault = no_fault
-    """Called with a statement or point name before it happens; a test stops the node there."""
+    """Called before each statement or named point, so that a test can inject a failure."""
     manifests: ManifestStore | None = None
     """Where the state needed to rebuild a lost database is kept."""

@@ -1,8 +1,8 @@
-"""Group commit: jobs that wait when a transaction is about to commit are done in it, and one fsync serves them all.
+"""Group commit: queued jobs join the transaction that is about to commit, so that one fsync serves them all.
 
-So a write is on disk together with the frames that carry it to each peer. No job is answered before that commit (NEOTH
-commit contract), and none fails for another: where anything goes wrong once a second one has begun, all of it is undone
-and each is done by itself. Such a job is one transaction, and has no effect beside it.
+A write thus becomes durable together with the frames that carry it to each peer. No job completes before the commit
+(NEOTH commit contract). If anything fails after a second job has joined, the transaction rolls back and each job reruns
+alone. A joinable job must therefore be a single transaction with no other side effects.
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from meshnode.store.sqlite.writer import Job
 
 
 class _SpoiledError(Exception):
-    """A job failed in another one's transaction, which must not take that error for its own."""
+    """Wraps a joined job's error, so that the host job cannot mistake it for its own."""
 
 
 def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
-    """Do and answer `first`, and every job that is taken from `waiting`."""
+    """Run `first` and any jobs taken from `waiting`, and complete their futures."""
     joined: list[Job] = []
     results: list[Any] = []
 

@@ -1,4 +1,4 @@
-"""What the apply path asks of membership (profile §6, §9): an immutable snapshot, replaced as a whole."""
+"""The view of the membership that event validation needs (profile §6, §9)."""
 
 from __future__ import annotations
 
@@ -8,13 +8,13 @@ from meshnode.model.hlc import Hlc
 
 
 class Keyring(Protocol):
-    """A snapshot of who may sign what. Any thread may read it."""
+    """An immutable snapshot of the sites' keys and write permissions. Thread-safe."""
 
     def key_of(self, site: bytes) -> bytes | None:
-        """The site's public key, None where the site was never vouched for (`unknown-signer`)."""
+        """Return the site's public key, or None if it was never vouched for (`unknown-signer`)."""
 
     def judge(self, site: bytes, hlc: Hlc) -> str | None:
-        """None where an event of this site at this HLC is acceptable, else the reason that drops it."""
+        """Return the reason to drop this site's event at this HLC, or None if it is acceptable."""
 
     def retired(self, site: bytes) -> Hlc | None:
-        """The cutoff of a retired site."""
+        """Return the site's cutoff, or None if it is not retired."""

@@ -1,4 +1,4 @@
-"""The door's first step (profile §6, SSP/1 §4): envelope, signer, signature, then the payload's shape. Pure."""
+"""The first, pure stage of ingest: check envelope, signer, signature and payload shape (profile §6, SSP/1 §4)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ from meshnode.model.event import Event, open_events_untrusted
 
 
 class VerifiedEvent(msgspec.Struct, frozen=True, gc=False):
-    """An event whose signature holds under a key of the keyring of `generation`."""
+    """An event whose signature is valid under the keyring of `generation`."""
 
     event: Event
     generation: int
 
 
 class InvalidEvent(msgspec.Struct, frozen=True, gc=False):
-    """Bytes that are dropped before anything of their payload counts; `reason` is the verdict's."""
+    """An event that failed verification and is dropped for `reason`. Its payload is never used."""
 
     data: bytes
     reason: str
@@ -33,7 +33,7 @@ VerificationResult: TypeAlias = VerifiedEvent | InvalidEvent
 def verify_untrusted(
     events: Sequence[bytes], *, mesh_id: bytes, keyring: Keyring, generation: int
 ) -> list[VerificationResult]:
-    """Check every event by itself; never raises for what is in one. Any thread may run it."""
+    """Verify each event independently. Thread-safe; never raises for bad input."""
     return [
         VerifiedEvent(each, generation)
         if isinstance(each, Event)
@@ -47,9 +47,9 @@ def verify_untrusted(
 def accept_worker_results(
     events: Sequence[bytes], opened: Sequence[Event | None], *, mesh_id: bytes, keyring: Keyring, generation: int
 ) -> list[VerificationResult]:
-    """What `verify_untrusted` finds, where another process opened the events that pass every check of it.
+    """Build the result of `verify_untrusted` from the events that a worker process has verified.
 
-    Whatever did not pass there is checked here, which gives the reason: nothing is refused on another's word.
+    Events that failed in the worker are verified again here, to confirm the failure and find its reason.
     """
     others = [data for data, event in zip(events, opened, strict=True) if event is None]
     checked = iter(verify_untrusted(others, mesh_id=mesh_id, keyring=keyring, generation=generation))

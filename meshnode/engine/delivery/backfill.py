@@ -1,9 +1,9 @@
-"""What a peer is offered again, put into its re-offer set one bounded step at a time (profile §8, "Requests").
+"""Fill a peer's resend queue from the log in bounded steps (profile §8.6).
 
-A request is answered with every position that it names. What this node opted in, and what a peer that opted in asks
-for, is a *covering set*: of each row the events that its state can need, whatever the peer's schema is, chosen on the
-clocks and never on the values (SSP/1 §13.1; proof in merge/covering_set.py). That takes the events of a table together
-by row, which the log does not: they are gathered in a temporary table first, shared by the streams that need it.
+A full backfill queues every matching event. After a policy is widened on either side, a *covering set* is enough: the
+events that each row's state can depend on under any schema, chosen by clock and never by value (SSP/1 §13.1; proof in
+merge/covering_set.py). That needs the events grouped by row, so they are first indexed in a temporary table that the
+streams share.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import acceptance
 
-GATHER_ROWS: Final = 512  # log rows looked at in one step while events are brought together
+GATHER_ROWS: Final = 512  # log rows indexed per step
 _NAME_BYTES: Final = 8
 _POSITION: Final = struct.Struct(">Q")
 
 
 def step(context: Context, tx: Tx, stream: Stream) -> bool:
-    """One step of the oldest backfill of a stream; whether any is left. Called when nothing else is due."""
+    """Advance a stream's oldest backfill once its resend queue is idle. Return whether any backfill remains."""
     found = backfills.pending(tx, stream, 2)
     if not found:
         return False
     first = found[0]
     tables = _Tables(tx, first)
     place = None
-    if tables:  # of a table that nobody named there is nothing to look for
+    if tables:  # an unknown table has no events
         place = (_cover if first.wanted.covering else _scan)(context, tx, stream, first, tables)
     if place is None:
         backfills.finish(tx, first.no)
@@ -48,10 +48,10 @@ def step(context: Context, tx: Tx, stream: Stream) -> bool:
 
 
 class Coverage:
-    """The events of some tables, brought together by row, and how far each backfill has walked through them.
+    """An index of some tables' events by row, with each backfill's cursor into it.
 
-    Lives in memory and in the writer's temporary tables: after a restart, or a transaction that failed, it is made
-    again. A walk that goes on in the middle of a row takes the rest of that row as if nothing stood above it.
+    It lives in memory and in a temporary table, and is rebuilt after a restart or a rollback. A cursor that resumes
+    within a row treats the row's remaining events as if nothing superseded them.
     """
 
     def __init__(self, context: Context) -> None:
@@ -61,14 +61,14 @@ class Coverage:
         self._created = False
 
     def gather(self, tx: Tx, tables: _Tables, up_to: int) -> None:
-        """Look at some more of the log."""
+        """Index the next part of the log."""
         if not self._created:
             self._gathered.create(tx)
             self._created = True
         self._gathered.add(tx, self._events(tx, tables, up_to))
 
     def _events(self, tx: Tx, tables: _Tables, up_to: int) -> Iterator[tuple[int, int, Event]]:
-        """The next events, one in memory at a time."""
+        """Yield the next events, holding one in memory at a time."""
         outline = event_log.outline_after(tx, self.scanned, up_to, GATHER_ROWS)
         size = 0
         for position, table_no, _, state in outline:
@@ -84,38 +84,38 @@ class Coverage:
             self.scanned = up_to
 
     def walk(self, backfill: Backfill) -> _Walk:
-        """Where a backfill is."""
+        """Return a backfill's cursor."""
         walk = self._walks.get(backfill.no)
         if walk is None or walk.stored != backfill.place:
             walk = self._walks[backfill.no] = _Walk(backfill.place)
         return walk
 
     def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
-        """The next events in the order by row."""
+        """Return the next page of the index."""
         return self._gathered.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
     def left(self, backfill: Backfill) -> bool:
-        """A backfill is at its end; whether nobody walks here any more."""
+        """Remove a finished backfill's cursor. Return whether the index is now unused."""
         del self._walks[backfill.no]
         return not self._walks
 
     def drop(self, tx: Tx) -> None:
-        """Take away what was gathered."""
+        """Drop the temporary table."""
         self._gathered.drop(tx)
 
 
 class _Walk:
-    """Lives as long as its backfill, unless that begins again."""
+    """One backfill's position in the index. It is replaced if the backfill restarts."""
 
     def __init__(self, stored: bytes) -> None:
         self.stored = stored
         self.place = _unpack(stored)
         self.needed: dict[tuple[int, bytes], CoveringSet] = {}  # of the rows at `place`
-        self.thinned: set[int] = set()  # tables of which an event was left out
+        self.thinned: set[int] = set()  # tables from which an event was omitted
 
 
 class _Tables:
-    """Which tables, by number, a backfill is about; looked up within one transaction."""
+    """The numbers of the tables that a backfill selects. Valid for one transaction."""
 
     def __init__(self, tx: Tx, backfill: Backfill) -> None:
         wanted = backfill.wanted
@@ -134,7 +134,7 @@ class _Tables:
 
 
 def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
-    """The history: the next part of the log, in order. None at its end."""
+    """Queue the next part of the full history. Return the new cursor, or None at the end."""
     scanned = _POSITION.unpack(backfill.place)[0] if backfill.place else 0
     wanted = backfill.wanted
     author = context.sites.find(tx, wanted.author) if wanted.author else None
@@ -151,7 +151,7 @@ def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: 
 
 
 def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
-    """The covering sets of the next rows. None after the last one."""
+    """Queue the covering sets of the next rows. Return the new cursor, or None at the end."""
     name = (backfill.wanted.schema, backfill.wanted.name)
     coverage = context.coverages.get(name)
     if coverage is None:
@@ -199,7 +199,7 @@ def _is_needed(
 
 
 def _comes_again(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
-    """What the stream has passed, and in answer to a request the peer's own events, which it never carries."""
+    """Return whether only a resend can deliver the event: the stream is past it, or the peer requested its own."""
     if site_no == stream.no:
         return backfill.wanted.own
     return position <= (backfill.passed if site_no == own_no else backfill.passed_others)

@@ -1,9 +1,7 @@
-"""Batches of the log that several peers get alike, read, checked and deflated once (profile §8, "Sender").
+"""Cache batches, so that peers at the same log position share one read and one compression (profile §8).
 
-Peers that are caught up stand at the same position. What is remembered is the content of a frame, never a frame: epoch,
-number and clock are each stream's own. It holds for as long as the rows it was read from stay as they were: whoever
-touches rows of the log says so (`Tx.log_touched`), and another connection's commit shows in `data_version`. What
-expires is never shared.
+Only a frame's events are cached; its epoch, number and clock differ per stream. Entries are invalidated when log rows
+change, as shown by `Tx.log_touched` or, for other connections, by `data_version`. Batches that expire are not cached.
 """
 
 from __future__ import annotations
@@ -17,23 +15,23 @@ from meshnode.store.delivery.offers import Offer
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.deflate import deflated_events
 
-KEPT: Final = 8  # batches, each within the bounds of one: peers that are further apart read for themselves
+KEPT: Final = 8  # batches cached; peers that are further apart read the log separately
 
 
 class Place(NamedTuple):
-    """What a batch depends on besides the rows."""
+    """A cache key: everything that determines a batch, apart from the log rows."""
 
     after: int
-    peer_no: int  # whose own events are left out; 0 where only one author's are taken
+    peer_no: int  # the site whose events are excluded; 0 if `author_no` is set
     author_no: int | None
     filter: str
     most: int
-    version: int  # of the database, as other connections change it
+    version: int  # SQLite's data_version
 
 
 @dataclass(slots=True)
 class BatchContent:
-    """The events of one frame to be, and how they look deflated once somebody asked."""
+    """The events for one frame, with their lazily compressed form."""
 
     offer: Offer
     last: int  # the end of the log when it was read
@@ -41,7 +39,7 @@ class BatchContent:
     _tried: bool = False
 
     def deflated(self) -> bytes | None:
-        """As `deflated_events` of them."""
+        """Return the result of `deflated_events`, computing it once."""
         if not self._tried:
             self._deflated, self._tried = deflated_events(self.offer.data), True
         return self._deflated
@@ -49,18 +47,18 @@ class BatchContent:
 
 @dataclass(slots=True)
 class BatchCache:
-    """The last of them, oldest first. Used on the writer thread alone."""
+    """The most recent batches, oldest first. Used on the writer thread only."""
 
     _contents: dict[Place, BatchContent] = field(default_factory=dict)
 
     def clear(self) -> None:
-        """Rows of the log are others by now."""
+        """Drop all cached batches."""
         self._contents.clear()
 
     def events_after(
         self, tx: Tx, position: int, peer_no: int, allowed: TableFilter, last: int, most: int, author_no: int | None
     ) -> BatchContent:
-        """As `store.delivery.offers.events_after`, perhaps read before; nobody may change what it holds."""
+        """Return a cached `offers.events_after`. The result is shared and must not be modified."""
         version = tx.execute("PRAGMA data_version").fetchone()[0]
         place = Place(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
         if tx.log_touched:
@@ -82,5 +80,5 @@ class BatchCache:
 
 
 def uncached_batch(offer: Offer) -> BatchContent:
-    """What one peer alone gets."""
+    """Wrap events that are sent to one peer only."""
     return BatchContent(offer, 0)

@@ -1,7 +1,7 @@
-"""The receiving job of a session: one transaction that commits frames and the acks that answer them (profile §8).
+"""Commit received frames and their acks in one transaction (profile §8).
 
-Verdicts, log, rows, records, notices, high-water mark, stored acks, frontier and HLC are on disk together or not at all
-(NEOTH commit contract); an ack leaves only after this returns.
+The log, rows, records, notices, high-water mark, acks, frontier and HLC commit atomically, and an ack is sent only
+afterwards (NEOTH commit contract).
 """
 
 from __future__ import annotations
@@ -31,7 +31,7 @@ from meshnode.wire.stream_state import AdoptEpoch, CommitResult, ReceivedFrame, 
 
 @dataclass(slots=True)
 class _Outcome:
-    """What an ack says of one frame."""
+    """The contents of one frame's ack."""
 
     frame: ReceivedFrame
     rejected: tuple[int, ...] = ()
@@ -42,7 +42,7 @@ class _Outcome:
 
 @dataclass(slots=True)
 class _Work:
-    """One transaction of receiving."""
+    """The state of one receive transaction."""
 
     context: Context
     tx: Tx
@@ -67,11 +67,10 @@ def receive(
     checked: Mapping[int, Sequence[VerificationResult]] | None = None,
     claims: Sequence[WatermarkEntry] = (),
 ) -> CommitResult | None:
-    """Commit frames in order, then take the watermarks that the peer told after them.
+    """Commit frames in order, then apply the watermarks (`claims`) that the peer sent after them.
 
-    None, with nothing written, where the stored stream stands elsewhere. Frames that are committed already are answered
-    with their stored acks. `checked` is what `verify_untrusted` found, where it ran before; what it was verified under
-    is checked again by the door's second step.
+    Returns None, committing no frame, if they do not continue the stored stream. Repeated frames get their stored acks.
+    `checked` holds earlier verification results by frame number; they are redone if the keyring has changed.
     """
 
     def work(tx: Tx) -> CommitResult | None:
@@ -133,7 +132,7 @@ def _receive(
 def _part(
     frames: Sequence[ReceivedFrame], next_no: int, stored: dict[int, StoredAck]
 ) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
-    """The stored acks of repeats, and the frames that continue the stream; None where these do not."""
+    """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch."""
     repeats: list[StoredAck] = []
     fresh: list[ReceivedFrame] = []
     for frame in frames:
@@ -148,9 +147,9 @@ def _part(
 
 
 def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stream: bool) -> None:
-    """Consecutive batches go through the door as one, so that a row written by many of them is stored once.
+    """Ingest consecutive batches as one, so that a row that several of them touch is written once.
 
-    Live events came out of order: like a relay's they claim nothing of what is before them (profile §6).
+    Live events arrive out of order, so, like relayed events, they advance no watermark (profile §6).
     """
     context, batches = work.context, [frame.content for frame in frames if isinstance(frame.content, Batch | Live)]
     checked: list[VerificationResult] = []
@@ -215,7 +214,7 @@ def _commit_other(work: _Work, frame: ReceivedFrame) -> None:
 
 
 def _store_acks(work: _Work, epoch: bytes) -> list[StoredAck]:
-    """The acks carry the clock as this transaction leaves it."""
+    """Store and return the acks. They carry the HLC as of the end of this transaction."""
     acks = [
         StoredAck(
             outcome.frame.no,

@@ -1,7 +1,7 @@
-"""Which copy of a database this is: where two run as one site, neither publishes until its owner chose (profile §8).
+"""Resolve a duplicate identity: two copies of one site stop publishing until the user decides (profile §8.8).
 
-`resume` says that this copy goes on as the device; its own events that it may not have are asked of every peer. `renew`
-makes it another site: rows and log stay, and what it had not delivered under the old site goes on as a relay's.
+`resume` keeps the identity and requests the site's own events from every peer. `switch_site` gives the copy a new
+identity; it keeps its rows and log, and relays the old site's undelivered events.
 """
 
 from __future__ import annotations
@@ -20,20 +20,20 @@ from meshnode.store.log import notices, watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
-RESUMED: Final = "resumed"  # the owner chose: peers met from then on are asked for this site's events as well
+RESUMED: Final = "resumed"  # meta key: new peers are also asked for this site's events
 
 
 def record_duplicate_identity(context: Context) -> None:
-    """Somebody saw this site live twice: that holds until the owner chose, over restarts too."""
+    """Record that this site was seen running twice. The flag persists until the user resolves it."""
     with context.transaction() as tx:
         meta.write(tx, DUPLICATE_IDENTITY, context.env.wall_ms())
 
 
 def resume(context: Context, incarnation: bytes) -> int:
-    """This copy is the device: begin anew, and ask every peer for this site's own events; returns how many."""
+    """Start a new incarnation and request this site's events from every peer. Return the number of peers."""
     with context.transaction() as tx:
         _begin(context, tx, incarnation)
         meta.write(tx, RESUMED, 1)
@@ -48,18 +48,18 @@ def resume(context: Context, incarnation: bytes) -> int:
 
 
 def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
-    """A peer that was never met may hold events of this site that a copy of it wrote."""
+    """After `identity resume`, ask a new peer for the events that another copy of this site may have written."""
     if not met and meta.read(tx, RESUMED) is not None:
         request_site(context, tx, peer_no, context.site)
 
 
 def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequence[bytes], incarnation: bytes) -> None:
-    """Go on as another site, which `records` make a member. The context is of no further use.
+    """Continue as the new site that `records` admit. The context must not be used afterwards.
 
-    Streams, requests, invites and what was claimed of the site's own groups belonged to the site before.
+    The old site's streams, requests, invites and watermarks are discarded.
     """
     with context.transaction() as tx:
-        before, context.site = context.site, key.site  # what ends the old site is no end of this device
+        before, context.site = context.site, key.site  # so that retiring the old site does not retire this one
         add_records(context, tx, records, peer=inviter)
         if not context.membership.is_peer(key.site, key.public_key):
             raise PairingError("the inviter's records do not make this device a member: ask for another invite")

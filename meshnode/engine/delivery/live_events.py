@@ -1,7 +1,7 @@
-"""What goes ahead of a backlog: this node's own new events, while a peer catches up (profile §13, feature `live`).
+"""Select this node's new events to send ahead of a peer's backlog (profile §18, feature `live`).
 
-They come again in the order of the log, where the peer finds them to be duplicates: so the cursor stays one number, and
-nothing of this has to be kept.
+They are sent again in log order, and the peer ignores the duplicates. The stream cursor thus stays a single number, and
+no live state needs to be stored.
 """
 
 from __future__ import annotations
@@ -16,14 +16,14 @@ from meshnode.store.sqlite.database import Tx
 
 @dataclass(slots=True)
 class LiveCursor:
-    """How far one link has come with them: `room` is for so many frames."""
+    """One connection's progress with live events. `room` is the number of frames that may be staged."""
 
-    after: int = 0  # log position up to which they went, or are left to the backlog
+    after: int = 0  # events up to this position were sent live or left to the backlog
     room: int = 0
 
 
 def pending_live_positions(context: Context, tx: Tx, after: int) -> list[int]:
-    """Own positions beyond `after`, in the order of the log; of a flood the newest alone."""
+    """Return the positions of own events beyond `after`, in log order; only the newest if there are too many."""
     number = context.sites.find(tx, context.site)
     if number is None:
         return []

@@ -1,12 +1,11 @@
-"""Which events of others are offered to a peer now, and which wait (profile §14, feature `offer`).
+"""Decide which relayed events to offer to a peer now and which to delay (profile §14, feature `offer`).
 
-An event whose author the peer is linked to waits: the peer gets it from there, or offers it itself; likewise one that
-this node has from a site that the peer is linked to, since that site offers it too. (Of all who have an event from each
-other, the one next to its author does not wait.) What waits is gathered. Where another one comes, everything up to that
-one is offered; the rest when its time is over, which the session says as a position.
+An event is delayed if the peer is connected to its author, or to a site that gave it to this node, because the peer
+will probably get it there. In a chain of relays, the one next to the author never defers to another relay. An urgent
+event flushes all delayed events before it. The session flushes the rest, by log position, when their delay ends.
 
-The peer is offered its own events too, at once, until the cursor has passed those that did not come on its stream: it
-may have lost them (`store/log/relay_positions.py`).
+A peer is also offered its own events, without delay, up to the last one that arrived by another route, because it may
+have lost them (`store/log/relay_positions.py`).
 """
 
 from __future__ import annotations
@@ -27,7 +26,7 @@ from meshnode.wire.offer_encoding import OfferedEvent
 
 
 class OfferPlanner:
-    """Lives within one transaction; `cursor` is the position up to which everything was offered."""
+    """Plans offers within one transaction. Everything up to log position `cursor` has been offered."""
 
     def __init__(
         self,
@@ -42,13 +41,13 @@ class OfferPlanner:
     ) -> None:
         self.cursor = cursor
         self.looked = False
-        self.passed_held = False  # whether the peer turned out to have something without being asked
+        self.passed_held = False  # whether the cursor passed an event that the peer may already have
         self._context = context
         self._tx = tx
         self._stream = stream
         self._known = context.known(stream.key)
         self._known.holds.forget_up_to(cursor)
-        if cursor < self._known.cursor:  # it was passed with frames in flight, so that it was not stored
+        if cursor < self._known.cursor:  # the last advance was not stored, because frames were in flight
             self._known.rescan(cursor)
         self._known.cursor = cursor
         self._allowed = allowed
@@ -68,9 +67,9 @@ class OfferPlanner:
         return self.cursor < max(self._due_to, self._known.urgent_to)
 
     def look(self) -> bool:
-        """See who wrote what came since the last look; False where it has to go on in another transaction.
+        """Classify new log rows as urgent or delayed. Return False if the scan needs another transaction.
 
-        What needs no offer is passed, as far as nothing waits before it.
+        The cursor skips rows that need no offer, up to the first one that does.
         """
         known = self._known
         changed = known.filter != self._allowed.text or not _covers(self._linked, known.linked)
@@ -84,7 +83,7 @@ class OfferPlanner:
         return self.looked
 
     def _look_past(self) -> int | None:
-        """Pass a run of what only this node or the peer wrote in one step: its number of rows, None if it is none."""
+        """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         known = self._known
         found = offers.none_after(self._tx, known.looked_to, self._but)
         if found is None or not found.whole:
@@ -116,7 +115,7 @@ class OfferPlanner:
         self.passed_held = self.passed_held or held
 
     def take(self) -> tuple[Sequence[int], Sequence[OfferedEvent]]:
-        """The content of the next offer, perhaps none, with the positions in the same order; moves the cursor."""
+        """Advance the cursor and return the next offer's positions and events, in matching order. May be empty."""
         due_to = max(self._due_to, self._known.urgent_to)
         found: list[_Found] = []
         passed_bytes = 0
@@ -147,7 +146,7 @@ class OfferPlanner:
         return site_no != self._stream.no and self._comes_from_others(position, linked)
 
     def _comes_from_others(self, position: int, linked: frozenset[int]) -> bool:
-        """Whether a site that the peer is linked to had the event before us: it offers it, if the peer has it not."""
+        """Return whether a site connected to the peer is known to have the event, and so will offer it."""
         path = self._stream.path
         return any(position in self._context.known((number, path)).holds for number in linked)
 
@@ -164,5 +163,5 @@ class _Found(NamedTuple):
 
 
 def _covers(now: frozenset[bytes] | None, then: frozenset[bytes] | None) -> bool:
-    """Whether everything that waited then still waits: what is not known yet counts as linked."""
+    """Return whether all previously delayed events stay delayed. None counts as connected to every site."""
     return now is None or (then is not None and then <= now)

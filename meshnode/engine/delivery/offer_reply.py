@@ -1,7 +1,7 @@
-"""Which events of an offer are wanted: those that are not committed here (profile §14, feature `offer`).
+"""Choose which offered events to request (profile §14, feature `offer`).
 
-Only what is in the log or left a receipt is declined. That another peer offered it too, or is about to send it, decides
-nothing: that peer may never do it.
+An event is declined only if it is in the log or has a receipt. An offer from another peer is no reason to decline,
+because that peer may never deliver.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ from meshnode.wire.offer_encoding import unpack
 
 
 def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
-    """The indexes of the wanted events; what the peer thereby shows that it has is remembered."""
+    """Return the indexes of the wanted events, and remember that the peer has the events it offered."""
     known = context.known(stream.key)
     indexes: list[int] = []
     for index, (site, hlc, short_id) in enumerate(unpack(offer.events)):

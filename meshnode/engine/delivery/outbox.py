@@ -1,7 +1,7 @@
-"""The sending jobs of a session, one transaction each: settle and stage, resend, new epoch, answer (profile §8).
+"""The sender's transactions: settle acks, stage and resend frames, open epochs and queue answers (profile §8).
 
-The stored stream decides: a job for another epoch than the stored one changes nothing and returns None. Only `advance`
-moves a cursor, and only past frames that a matching ack settled or, with nothing in flight, past what is filtered out.
+The stored stream is authoritative: a job for any other epoch changes nothing and returns None. Only `advance` moves a
+cursor forward, past acknowledged frames or, if nothing is in flight, past filtered events.
 """
 
 from __future__ import annotations
@@ -31,14 +31,14 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import EPOCH_BYTES, Request, WatermarkEntry
 from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, StagedFrame
 
-REPLACED_KEPT: Final = 64  # frames of earlier epochs that a peer may stand at
+REPLACED_KEPT: Final = 64  # frames of earlier epochs from which a peer can still resume
 GENESIS: Final = "genesis"
 SETTLED: Final = "settled"
-PASSED_ROWS: Final = 512  # log rows that a cursor passes before that alone is written
+PASSED_ROWS: Final = 512  # skipped log rows that justify storing the cursor
 
 
 def stream_of(context: Context, tx: Tx, peer: bytes, path: str) -> Stream:
-    """The stream to or from a peer; the peer has a number from here on."""
+    """Return the stream for a peer and path, assigning the peer a site number if needed."""
     return Stream(peer, context.sites.number(tx, peer), path)
 
 
@@ -60,11 +60,12 @@ def advance(
     linked: frozenset[bytes] | None = None,
     offer_to: int = 0,
 ) -> AdvanceResult | None:
-    """Settle acks in order, then stage at most `room` frames of `batch` events; returns every frame above `known_no`.
+    """Settle acks in order, stage up to `room` frames of `batch` events, and return all frames above `known_no`.
 
-    At most `live_room` more go ahead of a backlog, own events beyond `live_after` (`live_events`). `linked` is whom the
-    peer is linked to, None before it said so; `offer_to` the position up to which all is to be offered (profile §14).
-    CorruptStateError where what is to be staged cannot be read: acks settle all the same, the cursor stays before it.
+    Up to `live_room` extra frames carry own events beyond `live_after` ahead of a backlog. `linked` is the sites that
+    the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (profile §14).
+
+    Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -76,7 +77,7 @@ def advance(
             resend_queue.start_cycle(tx, stream, outbound.cursor)
         frames = outbound_stream.read_frames(tx, stream, [each for each in known if each.no > known_no])
         if known and offered.offers is (outbound.offer_cursor is None):
-            room = live_room = 0  # first settles what was staged the other way
+            room = live_room = 0  # frames staged in the other offer mode must settle first
         outbound = outbound if known else _in_mode(outbound, offers=offered.offers)
         staging = FrameStager(context, tx, stream, outbound, offered, batch=batch, linked=linked, offer_to=offer_to)
         staging.follow(known)
@@ -97,7 +98,7 @@ def advance(
 def _settled(
     context: Context, tx: Tx, stream: Stream, epoch: bytes, settled: Sequence[Settlement]
 ) -> tuple[Outbound, Outbound, list[StagedRow]] | None:
-    """The cursor before and after these acks, and what is in flight still; None where another link has the stream."""
+    """Settle acks. Return the state before and after and the frames in flight, or None if the stream has moved on."""
     before = outbound_stream.read_outbound(tx, stream)
     if before is None or before.epoch != epoch:
         return None
@@ -115,7 +116,7 @@ def _fill(
     room: int,
     ahead: LiveCursor,
 ) -> tuple[bool, CorruptStateError | None]:
-    """Stage, within the room that `frames` leave; where something cannot be read, nothing of this staging is kept."""
+    """Stage frames in the room that `frames` leave. If anything is unreadable, undo that and return the error."""
     live = sum(each.staged.live for each in frames)
     ahead.room = max(ahead.room - live, 0)
     try:
@@ -130,7 +131,7 @@ def _fill(
 def resend(
     context: Context, peer: bytes, path: str, *, epoch: bytes, from_no: int, offered: PeerFilter
 ) -> tuple[StagedFrame, ...] | None:
-    """The staged frames from `from_no` on, byte for byte; None where any holds what may not go out any more."""
+    """Return the staged frames from `from_no` on, unchanged, or None if the filter no longer allows one of them."""
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         outbound = outbound_stream.read_outbound(tx, stream)
@@ -145,7 +146,7 @@ def resend(
 
 
 def open_epoch(context: Context, peer: bytes, path: str, *, expected: bytes | None, at: str) -> OutboundStream | None:
-    """Discard what is staged and begin another epoch, at genesis or at the last settled cursor."""
+    """Discard the staged frames and open a new epoch, at genesis or at the settled cursor."""
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         before = outbound_stream.read_outbound(tx, stream)
@@ -157,20 +158,20 @@ def open_epoch(context: Context, peer: bytes, path: str, *, expected: bytes | No
 
 
 def reopen(context: Context, tx: Tx, stream: Stream) -> None:
-    """Discard what is staged for a peer and begin another epoch at the settled cursor; a live link then ends itself."""
+    """Discard the staged frames and open a new epoch at the settled cursor. An active session then closes."""
     before = outbound_stream.read_outbound(tx, stream)
     outbound_stream.write_outbound(tx, stream, _another_epoch(context, tx, stream, before, SETTLED))
 
 
 def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, offers: bool = False) -> bool:
-    """Begin to put what the peer asked for into its re-offer set; `answered` follows. False past the bound.
+    """Start a backfill for a peer's request, followed by `answered`. Return False if it has too many requests.
 
-    Where the stream `offers`, an answer still has whole events: all that others wrote is put there.
+    An answer always carries full events, so with `offers` the backfill includes every relayed event.
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
         passed, staged = _passed(tx, stream)
-        # `answered` that is staged counts: where its frame is discarded it waits once more.
+        # A staged `answered` still counts, because it is queued again if its frame is discarded.
         unanswered = {*resend_queue.answers(tx, stream), *(each.items.request_id for each in staged)} - {b""}
         if request.id in unanswered:
             return True
@@ -182,15 +183,13 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         others = last if offers else passed.others
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
         if request.site is None:
-            ack_history.start_epoch(
-                tx, stream, last, forget=True
-            )  # what it asks for it may lack, though a frame passed it
+            ack_history.start_epoch(tx, stream, last, forget=True)
         resend_queue.add_answer(tx, stream, request.id)
         return True
 
 
 def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
-    """Offer every peer what its stream passed over of a table that goes out from now on; whether there was any peer."""
+    """Resend a table's covering set on every stream that may have skipped it. Return whether there was one."""
     last, begun = context.next_position - 1, bundles.reset_all(tx, context.env.wall_ms())
     for stream in outbound_stream.streams(tx):
         if stream.path == BUNDLE_PATH:
@@ -198,24 +197,24 @@ def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
         try:
             passed, _ = _passed(tx, stream)
         except CorruptStateError:
-            passed = _Passed(last, last)  # it stands still for now; what it will carry as well then goes out twice
+            passed = _Passed(last, last)  # assume the worst; some events may be sent twice
         if any(passed):
             wanted = BackfillSelector(schema, table, covering=True)
             backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
-            ack_history.start_epoch(tx, stream, last, forget=True)  # frames passed these events over
+            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
             begun = True
     return begun
 
 
 class _Passed(NamedTuple):
-    """The log positions that a stream has passed, settled or not: of what this node wrote, and of what others did."""
+    """How far a stream has read the log, including frames in flight, for own and for relayed events."""
 
     own: int
     others: int
 
 
 def _passed(tx: Tx, stream: Stream) -> tuple[_Passed, list[StagedRow]]:
-    """How far a stream has come, and what is staged."""
+    """Return how far a stream has read the log, and its staged frames."""
     outbound = outbound_stream.read_outbound(tx, stream)
     if outbound is None:
         return _Passed(0, 0), []
@@ -231,7 +230,7 @@ def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | 
     if before is None:
         return outbound
     staged = outbound_stream.read_staged(tx, stream, before)
-    outbound_stream.read_frames(tx, stream, staged)  # what cannot be read is never replaced, not even by a rewind
+    outbound_stream.read_frames(tx, stream, staged)  # raises: even a rewind must not replace unreadable frames
     for each in staged:
         resend_queue.restore(tx, stream, each.items)
     if at == GENESIS:
@@ -245,7 +244,7 @@ def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | 
 
 
 def _rewind(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
-    """The peer may have lost a settled part of an answer, and genesis does not bring its own events."""
+    """Restart the pending answers at genesis. The peer may have lost them, and a replay omits its own events."""
     resend_queue.rewind(tx, stream)
     backfills.rewind(tx, stream)
     settled = before.settled_no or before.replaces
@@ -255,7 +254,7 @@ def _rewind(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
 
 
 def _live_positions(staged: Sequence[StagedRow]) -> list[int]:
-    """Where what went ahead of the cursor ends."""
+    """Return the last log position of each live frame."""
     return [
         each.items.positions[-1] for each in staged if each.items.kind == outbound_stream.LIVE and each.items.positions
     ]
@@ -269,19 +268,19 @@ def _settle(
     staged: Sequence[StagedRow],
     settled: Sequence[Settlement],
 ) -> Outbound | None:
-    """Move the cursors past these frames, oldest first; None, with nothing written, where one does not match."""
+    """Advance the cursors past acknowledged frames. Return None, writing nothing, if an ack does not match."""
     by_no = {each.no: each for each in staged}
     matched: list[tuple[StagedRow, Settlement]] = []
     for ack in settled:
         if ack.no <= outbound.settled_no:
-            continue  # another session of this peer settled it before
+            continue  # already settled by another session with this peer
         row = by_no.get(ack.no)
         if row is None or row.digest != ack.digest or ack.no != outbound.settled_no + len(matched) + 1:
             return None
         matched.append((row, ack))
     for row, ack in matched:
         if row.items.kind == outbound_stream.LIVE:
-            continue  # the cursor comes by these positions and offers them again
+            continue  # these events are sent again in log order
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _chosen(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _chosen(row, ack.wanted), waiting=False)
         if row.items.kind == outbound_stream.EVENTS_RESENT:
@@ -305,12 +304,12 @@ def _settle(
 
 
 def _chosen(row: StagedRow, indexes: Sequence[int]) -> list[int]:
-    """The positions that an ack names by their indexes."""
+    """Convert an ack's indexes to log positions."""
     return [row.items.positions[index] for index in indexes if index < len(row.items.positions)]
 
 
 def _note_taken(known: PeerCache, row: StagedRow, ack: Settlement) -> None:
-    """What was sent whole before its turn needs no offer when that comes."""
+    """Remember events delivered ahead of the offer cursor, so that they are not offered later."""
     if row.offer_cursor_after is None:
         return
     rejected = set(ack.rejected)
@@ -320,7 +319,7 @@ def _note_taken(known: PeerCache, row: StagedRow, ack: Settlement) -> None:
 
 
 def _in_mode(outbound: Outbound, *, offers: bool) -> Outbound:
-    """Begin to offer events of others, or stop it; nothing is in flight. What was only passed by one cursor waits."""
+    """Turn offers on or off while nothing is in flight. Turning them off resumes from the lower cursor."""
     if offers is (outbound.offer_cursor is not None):
         return outbound
     if outbound.offer_cursor is None:
@@ -329,9 +328,9 @@ def _in_mode(outbound: Outbound, *, offers: bool) -> Outbound:
 
 
 def _is_worth_writing(before: Outbound, after: Outbound, *, at_once: bool) -> bool:
-    """Where the stream offers, the cursors pass what it never carries all the time: that alone is stored rarely.
+    """Return whether to store the cursors. With offers they skip rows constantly, so small skips are not stored.
 
-    `at_once` where the next job has to go on from there, or `wait` is to see that the peer has something.
+    `at_once` stores any change, because the next job resumes from it or `wait` must see it.
     """
     if before == after or at_once or before.offer_cursor is None or after.offer_cursor is None:
         return before != after
@@ -340,9 +339,9 @@ def _is_worth_writing(before: Outbound, after: Outbound, *, at_once: bool) -> bo
 
 
 def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: Sequence[StagedRow]) -> Outbound:
-    """Where a new epoch starts; going back behind what was settled is what `rewound_ms` limits.
+    """Set a new epoch's starting point. `rewound_ms` rate-limits replays from genesis.
 
-    One that starts at the settled cursor serves every peer that holds what is settled, whichever epoch it knows.
+    An epoch that starts at the settled cursor lists the epochs it replaces, so a peer can resume from any of them.
     """
     if at == SETTLED:
         stands = [ReplacedEpoch(before.epoch, before.settled_no, before.settled_digest)]
@@ -360,12 +359,11 @@ def _start(outbound: Outbound, before: Outbound, at: str, now_ms: int, staged: S
 
 
 def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection[bytes]) -> tuple[WatermarkEntry, ...]:
-    """What this node has applied of the groups that the peer is offered, its own included.
+    """Return the watermarks to report to a peer, within its scope (SSP/1 §14.2).
 
-    Not of groups that it does not take whole, nor of its own while it asks for them: what was passed over, or lost with
-    a disk, is not here, and others would believe that it is (SSP/1 §14.2, fail closed). What was asked for otherwise
-    holds a group back where it is claimed (`engine.core.completeness`), so a peer that never answers silences nobody. A
-    retired one never does. Nor of authors of whose events some wait to be offered (profile §14).
+    To fail closed, this omits groups that the policy accepts only in part, own groups while own events are requested
+    from an unretired peer, and authors with delayed offers (profile §14). Other requests only stop watermarks from
+    advancing (`engine.core.completeness`), so a peer that never answers cannot suppress the reports.
     """
     asked = [
         inbound.read_request(body)

@@ -1,7 +1,7 @@
-"""What this process remembers of a peer beside what is stored, so that it is not sent what it has (profile §14).
+"""In-memory knowledge of the events that a peer has, to avoid offering them (profile §14).
 
-All of it may be forgotten at any time: with another epoch, another link, a transaction that failed, a restart. That
-costs bytes and never an event, since the peer declines what it has.
+It is dropped on a new epoch or connection, a rollback or a restart. That costs only bandwidth, because the peer
+declines events that it has.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from meshnode.limits import KNOWN_IDS, KNOWN_RANGES
 
 
 class Positions:
-    """A set of log positions as ranges; past the bound the lowest are forgotten."""
+    """A bounded set of log positions, stored as ranges. The lowest ranges are dropped first."""
 
     __slots__ = ("_ranges",)
 
@@ -21,7 +21,7 @@ class Positions:
         self._ranges: list[tuple[int, int]] = []
 
     def add(self, first: int, last: int) -> None:
-        """Take in every position from `first` to `last`."""
+        """Add the positions from `first` to `last`, inclusive."""
         start = bisect_left(self._ranges, (first, first))
         if start and self._ranges[start - 1][1] >= first - 1:
             start -= 1
@@ -38,7 +38,7 @@ class Positions:
         return before > 0 and self._ranges[before - 1][1] >= position
 
     def forget_up_to(self, position: int) -> None:
-        """Nobody asks for these any more."""
+        """Drop the ranges that end at or before `position`."""
         gone = 0
         while gone < len(self._ranges) and self._ranges[gone][1] <= position:
             gone += 1
@@ -46,44 +46,44 @@ class Positions:
 
 
 class PeerCache:
-    """One peer's part of it."""
+    """The events that one peer is known to have, and the progress of the offer scan for it."""
 
     __slots__ = ("_ids", "_slots", "cursor", "filter", "holds", "linked", "looked_to", "urgent_to", "waiting")
 
     def __init__(self) -> None:
-        self.holds = Positions()  # events that the peer sent, offered or acknowledged: it has committed them
-        self._ids: dict[bytes, None] = {}  # events that it offered and that are not here yet
-        self._slots: dict[bytes, int] = {}  # what the clocks of our batches told it of each site's slot
-        # How far the log was looked through for events to offer, and what was found after the offer cursor.
+        self.holds = Positions()  # events that the peer sent, offered or acknowledged
+        self._ids: dict[bytes, None] = {}  # short IDs of offered events that this node lacked
+        self._slots: dict[bytes, int] = {}  # the frontier counters last sent to the peer, by site
+        # The state of the offer scan.
         self.cursor = 0
         self.looked_to = 0
-        self.urgent_to = 0  # the last event whose author the peer is not linked to
-        self.waiting: set[int] = set()  # site numbers of the authors of those that wait
-        self.linked: frozenset[bytes] | None = None  # whom the peer was linked to when they were looked at
-        self.filter = ""  # what it might get then
+        self.urgent_to = 0  # position of the last event to offer without delay
+        self.waiting: set[int] = set()  # site numbers of the authors of delayed events
+        self.linked: frozenset[bytes] | None = None  # the peer's connections at the time of the scan
+        self.filter = ""  # the filter at the time of the scan
 
     def holds_at(self, position: int) -> None:
-        """The peer has this event of the log: it may have been waiting."""
+        """Record that the peer has this event, and force a rescan in case its offer was delayed."""
         self.holds.add(position, position)
         self.looked_to = -1
 
     def offered(self, short_id: bytes) -> None:
-        """The peer has an event that is not here yet."""
+        """Record that the peer has an event that this node lacks."""
         self._ids[short_id] = None
         if len(self._ids) > KNOWN_IDS:
             del self._ids[next(iter(self._ids))]
 
     def has(self, short_id: bytes) -> bool:
-        """Whether the peer offered this event, which is here by now."""
+        """Return whether the peer offered this event before it arrived here."""
         return short_id in self._ids
 
     def rescan(self, cursor: int) -> None:
-        """What lies behind the offer cursor has to be looked at anew."""
+        """Restart the offer scan at `cursor`."""
         self.looked_to = cursor
         self.waiting.clear()
 
     def news(self, clock: Mapping[bytes, int], own: bytes, heard: Collection[bytes]) -> dict[bytes, int]:
-        """Our own slot, and those that rose since the peer was told and of which it does not hear from their sites."""
+        """Return the frontier counters to send: ours, and increased ones of sites not connected to the peer."""
         told = {
             site: counter
             for site, counter in clock.items()

@@ -1,7 +1,4 @@
-"""Which events a peer may get, and how: the scope it asked for within our policy, and the agreed features.
-
-Sources: profile §8; NEOTH, content and privacy.
-"""
+"""Filter outgoing events by the peer's scope and this node's policy (profile §8; NEOTH, content and privacy)."""
 
 from __future__ import annotations
 
@@ -15,7 +12,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql
 from meshnode.wire.frames import FEATURE_OFFER
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
 _FOR_EVER: Final = 0
@@ -23,19 +20,19 @@ _FOR_EVER: Final = 0
 
 @dataclass(frozen=True, slots=True)
 class PeerFilter:
-    """What a peer asked for on one link; the node's own policy is read anew for every staging and resend."""
+    """A peer's scope and features on one connection. The local policy is read afresh each time frames are sent."""
 
     scope: Scope = field(default_factory=Scope)
-    features: frozenset[str] = frozenset()  # agreed with the peer: how events are sent to it
+    features: frozenset[str] = frozenset()  # negotiated with the peer
 
     @property
     def offers(self) -> bool:
-        """Whether events of others are offered before they are sent (profile §14)."""
+        """Whether relayed events are offered before they are sent (profile §14)."""
         return FEATURE_OFFER in self.features
 
 
 class TableFilter:
-    """Both together, for one transaction, by table number; `text` tells a frame that was staged under another one."""
+    """A peer's filter combined with the policy, for one transaction. `text` identifies it in staged frames."""
 
     __slots__ = ("_budget_ms", "_expires_ms", "_now_ms", "_offered", "_oldest", "_policy", "_tx", "text")
 
@@ -51,16 +48,16 @@ class TableFilter:
 
     @classmethod
     def now(cls, context: Context, tx: Tx, offered: PeerFilter) -> TableFilter:
-        """Under what is in force in the writer's transaction."""
+        """Build the filter from the writer's cached policy."""
         return cls(tx, offered, context.policy, context.policy_generation, context.env.wall_ms())
 
     @classmethod
     def read(cls, tx: Tx, offered: PeerFilter, now_ms: int) -> TableFilter:
-        """The same from any snapshot."""
+        """Build the filter from the stored policy."""
         return cls(tx, offered, policies.read(tx), policies.generation(tx), now_ms)
 
     def __call__(self, table_no: int, physical: int | bytes) -> bool:
-        """Whether an event of this table and HLC (as SQLite holds it) may be offered."""
+        """Return whether an event may be sent, given its table and its physical time as stored in SQLite."""
         oldest = self._oldest.get(table_no)
         if oldest is None:
             oldest = self._oldest[table_no] = self._oldest_of(table_no)
@@ -75,11 +72,11 @@ class TableFilter:
 
     @property
     def expires(self) -> bool:
-        """Whether what was let through since the last `take_expiry` may go out only for a time."""
+        """Whether any event allowed since the last `take_expiry` is subject to the replay budget."""
         return self._expires_ms != _FOR_EVER
 
     def take_expiry(self) -> int:
-        """Until when what was let through since the last call may go out; 0 for ever."""
+        """Return the earliest expiry of the events allowed since the last call, or 0 if none expires."""
         expires, self._expires_ms = self._expires_ms, _FOR_EVER
         return expires
 

@@ -1,7 +1,7 @@
-"""A policy takes effect: what it narrows leaves what is staged, what it widens is brought (profile §8; NEOTH).
+"""Apply a change to the replication policy or a table's class, in one transaction (profile §8.7; NEOTH).
 
-One transaction with the change itself, at whichever end it is made. What this node takes from now on is asked of every
-peer, durably; what it lets out from now on is offered again to every peer that its stream has passed.
+Narrowing discards staged frames. Widening durably requests the newly accepted tables from peers, and resends the newly
+shared tables on streams that skipped them.
 """
 
 from __future__ import annotations
@@ -25,20 +25,20 @@ NO_PEERS: Final[frozenset[bytes]] = frozenset()
 
 @dataclass(frozen=True, slots=True)
 class PolicyChange:
-    """What a change means for links that are up."""
+    """The effects of a policy change on open connections."""
 
-    narrowed: bool = False  # something staged may not go out any more
-    widened: bool = False  # something that was passed over is offered, or asked for, now
-    scope: bool = False  # hellos say another scope from now on: it takes a new link (profile §8)
+    narrowed: bool = False  # staged frames may no longer be allowed
+    widened: bool = False  # skipped events are now being resent or requested
+    scope: bool = False  # the scope changed, which needs a new hello and so a reconnect (profile §8)
 
     @property
     def any(self) -> bool:
-        """Whether links have to hear of it."""
+        """Whether the sessions must be notified."""
         return self.narrowed or self.widened or self.scope
 
 
 def apply_policy(context: Context, policy: Policy, *, linked: Collection[bytes] = NO_PEERS) -> PolicyChange:
-    """Put a policy in force; `linked` are the peers whose sessions are told, and stage again themselves."""
+    """Store and apply a policy. `linked` lists the connected peers, whose sessions restage their own frames."""
     with context.transaction() as tx:
         before = context.policy
         if policy == before:
@@ -53,7 +53,7 @@ def apply_policy(context: Context, policy: Policy, *, linked: Collection[bytes] 
 def classify(
     context: Context, schema: str, name: str, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
-    """Say what a table is to the mesh; NotFoundError for one that nobody ever named."""
+    """Set a table's class. Raises NotFoundError if the table is unknown."""
     with context.transaction() as tx:
         entry = context.tables.entry(tx, schema, name)
         if entry.no is None:
@@ -64,7 +64,7 @@ def classify(
 def set_class(
     context: Context, tx: Tx, entry: TableEntry, table_class: TableClass, *, linked: Collection[bytes] = NO_PEERS
 ) -> PolicyChange:
-    """The same within a transaction."""
+    """Set a table's class within the caller's transaction."""
     before = entry.table_class
     if table_class is before:
         return PolicyChange()
@@ -81,13 +81,13 @@ def _take_effect(
     linked: Collection[bytes],
     before: Policy,
 ) -> PolicyChange:
-    """`spans` says of each table how many days of it crossed until now, and from now on."""
+    """Apply a change. `spans` gives the days of history that each table replicates, before and after."""
     context.policy_generation = policies.bump_generation(tx)
     narrower = [entry for entry, old, new in spans if new < old]
     wider = [entry for entry, old, new in spans if new > old]
     for entry in narrower:
         if not context.policy.days(entry.table_class):
-            cancel_table_request(tx, entry.schema, entry.name)  # nor does its name leave any more
+            cancel_table_request(tx, entry.schema, entry.name)  # a request would reveal the table's name
     if narrower:
         _discard_staged(context, tx, linked)
     offered = [entry for entry in wider if resend_table(context, tx, entry.schema, entry.name)]
@@ -102,10 +102,10 @@ def _take_effect(
 
 
 def _discard_staged(context: Context, tx: Tx, linked: Collection[bytes]) -> None:
-    """Frames in flight to peers that have no link: they begin anew at the settled cursor, without what is narrowed."""
+    """Discard the frames staged for disconnected peers, so that they are restaged under the new policy."""
     for stream in outbound_stream.streams(tx, "meshnode_staged"):
         if stream.peer not in linked:
             try:
                 reopen(context, tx, stream)
             except CorruptStateError:
-                continue  # it stands still; once it can be read, its frames show another policy and are discarded
+                continue  # the stream is stalled; once it is readable, the filter check discards its frames

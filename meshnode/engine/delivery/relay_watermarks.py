@@ -1,6 +1,6 @@
-"""Watermarks of a relay: taken over once every frame that it sent before has settled (SSP/1 §14.2, profile §6).
+"""Adopt a relay's watermarks once all its earlier frames are committed (SSP/1 §14.2, profile §6).
 
-Fail-closed: a claim that may stand on events which were not seen here is not taken. Its peer tells it again.
+The check fails closed: a watermark that may cover events missing here is ignored. The peer reports it again later.
 """
 
 from __future__ import annotations
@@ -22,10 +22,9 @@ from meshnode.wire.frames import WatermarkEntry
 def apply_relay_watermarks_untrusted(
     context: Context, tx: Tx, stream: Stream, claims: Sequence[WatermarkEntry], scope: Scope
 ) -> bool:
-    """Let groups advance to what the peer has applied; all its frames before are committed. Whether any advanced.
+    """Advance watermarks to the peer's, whose earlier frames must be committed. Return whether any advanced.
 
-    Not taken: of an epoch that was opened in the middle, of sites that are no members, of this very site, and of what
-    the peer was asked to send once more and has not: something of it was dropped here before.
+    Watermarks of non-members, of this site and of groups for which the stream is incomplete are ignored.
     """
     whole = read_completeness(tx, stream)
     groups, advanced = [], False
@@ -46,9 +45,9 @@ def apply_relay_watermarks_untrusted(
 
 
 def own_ahead_untrusted(context: Context, tx: Tx, claims: Sequence[WatermarkEntry]) -> Hlc | None:
-    """A later event of this very site than is known here, where a peer claims one: like `max_hlc`, a hint (profile §8).
+    """Return the peer's highest watermark for this site if it exceeds our newest event, or else None.
 
-    The peer may have come to hold it only after its hello.
+    Like `max_hlc`, this suggests a restore (profile §8.8). It covers events that reached the peer after its hello.
     """
     own = [Hlc(claim.physical, claim.logical) for claim in claims if claim.site == context.site]
     if not own:
@@ -57,23 +56,22 @@ def own_ahead_untrusted(context: Context, tx: Tx, claims: Sequence[WatermarkEntr
 
 
 def own_newest(context: Context, tx: Tx) -> Hlc:
-    """This node's newest event, as far as it knows."""
+    """Return the clock of this site's newest event, according to the log and the watermarks."""
     number = context.sites.number(tx, context.site)
     return max([context.newest(tx, number) or ZERO, *(group.reached for group in watermarks.of_site(tx, number))])
 
 
 def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Group | None:
-    """The group that a claim is about, None where it cannot be taken.
+    """Return the group for a peer's watermark, or None if the watermark must be ignored.
 
-    A group of a table that is not registered here exists only if events of it are held or were rejected: a claim opens
-    no other, so a peer cannot fill the disk with names.
+    No group is created for an unregistered table, so a peer cannot fill the disk with invented names.
     """
     site_is_known = context.membership.key_of(claim.site) is not None and claim.site != context.site
     if not site_is_known or not scope.contains(claim.schema, claim.table):
         return None
     entry = context.tables.entry(tx, claim.schema, claim.table)
     if entry.no is None or context.policy.days(entry.table_class) != inf:
-        return None  # something of it may have been passed over here, or there
+        return None  # either side may have skipped some of its events
     site_no = context.sites.number(tx, claim.site)
     group = watermarks.load(tx, site_no, entry.no)
     if group is None and entry.registered:

@@ -1,4 +1,4 @@
-"""What a new session is told of the store, and what this node asks of its peers (profile §8)."""
+"""Load a new session's state, store the peer's hello, and read pending requests (profile §8)."""
 
 from __future__ import annotations
 
@@ -21,15 +21,15 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import FEATURE_VOID, Hello
 from meshnode.wire.stream_state import PATH, LinkState, OutboundStream
 
-MAX_HLC_SITES = 1024  # sites named in our hello, newest first; the frame stays well below its bound
-_LINKS = "links"  # how many links there were
+MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
+_LINKS = "links"  # meta key: the connection counter
 
 
 def open_link(context: Context, peer: bytes, path: str) -> LinkState:
-    """Read what a session with an authenticated peer starts from, and give the peer its frontier slot.
+    """Return the initial state of a session with an authenticated peer, and give the peer a frontier slot.
 
-    Raises ProtocolError (limit) where the frontier is full, CorruptStateError where the peer's stream cannot be read;
-    both are surfaced, and the link closes. An unreadable stream of ours only stops that stream.
+    Records a notice and raises ProtocolError if the frontier is full, or CorruptStateError if the inbound stream is
+    unreadable. Both close the connection. An unreadable outbound stream only stops sending.
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -58,31 +58,30 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
 
 
 def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> None:
-    """Keep what a hello said that the session accepted; before anything is staged on its link."""
+    """Store an accepted hello. Call this before staging frames for its connection."""
     row = peers.PeerRow(hello.site, hello.name, hello.software, context.env.wall_ms(), clock_offset_ms)
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
-        notices.end(tx, "clock-offset", hello.site)  # one of the two was set right
+        notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
     if context.membership.void_ids and FEATURE_VOID in hello.features:
-        # Earlier links may have skipped these, for example before the peer was upgraded.
         skipped = records.positions(tx, context.membership.unsendable(row.last_seen_ms, knows_voids=False))
         resend_queue.add(tx, stream_of(context, tx, hello.site, PATH), resend_queue.RECORD, skipped, waiting=False)
     try:
         Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
-    except CorruptStateError as error:  # what cannot be read of the ledger's evidence ends no link
+    except CorruptStateError as error:  # unreadable conflict evidence must not close the connection
         context.record_notice(tx, "unreadable-state", hello.site, str(error))
 
 
 def outstanding_requests(context: Context, peer: bytes, path: str) -> tuple[bytes, ...]:
-    """CBOR of everything this node still asks of a peer."""
+    """Return the encoded requests that a peer has not yet answered."""
     with context.transaction() as tx:
         return inbound.requests(tx, stream_of(context, tx, peer, path))
 
 
 def request_own_history(context: Context, peer: bytes, path: str, *, everything: bool = False) -> tuple[bytes, ...]:
-    """This node was restored from an old copy: ask the peer for our own events; returns all that is asked of it.
+    """Request this site's own events from a peer after a restore. Return all pending requests to that peer.
 
-    For `everything` where the peer does not offer what our lost stream told it that we had (profile §14).
+    Set `everything` if lost frames may have told the peer that we have events, which it will not offer (profile §14).
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
@@ -103,11 +102,11 @@ def _read(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
     try:
         past = outbound_stream.past_epochs(tx, stream)
         if outbound_stream.has_older_frames(tx, stream):
-            reopen(context, tx, stream)  # after an upgrade: staged again from the settled cursor
+            reopen(context, tx, stream)  # restage in the current frame format after an upgrade
         row = outbound_stream.read_outbound(tx, stream)
         if row is not None:
             staged = outbound_stream.read_staged(tx, stream, row)
-            outbound_stream.read_frames(tx, stream, staged)  # bytes that cannot be read stop the stream here, not later
+            outbound_stream.read_frames(tx, stream, staged)  # detect unreadable frames now rather than later
             outbound = outbound_stream.stream_view(row, staged)
     except CorruptStateError as error:
         outbound_fault = str(error)
@@ -126,10 +125,10 @@ def _read(context: Context, tx: Tx, stream: Stream, link: int) -> LinkState:
 
 
 def _newest_per_site(context: Context, tx: Tx, peer: bytes) -> tuple[tuple[bytes, Hlc], ...]:
-    """The highest HLC known of each site, in the log or claimed by a watermark: a hint for the peer.
+    """Return each site's highest HLC in the log or the watermarks, for the hello.
 
-    Without the tables that do not cross: nobody can have, or ask for, what is hinted at there. Of more than fit those
-    of the two sides stay: a peer that was restored learns from it what it lost (profile §8).
+    Tables that do not replicate are left out, because the peer cannot request them. If the list is truncated, this site
+    and the peer are kept, so that a restored peer can detect its loss (profile §8.8).
     """
     kept = [each for each in context.tables.known(tx) if not context.policy.days(each.table_class)]
     numbers, names = {each.no for each in kept}, {(each.schema, each.name) for each in kept}

@@ -1,7 +1,7 @@
-"""One staging: the next frames of one stream, stored with the positions that follow them (profile §8, "Sender").
+"""Build and store a stream's next frames, each with the cursors that follow it (profile §8).
 
-The order within one call: records, records to be offered again, live events, events to be sent again or first, events
-of the log, offers, `answered`. An event can so never overtake the record that makes it acceptable.
+The order is: new records, resent records, live events, queued resends, new events, offers, `answered`. An event
+therefore never overtakes the record that authorizes it.
 """
 
 from __future__ import annotations
@@ -36,7 +36,7 @@ from meshnode.wire.stream_state import StagedFrame
 
 
 class FrameStager:
-    """Lives within one transaction. `last` is the frame that the next one follows."""
+    """Stages one stream's frames within one transaction."""
 
     def __init__(
         self,
@@ -62,12 +62,12 @@ class FrameStager:
         self._no = outbound.settled_no
         self._batch = batch
         self._in_order = 0  # frames among `frames` that are not live
-        self._waits = False  # rows that are filtered out were passed without end: go on in the next transaction
-        self._looks = False  # the log is looked through for events to offer: go on in the next transaction
-        self._offer_carried = outbound.offer_cursor  # what the last frame in flight or made here carries
+        self._waits = False  # the scan limit was hit on filtered rows; continue in the next transaction
+        self._looks = False  # the offer scan is unfinished; continue in the next transaction
+        self._offer_carried = outbound.offer_cursor  # the offer cursor stored with the latest frame
         self._in_flight = False
         self._backfill_looked = False
-        self._backfill_left = False  # a step of a backfill was made and there is more
+        self._backfill_left = False  # a backfill needs more steps
         self._offer_in_flight = False
         self._features = offered.features
         self._allowed = TableFilter.now(context, tx, offered)
@@ -80,7 +80,7 @@ class FrameStager:
         self._slots: dict[bytes, int] | None = None
 
     def follow(self, staged: Sequence[StagedRow]) -> None:
-        """Go on after what is in flight."""
+        """Continue after the frames that are in flight."""
         if staged:
             last = staged[-1]
             self._no, self.cursor, self.record_cursor = last.no, last.cursor_after, last.record_cursor_after
@@ -89,12 +89,12 @@ class FrameStager:
             self._offer_in_flight = any(each.items.kind == outbound_stream.OFFERED for each in staged)
 
     def fill(self, room: int, ahead: LiveCursor) -> bool:
-        """Stage up to `room` frames, and besides what goes ahead; whether there is more of the former.
+        """Stage up to `room` ordered frames, plus live frames. Return whether more ordered frames may follow.
 
-        Without frames it moves `cursor` past what is filtered.
+        `cursor` moves past filtered events even if nothing is staged.
         """
         if room > 0 and self.offer_cursor is not None:
-            self._look(self._begin_offering(self.offer_cursor))  # first: the frames carry what it passes
+            self._look(self._begin_offering(self.offer_cursor))  # first, so that frames store the new offer cursor
         records = self._take(room, self._new_records, self._records_again)
         if ahead.room and (records or self._records_are_out()):
             self._go_ahead(ahead)
@@ -102,13 +102,13 @@ class FrameStager:
         self.caught_up = records and self._take(room, *events) and not (self._looks or self._backfill_left)
         if self._slots is not None:
             frontier.write_local(self._tx, self._slots, self._context.site)
-        # With frames in flight the cursor cannot pass what is filtered out: the next ack goes on with it.
+        # The stored cursor cannot skip filtered rows while frames are in flight. The next ack resumes the scan.
         passed = self._waits or (self._looks and self.offer_cursor != self._offer_carried)
         waits = passed and (self._in_flight or self.frames)
         return self._backfill_left or not (self.caught_up or waits)
 
     def _take(self, room: int, *steps: Callable[[], bool]) -> bool:
-        """Run these steps while there is room; whether they have no more."""
+        """Run the steps in order while there is room. Return whether all are exhausted."""
         for step in steps:
             while self._in_order < room and step():
                 pass
@@ -116,15 +116,15 @@ class FrameStager:
                 return False
         return True
 
-    # --- What goes ahead of a backlog (feature `live`).
+    # --- Live events
 
     def _records_are_out(self) -> bool:
-        """Whether no record waits: no event may overtake one."""
+        """Return whether all records are staged. No event may overtake one."""
         after = offers.records_after(self._tx, self.record_cursor)
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
     def _go_ahead(self, ahead: LiveCursor) -> None:
-        """Stage own new events, unless the cursor will come by them soon enough."""
+        """Stage new own events as live frames, unless the cursor will reach them soon."""
         end = self._context.next_position - 1
         positions = (
             pending_live_positions(self._context, self._tx, max(ahead.after, self.cursor)) if ahead.after < end else []
@@ -140,15 +140,15 @@ class FrameStager:
             ahead.after = end
 
     def _is_behind(self, end: int) -> bool:
-        """Whether more is to be sent first than a few frames hold.
+        """Return whether the backlog exceeds LIVE_BACKLOG events.
 
-        What is filtered out is passed over: a live frame that settles takes the cursor along, as any other does.
+        Also moves the cursor past filtered events. A live frame stores that cursor like any other frame.
         """
         only = self._carries_only
         upcoming = offers.events_after(self._tx, self.cursor, self._stream.no, self._allowed, end, 1, author_no=only)
         self.cursor = upcoming.positions[0] - 1 if upcoming.positions else upcoming.scanned_to
         first = end - self.cursor
-        if only is not None and first > LIVE_BACKLOG:  # what others wrote is offered, after it
+        if only is not None and first > LIVE_BACKLOG:  # relayed events are offered later and do not count
             first = len(offers.newest_of(self._tx, only, self.cursor, LIVE_BACKLOG + 1))
         if first > LIVE_BACKLOG:
             return True
@@ -156,14 +156,14 @@ class FrameStager:
 
     @property
     def _carries_only(self) -> int | None:
-        """Whose events the stream carries whole in the order of the log, by number; None for everybody's."""
+        """The number of the only site whose events are sent without an offer, or None if offers are off."""
         return None if self.offer_cursor is None else self._context.sites.number(self._tx, self._context.site)
 
     def passed(self, outbound: Outbound) -> Outbound:
-        """The cursors past what was found and not staged, where nothing is in flight."""
+        """Return `outbound` with its cursors past the skipped rows. Valid only if nothing is in flight."""
         return replace(outbound, cursor=self.cursor, record_cursor=self.record_cursor, offer_cursor=self.offer_cursor)
 
-    # --- What was found of events of others, where the stream offers them.
+    # --- Results of the offer scan
 
     @property
     def waiting(self) -> frozenset[bytes]:
@@ -172,20 +172,20 @@ class FrameStager:
 
     @property
     def passed_held(self) -> bool:
-        """Whether anything was passed because the peer has it."""
+        """Whether the offer cursor passed an event that the peer may already have."""
         return self._offering is not None and self._offering.passed_held
 
     @property
     def seen_to(self) -> int:
-        """The end of the log, where all of it was looked through for events to offer; else 0."""
+        """The last log position if the offer scan is complete, otherwise 0."""
         return self._context.next_position - 1 if self._offering is not None and self._offering.looked else 0
 
     @property
     def may_report(self) -> bool:
-        """Whether watermarks may be told: what the peer still wants of an offer comes before them (profile §14)."""
+        """Whether watermarks may be sent. They must follow any events wanted from an offer (profile §14)."""
         return self.caught_up and not self._offer_in_flight
 
-    # --- Steps: stage at most one frame, and tell whether the step may have more.
+    # --- Steps. Each stages at most one frame and returns whether it may have more.
 
     def _new_records(self) -> bool:
         offer = offers.records_after(self._tx, self.record_cursor, self._unsendable)
@@ -215,7 +215,7 @@ class FrameStager:
         return True
 
     def _backfill(self) -> bool:
-        """Nothing is due: one bounded step of what is still to become so. The next one has a transaction of its own."""
+        """Refill the resend queue with at most one backfill step per transaction."""
         if self._backfill_looked:
             return False
         self._backfill_looked = True

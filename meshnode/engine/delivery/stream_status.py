@@ -1,7 +1,7 @@
-"""Both streams between this node and one peer, as a person wants to see them (NEOTH operations).
+"""Report the state of both streams between this node and a peer (NEOTH operations).
 
-Reads only, over any snapshot. What cannot be read is named and hides nothing else: the next step of the stream is tried
-without making it, so a log row that will stop it is found here whether or not the node runs.
+This works on any read snapshot. Unreadable parts are listed as faults without hiding the rest. A dry run of the next
+staging finds a log row that would stall the stream, even when the node is not running.
 """
 
 from __future__ import annotations
@@ -30,7 +30,7 @@ class StagedFrame:
     """One frame in flight."""
 
     no: int
-    kind: int  # store.delivery: EVENTS and so on
+    kind: int  # outbound_stream.EVENTS and so on
     items: int
     bytes: int
     attempts: int
@@ -38,30 +38,27 @@ class StagedFrame:
 
 @dataclass(slots=True)
 class SyncState:
-    """What is on disk, and what of it cannot be read."""
+    """The stored state of both streams. `faults` describes any unreadable parts."""
 
     outbound: Outbound | None = None
     staged: Sequence[StagedFrame] = ()
     inbound: InboundStream | None = None
     events_behind: int = 0
-    unconfirmed: int = 0  # events of others that wait to be offered to it
+    unconfirmed: int = 0  # relayed events not yet offered to the peer
     records_behind: int = 0
-    oldest_ms: int | None = None  # HLC of the first event that the peer should get and has not acknowledged
+    oldest_ms: int | None = None  # time of the first event that the peer has yet to acknowledge
     reoffers: int = 0
-    rejected: int = 0  # of them, those that wait for the next cycle
+    rejected: int = 0  # queued resends that wait for the next retry cycle
     backfills: Sequence[BackfillSelector] = ()
-    asked: Sequence[Request] = ()  # of ours, not answered
-    unanswered: Sequence[bytes] = ()  # ids of the peer's
+    asked: Sequence[Request] = ()  # our unanswered requests
+    unanswered: Sequence[bytes] = ()  # IDs of the peer's unanswered requests
     faults: list[str] = field(default_factory=list)
 
 
 def sync_state(
     tx: Tx, peer: bytes, path: str, offered: PeerFilter, now_ms: int, linked: Collection[bytes] = ()
 ) -> SyncState:
-    """Everything that can be read of the two streams.
-
-    `offered` is what the peer asked for, as far as it is known, and `linked` to whom it said that it is linked.
-    """
+    """Read the state of both streams. `offered` and `linked` are the peer's last known filter and connections."""
     row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
     stream = Stream(peer, row[0] if row else -1, path)
     state = SyncState()
@@ -83,9 +80,9 @@ def sync_state(
 
 
 def oldest_unacknowledged_ms(tx: Tx, peer: bytes, path: str, offered: PeerFilter, now_ms: int) -> int | None:
-    """The HLC in milliseconds of the first event that the peer should get and has not acknowledged.
+    """Return the time of the first event that the peer has yet to acknowledge.
 
-    None where there is none, or where what is stored of its stream cannot be read.
+    Returns None if there is no such event or the stream is unreadable.
     """
     row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (peer,)).fetchone()
     stream = Stream(peer, row[0] if row else -1, path)
@@ -114,7 +111,7 @@ def _sending(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
 
 
 def _next(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow], allowed: TableFilter) -> None:
-    """What would be staged next, without staging it; CorruptStateError says what stops it."""
+    """Read the data that would be staged next. Raises CorruptStateError if it is unreadable."""
     cursor = staged[-1].cursor_after if staged else outbound.cursor
     offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
     last = meta.read_counter(tx, meta.NEXT_POSITION) - 1

@@ -1,7 +1,7 @@
-"""What a peer told of its watermarks goes to disk, within the bounds on groups (SSP/1 §14.2, profile §6, §12).
+"""Store the watermarks that a peer reports (SSP/1 §14.2, profile §6, §12).
 
-Kept are groups of members alone. Of tables that do not take part here a peer may bring so many per author as an author
-may open by events, so that one that invents groups fills neither the disk nor anybody else's share.
+Only members' groups are kept. Groups of unregistered tables are limited per peer and author, so a peer that invents
+groups can neither fill the disk nor use up another peer's quota.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from meshnode.wire.stream_state import GroupName, PeerWatermark
 def save_peer_watermarks_untrusted(
     context: Context, tx: Tx, peer: bytes, told: Mapping[GroupName, PeerWatermark], *, anew: bool
 ) -> None:
-    """Keep what rose; with `anew` nothing that the peer told on an earlier link counts any more."""
+    """Store a peer's advanced watermarks. With `anew`, first discard those from earlier connections."""
     peer_no = context.sites.number(tx, peer)
     if anew:
         peer_watermarks.clear(tx, peer_no)

@@ -1,4 +1,4 @@
-"""Records that this node issues: founding, vouches, roles, retirements (profile §9)."""
+"""Issue membership records: vouches, roles and retirements (profile §9)."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ from meshnode.model.site import SiteKey, site_id_of
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
-MAX_NAMED: Final = 5  # authorities that one message names
+MAX_NAMED: Final = 5  # devices listed in one error message
 
 
 def issue_initial_records(context: Context, tx: Tx, recovery: SiteKey, name: str) -> None:
-    """The recovery key admits this device as the first one and makes it an authority; then it is not needed here."""
+    """Use the recovery key to make this device the first member and authority of a new mesh."""
     device = own_key(context)
     issue_vouch(context, tx, device.public_key, name, signer=recovery)
     issue_role(context, tx, device.site, AUTHORITY, signer=recovery)
 
 
 def issue_vouch(context: Context, tx: Tx, public_key: bytes, name: str, *, signer: SiteKey | None = None) -> bytes:
-    """Admit the site of `public_key`; returns the record. MembershipError where it would be without effect."""
+    """Admit the site of `public_key` and return the record. Raises MembershipError if it would have no effect."""
     if len(name.encode()) > LABEL_BYTES:
         raise UsageError(f"a device name has at most {LABEL_BYTES} bytes")
     site = site_id_of(public_key)
@@ -70,9 +70,10 @@ def issue_retirement(
     signer: SiteKey | None = None,
     alone: bool = False,
 ) -> bytes:
-    """End `site` at `cutoff`, by default now; of its records those in `honours` stay valid, by default `honoured`.
+    """Retire `site` at `cutoff` (default: now) and return the record.
 
-    With `alone` MembershipError where others would be out with it: what they wrote would be taken back everywhere.
+    The site's records listed in `honours` stay valid; `honoured` gives the default. With `alone`, raises
+    MembershipError if other devices would lose their membership, and so their writes, too.
     """
 
     def body_at(issued: Hlc) -> Retirement:
@@ -84,7 +85,7 @@ def issue_retirement(
 
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
-    """Members that are none any more once this record counts, as far as they are not retired (profile §9)."""
+    """Return the unretired members that would lose their membership through this record (profile §9)."""
     after = evaluate_membership(
         [*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder
     )
@@ -92,7 +93,7 @@ def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
 
 
 def check_can_leave(context: Context) -> None:
-    """Raise MembershipError where this device may not retire itself: it is retired, or a senior has to do it."""
+    """Raise MembershipError if this device is already retired or only a senior authority can retire it."""
     with context.transaction():
         site = own_key(context).site
         issued = next_issued(context, site, site)
@@ -100,9 +101,10 @@ def check_can_leave(context: Context) -> None:
 
 
 def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
-    """The records of `site` that count here up to `cutoff`: those that came first, as many as a record holds.
+    """Return the IDs of the site's effective records up to `cutoff`, as many as fit in a retirement.
 
-    A stolen authority that signs thousands cannot be kept by that: what it flooded came after what it signed before.
+    The earliest received come first, so a stolen key can neither block its retirement nor displace legitimate records
+    by signing thousands more.
     """
     counted = context.membership.counted
     kept = [each for each in stored_records(tx) if each.signer == site and each.record_id in counted]
@@ -110,14 +112,14 @@ def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
 
 
 def own_key(context: Context) -> SiteKey:
-    """This device's site key; a read-only tool has none."""
+    """Return this device's site key. Raises UsageError if it is not loaded."""
     if context.key is None:
         raise UsageError("this device's site key is not loaded: nothing can be signed")
     return context.key
 
 
 def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
-    """Tick the HLC above every `issued` of the counting records about the issuer and about the subject (profile §9)."""
+    """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
     issued = membership.skip_voids(signer, context.stride.tick(last, context.env.wall_ms()))
@@ -134,7 +136,7 @@ def _issue(
     *,
     alone: bool = False,
 ) -> bytes:
-    """Sign and keep one record; MembershipError, and nothing is signed, where it would be without effect."""
+    """Sign and store one record. Raises MembershipError if it would have no effect."""
     key = signer if signer is not None else own_key(context)
     if signer is not None and context.membership.retired(context.site) is not None:
         raise MembershipError(f"nothing was signed, since nobody would hear of it: {RETIRED_HERE}")
@@ -172,7 +174,7 @@ def _refuse_company(context: Context, tx: Tx, data: bytes) -> None:
 
 
 def _instead(context: Context, body: RecordBody) -> str:
-    """Who could sign it; the last word of an error."""
+    """Return an error message suffix that lists the eligible signers."""
     membership = context.membership
     able = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
     if cannot_issue_reason(membership, membership.founder, body) is None:

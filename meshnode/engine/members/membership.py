@@ -1,6 +1,6 @@
-"""The door for records: what is kept, what counts, and what a changed membership sets in motion (profile §9).
+"""Ingest membership records: validate and store them, then re-evaluate the membership (profile §9).
 
-Records are what peers sent: every one that cannot be used ends as dropped or rejected, and none raises.
+Records are untrusted input. An unusable one is dropped or rejected, and never raises.
 """
 
 from __future__ import annotations
@@ -21,32 +21,32 @@ from meshnode.model.record import Record, Retirement, Void, parse_record_untrust
 from meshnode.store.log import records as rows
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
 
 @dataclass(frozen=True, slots=True)
 class RecordsOutcome:
-    """What became of one batch of records, in the words of an ack."""
+    """The result of ingesting a batch of records, as reported in its ack."""
 
     added: int = 0
     dropped: int = 0
-    rejected: tuple[int, ...] = ()  # indexes to be offered again
-    changed: bool = False  # whether somebody's standing is another than before
+    rejected: tuple[int, ...] = ()  # indexes of the records that the peer should resend
+    changed: bool = False  # whether any site's membership changed
 
 
 def load_membership(tx: Tx, founder_key: bytes) -> Membership:
-    """The walk over everything that is stored and verified."""
+    """Evaluate the membership from all stored, verified records."""
     return evaluate_membership(stored_records(tx), founder_key)
 
 
 def all_records(tx: Tx) -> list[bytes]:
-    """The exact bytes of every stored record, those that count first."""
+    """Return the bytes of every stored record, effective records first."""
     return rows.counting_first(tx)
 
 
 def load_introduction(context: Context, tx: Tx, site: bytes) -> list[bytes]:
-    """The records that make `site` a member, for somebody who never heard of it (profile §7)."""
+    """Return the records that prove `site`'s membership to a peer that does not know it (profile §7)."""
     stored = {record.record_id: record for record in stored_records(tx)}
     return [record.data for record in introduction(context.membership, stored, site)]
 
@@ -54,7 +54,7 @@ def load_introduction(context: Context, tx: Tx, site: bytes) -> list[bytes]:
 def accept_introduction_untrusted(
     context: Context, tx: Tx, records: Sequence[bytes], *, site: bytes, public_key: bytes
 ) -> bool:
-    """Whether these records, with those stored, make an authenticated stranger a peer; kept only if they do."""
+    """Store the records only if they make an authenticated non-member a peer. Return whether it is one."""
     stored = [each.data for each in rows.verified(tx)]
     seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
     if seen.is_peer(site, public_key):
@@ -63,13 +63,13 @@ def accept_introduction_untrusted(
 
 
 def load_retirement_proof(context: Context, tx: Tx, site: bytes) -> list[bytes]:
-    """The records by which a retired site can see that it is (profile §13)."""
+    """Return the records that prove to a site that it is retired (profile §9.5)."""
     stored = {record.record_id: record for record in stored_records(tx)}
     return [record.data for record in retirement_proof(context.membership, stored, site)]
 
 
 def accept_own_retirement_untrusted(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes) -> bool:
-    """Whether these records, with those stored, retire this very device; kept only if they do."""
+    """Store the records only if they retire this device. Return whether it is retired."""
     if context.membership.retired(context.site) is None:
         stored = [each.data for each in rows.verified(tx)]
         seen = evaluate_records_untrusted([*stored, *records], mesh_id=context.mesh_id, founder_key=context.founder)
@@ -80,7 +80,7 @@ def accept_own_retirement_untrusted(context: Context, tx: Tx, records: Sequence[
 
 
 def add_records(context: Context, tx: Tx, records: Sequence[bytes], *, peer: bytes | None) -> RecordsOutcome:
-    """Store what a peer (None: this node itself) sent, walk again if the set grew, and let the result take effect."""
+    """Store records from a peer (None for this node) and apply any resulting membership change."""
     batch = _Batch(context, tx, peer)
     for index, data in enumerate(records):
         batch.admit_untrusted(index, data)
@@ -98,7 +98,7 @@ class _Candidate:
 
 
 def stored_records(tx: Tx) -> list[Record]:
-    """What was verified when it was stored; a row that cannot be read is never passed over (NEOTH)."""
+    """Return all verified records. Raises CorruptStateError rather than skip an unreadable one (NEOTH)."""
     try:
         return [parse_record_untrusted(split_record_untrusted(data), data) for _, data in rows.verified(tx)]
     except EnvelopeError as error:
@@ -122,7 +122,7 @@ class _Batch:
         self._now_ms = context.env.wall_ms()
 
     def admit_untrusted(self, index: int, data: bytes) -> None:
-        """Sort one record into known, dropped, rejected or candidate."""
+        """Classify a record as known, dropped, rejected or a candidate."""
         record_id = blake3_256(data)
         if record_id in self._new or rows.is_stored(self._tx, record_id):
             return
@@ -137,12 +137,12 @@ class _Batch:
         self._new[record_id] = _Candidate(index, envelope, record, verified)
 
     def _is_own(self, record: Record, verified: bool) -> bool:
-        """A node's own records are not held to the skew bound: its wall clock may have stepped back (profile §6)."""
+        """Return whether the record is ours. Ours skip the skew check, as the clock may step back (profile §6)."""
         key = self._context.key
         return self._peer is None or (verified and key is not None and record.signer == key.site)
 
     def _open_untrusted(self, data: bytes) -> tuple[Envelope, Record, bool]:
-        """Envelope, kid, signature, shape. Where no key is known yet only the shape can be judged."""
+        """Parse a record, and verify its signature if the signer's key is known."""
         if len(data) > limits.RECORD_BYTES:
             raise MalformedError(f"a record of {len(data)} bytes is larger than {limits.RECORD_BYTES}")
         envelope = split_record_untrusted(data)
@@ -152,7 +152,7 @@ class _Batch:
         return envelope, parse_record_untrusted(envelope, data), public_key is not None
 
     def finish(self) -> RecordsOutcome:
-        """Walk until no more keys appear, bound what does not count, write, and let the walk take effect."""
+        """Evaluate the membership, enforce the quotas, store the records and apply the changes."""
         if any(self._may_count(candidate) for candidate in self._new.values()):
             self._walk()
         self._bound_pending()
@@ -165,7 +165,7 @@ class _Batch:
             rows.mark_counting(self._tx, self._before.counted, self._membership.counted)
             self._context.set_membership(self._membership)
         if changed:
-            from meshnode.engine.members.transitions import apply_membership_change  # of no use to who only reads
+            from meshnode.engine.members.transitions import apply_membership_change  # lazy: loads the engine
 
             apply_membership_change(self._context, self._tx, self._before, self._membership)
         return RecordsOutcome(len(self._new), self._dropped, tuple(sorted(self._rejected)), changed)
@@ -180,7 +180,7 @@ class _Batch:
         return isinstance(body, Void) or (isinstance(body, Retirement) and body.site == record.signer)
 
     def _walk(self) -> None:
-        """A walk may admit the signers of records that waited for a key, and those may admit others."""
+        """Evaluate to a fixed point: a new member's key can verify waiting records, which can admit others."""
         stored = stored_records(self._tx)
         waiting = rows.unverified_signers(self._tx)
         waiting.update(each.record.signer for each in self._new.values() if not each.verified)
@@ -221,9 +221,9 @@ class _Batch:
         return True
 
     def _bound_pending(self) -> None:
-        """What does not count has no effect, so leaving some of it out changes nothing in the walk.
+        """Enforce the per-signer quota on records that have no effect and can safely be left out.
 
-        Whoever is no authority signs one thing that counts, the end of itself, and could do so again and again.
+        A non-authority's effective records use the quota too, because it could retire itself any number of times.
         """
         kept: Counter[bytes] = Counter()
         again = False
@@ -242,7 +242,7 @@ class _Batch:
             self._walk()
 
     def _is_authority(self, signer: bytes) -> bool:
-        """Whether it was one at any time, or is the founder."""
+        """Return whether the signer is the founder or has ever been an authority."""
         member = self._membership.by_site.get(signer)
         return member is None or member.path is not None
 
@@ -264,5 +264,5 @@ class _Batch:
         self._record_notice(reason, f"record {index} of a batch was rejected ({reason})", site)
 
     def _record_notice(self, kind: str, sample: str, site: bytes | None = None) -> None:
-        """Put down to `site` only where a signature says so: other bytes name nobody but the peer that sent them."""
+        """Attribute a notice to `site`, which must be a verified signer, or else to the sending peer."""
         self._context.record_notice(self._tx, kind, site if site is not None else self._peer, sample)

@@ -1,14 +1,12 @@
-"""Taking back: events that the membership accepts no longer leave the log, and their rows are rebuilt (profile §9).
+"""Purge revoked events from the log and rebuild the rows that they affected (profile §9).
 
-That it is due is committed with the records that decided it; from then on no such event comes in. What is short is done
-in the same transaction. The rest has small transactions of its own: first every such event leaves the log, then the
-rows whose clocks name one are rebuilt, each at once; a notice stands meanwhile, and the end is surfaced once per site.
-A process that ends in the middle goes on at its next start with what is still there.
+The pending purge commits with the records that cause it, and no revoked event is accepted afterwards. A short purge
+finishes in that transaction. A longer one continues in small transactions, also after a restart, with a notice active
+meanwhile. It first removes the events, then rebuilds each affected row atomically, then reports once per site.
 
-A row's clocks name the events that it stands on, so no row is missed: not one below a horizon either, which may stand
-on an event whose bytes are not in the log any more. What a row keeps from below the horizon stays as given unless it is
-the signer's own; a row that the horizon cut is surfaced as partial. `refetch` then recovers the superseded events
-that this node lacks.
+Affected rows are found by the ranks in their states, which works even if the event was evicted. Cells below the horizon
+are kept unless they are revoked, and a row that may lack older values is reported as partial. `refetch` then recovers
+the superseded events that this node lacks.
 """
 
 from __future__ import annotations
@@ -41,14 +39,14 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 
-STEPS_AT_ONCE: Final = 12  # steps made in the transaction that decides; the rest has transactions of its own
-EVENTS_PER_STEP: Final = BATCH_EVENTS  # events that one step takes out of the log
-TAKING_BACK: Final = "taking-back"  # a notice that stands while it lasts
+STEPS_AT_ONCE: Final = 12  # steps run in the transaction that starts the purge
+EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
+TAKING_BACK: Final = "taking-back"  # the notice kind that is active during a purge
 _WORK: Final = "take back"
 
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
-    """Some of what these sites wrote is no longer acceptable: take it back, in this transaction if that is short."""
+    """Start purging these sites' revoked events. A short purge finishes in this transaction."""
     abandon(context, tx)
     pending_purges.start(tx, sites)
     context.taking_back = True
@@ -62,7 +60,7 @@ def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
 
 
 def step(context: Context, tx: Tx) -> bool:
-    """One bounded step of what is due; whether there may be more."""
+    """Run one bounded step of the pending purge. Return whether more may remain."""
     if not context.taking_back:
         return False
     work = context.work.get(_WORK)
@@ -76,17 +74,17 @@ def step(context: Context, tx: Tx) -> bool:
 
 
 class _TakeBack:
-    """What is left to do, found anew after a restart and after a transaction that failed."""
+    """The progress of a purge. It is derived again from the store after a restart or a rollback."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._sites: frozenset[bytes] = frozenset()
-        self._left: list[TableEntry] | None = None  # tables whose rows are to be looked at; None: the log comes first
+        self._left: list[TableEntry] | None = None  # tables still to rebuild; None until the log is purged
         self._rebuild: Rebuild | None = None
         self._reverted_ms: list[int] = []  # times of the revoked writes that the current step found in rows
 
     def step(self, tx: Tx) -> bool:
-        """One bounded step; whether there is more."""
+        """Run one bounded step. Return whether more remains."""
         if self._left is None:
             if self._remove_some(tx):
                 return True
@@ -100,10 +98,8 @@ class _TakeBack:
         self._finish(tx)
         return False
 
-    # --- the log
-
     def _remove_some(self, tx: Tx) -> bool:
-        """Take the next events out; whether there were any."""
+        """Remove the next revoked events from the log. Return whether there were any."""
         for site in pending_purges.pending(tx):
             number = self._context.sites.find(tx, site)
             if number is None:
@@ -123,12 +119,10 @@ class _TakeBack:
                     return True
         return False
 
-    # --- the rows
-
     def _rebuild_some(self, tx: Tx, entry: TableEntry) -> bool:
-        """One step of one table; whether there is more of it."""
+        """Run one step of a table's rebuild. Return whether more remains."""
         destination = self._context.destination(tx, entry)
-        if destination is None:  # a table that cannot be used now is rebuilt as a whole once it can be
+        if destination is None:  # rebuild it in full once it is usable again
             assert entry.no is not None
             shapes.recompute_later(tx, entry.no, self._context.next_position)
             return False
@@ -152,25 +146,23 @@ class _TakeBack:
         return more
 
     def _went(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
-        """Whether an event is gone: its standing may have come back after it was taken out (profile §9)."""
+        """Return whether an event is revoked, or was removed before it became acceptable again (profile §9)."""
         site, hlc = rank[16:32], hlc_of_rank(rank)
         if self._context.membership.judge(site, hlc) is not None:
             return True
         if hlc < evicted_below:
-            return False  # stays as given
+            return False  # evicted, so its value is kept
         number = self._context.sites.find(tx, site)
         return number is None or not event_log.contains(tx, number, hlc, rank[32:])
 
-    # --- the end
-
     def _finish(self, tx: Tx) -> None:
-        """Let the groups of the sites go on, and surface each site once, with its count."""
+        """Unblock the sites' watermarks, report the counts, and withdraw conflicts with purged events."""
         for site, taken in pending_purges.pending(tx).items():
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._release(tx, site, number)
                 if taken or site not in self._context.membership.voids:
-                    replay_bounds.record(tx, number, self._context.clock)  # they may come again, and were seen
+                    replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
             if taken:
                 sample = f"taken back, since no longer acceptable: {pluralize(taken, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
@@ -180,7 +172,7 @@ class _TakeBack:
         refetch.after_purge(self._context, tx)
 
     def _release(self, tx: Tx, site: bytes, site_no: int) -> None:
-        """An interval of rejected events ends where they would not be accepted any more (profile §6)."""
+        """Stop waiting for rejected events that are now revoked (profile §6)."""
         judge = self._context.membership.judge
         groups = watermarks.of_site(tx, site_no)
         for group in groups:

@@ -1,4 +1,4 @@
-"""What follows when the walk changes somebody's standing: keyring, requests, what no longer stands (profile §9)."""
+"""Apply the effects of a membership change (profile §9)."""
 
 from __future__ import annotations
 
@@ -20,14 +20,14 @@ from meshnode.store.log import records as rows
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Request, encode_frame
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
-OWN_RETIREMENT: Final = "own-retirement"  # a notice
+OWN_RETIREMENT: Final = "own-retirement"  # a notice kind
 
 
 def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
-    """Rewrite the keyring, ask for what was dropped until now, take back what should not have been applied."""
+    """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones."""
     _write_keyring(tx, after)
     _request_history(context, tx, _gained(before, after))
     for site in after.by_site:
@@ -42,7 +42,7 @@ def apply_membership_change(context: Context, tx: Tx, before: Membership, after:
 
 
 def _gained(old: Membership, new: Membership) -> list[bytes]:
-    """The sites that `new` accepts events of which `old` does not accept."""
+    """Return the sites for which `new` accepts events that `old` does not."""
     return [
         each.site
         for each in new.members()

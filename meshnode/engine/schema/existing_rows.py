@@ -1,4 +1,4 @@
-"""Rows that a table had before it was registered become this device's own writes: nothing in SQL stays unsigned."""
+"""Publish the rows that a table had before registration as this device's own writes."""
 
 from __future__ import annotations
 
@@ -18,9 +18,9 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 
 
 def adopt_rows(context: Context, schema: str, name: str) -> int:
-    """Write every row of SQL that no event made, a batch per transaction; returns how many.
+    """Sign every row that has no events, one batch per transaction. Return the number of events written.
 
-    Done again it goes on where it was interrupted. A device that may not write leaves such rows as they are.
+    Safe to call again after an interruption. Does nothing if this device may not write.
     """
     adopted = 0
     after: tuple[Any, ...] | None = None
@@ -34,7 +34,7 @@ def adopt_rows(context: Context, schema: str, name: str) -> int:
 def _adopt_batch(
     context: Context, tx: Tx, schema: str, name: str, after: tuple[Any, ...] | None
 ) -> tuple[int, tuple[Any, ...] | None]:
-    """Adopt the next rows behind the key `after`; returns the last key looked at, None at the end."""
+    """Sign the next page of rows. Return the event count and the last key read, which is None at the end."""
     if context.key is None or context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())):
         return 0, None
     entry, destination = require_table(context, tx, schema, name)
@@ -55,7 +55,7 @@ def _adopt_batch(
 
 
 def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None, limit: int) -> list[Sequence[Any]]:
-    """The next rows behind the key `after`, the values of the key first."""
+    """Return up to `limit` rows with keys above `after`, key columns first."""
     key = [quote(column.name) for column in destination.key]
     names = ", ".join([*key, *map(quote, destination.columns)])
     listed = ", ".join(key)
@@ -67,13 +67,13 @@ def read_page(tx: Tx, destination: ReplicatedTable, after: Sequence[Any] | None,
 
 
 def _key(destination: ReplicatedTable, row: Sequence[Any]) -> Mapping[str, Any] | None:
-    """The row key, None where it holds a value that no event's key has (profile §4)."""
+    """Return the row's key, or None if it has a type that event keys do not allow (profile §4)."""
     key = {column.name: value for column, value in zip(destination.key, row, strict=False)}
     return key if all(type(value) in (int, str, bytes) for value in key.values()) else None
 
 
 def _columns(destination: ReplicatedTable, row: Sequence[Any]) -> Iterator[dict[str, Any]]:
-    """The values that an event can carry, in as many payloads as their number takes; null is simply not written."""
+    """Split a row's values into payloads, omitting NULLs and values that an event cannot carry."""
     values = row[len(destination.key) :]
     carried = {
         name: value

@@ -1,4 +1,4 @@
-"""Which tables take part: created or checked, registered, brought up to what was held or withheld (profile §5, §6)."""
+"""Create, check and register replicated tables, and apply their held events (profile §5, §6)."""
 
 from __future__ import annotations
 
@@ -32,18 +32,18 @@ _CONSTRAINTS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class TableSpec:
-    """A table to create and register; without a key, one that exists is registered as it is."""
+    """A table to create and register. If `key` is empty, an existing table is registered unchanged."""
 
     schema: str
     name: str
     key: Mapping[str, str] = field(default_factory=dict)  # column name to SQLite type
     columns: Mapping[str, str] = field(default_factory=dict)
     own_numbers: bool = False  # the application chooses INTEGER PRIMARY KEY values itself
-    table_class: TableClass | None = None  # what it is to the mesh; None leaves what was said before
+    table_class: TableClass | None = None  # None keeps the current class
 
     @property
     def text(self) -> str:
-        """The destination's name in SQL."""
+        """The table's name in SQL."""
         return self.name if self.schema == "main" else f"{self.schema}.{self.name}"
 
 
@@ -55,10 +55,9 @@ def register(
     linked: Collection[bytes] = NO_PEERS,
     adopt: Callable[[ReplicatedTable], None] = lambda _destination: None,
 ) -> ReplicatedTable:
-    """Make a table a destination and apply what was held for it; RegistrationError where it cannot be one.
+    """Register a table and apply its held events. Raises RegistrationError if it cannot be replicated.
 
-    `linked` is for the case that its class becomes another (`engine.delivery.policy`). What `adopt` does comes before
-    what was held: that may be about rows that the table has already.
+    `linked` is passed to `set_class`. `adopt` runs before the held events, which may affect existing rows.
     """
     _check_spec(spec)
     entry = context.tables.entry(tx, spec.schema, spec.name)
@@ -84,7 +83,7 @@ def register(
 
 
 def refresh(context: Context, tx: Tx) -> None:
-    """Look at every destination again, at start and after the schema changed (profile §5)."""
+    """Recheck every replicated table, at startup and after a schema change (profile §5)."""
     schema_changes.detect_schema_changes(context, tx)
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
@@ -93,7 +92,7 @@ def refresh(context: Context, tx: Tx) -> None:
 
 
 def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
-    """Judge what was held again, from `unresolved-key` on, and try withheld rows again (profile §5, §6)."""
+    """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
     _release(context, tx, entry, destination)
     withheld = row_states.withheld(tx, destination.no)
     if withheld:
@@ -103,7 +102,7 @@ def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
 
 
 def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
-    """The registered table of this name; NotFoundError says what to do."""
+    """Return a registered table. Raises NotFoundError if it is unregistered or unusable."""
     entry = context.tables.entry(tx, schema, name)
     destination = context.destination(tx, entry)
     if destination is None:
@@ -132,7 +131,7 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)
         materializer.write(context.env.wall_ms())
     if released:
-        context.work.clear()  # a rebuild under way has read past them while they were held: it begins again
+        context.work.clear()  # restart any rebuild, since it skipped these events while they were held
         held.release_table(tx, destination.no)
         watermarks.advance_table(tx, destination.no)
 
@@ -161,14 +160,14 @@ def _check_spec(spec: TableSpec) -> None:
 
 
 def _create_sql(spec: TableSpec) -> str:
-    """WITHOUT ROWID: rows are found by their key in one step, and no key is numbered by SQLite."""
+    """Build the CREATE TABLE statement. WITHOUT ROWID gives direct key lookups and no auto-assigned keys."""
     columns = [f"{quote(name)} {declared}".rstrip() for name, declared in (*spec.key.items(), *spec.columns.items())]
     key = ", ".join(quote(name) for name in spec.key)
     return f"CREATE TABLE main.{quote(spec.text)} ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID"
 
 
 def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
-    """Adding a table again changes nothing, so it must be the same table."""
+    """Raise RegistrationError unless the existing table matches the spec. Registration never alters a table."""
     found = _shape((column.name, column.declared) for column in destination.key)
     others = _shape((column.name, column.declared) for column in destination.columns.values())
     if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:

@@ -1,11 +1,11 @@
-"""Rows follow the application's schema: noticed at start and while running, done in batches (SSP/1 §13.6, profile §5).
+"""Detect the application's schema changes and update the rows in batches (SSP/1 §13.6, profile §5.4).
 
-A schema change that leaves a table what it was (`store/tables/catalog.py`) costs nothing. Of every other table, one
-that is empty now included, all rows are compared with SQL: one that is gone is written again from the log, a dropped
-column forgets its clocks. Columns that are new, and tables whose primary key is another, are then fed from the log, its
-newest events first, so that nearly every row is written once; what names a row only now is offered to peers again. Both
-passes may be interrupted anywhere: events that arrive meanwhile fold into the same states, and to fold an event twice
-changes nothing.
+Unaffected tables are skipped (`store/tables/catalog.py`). A changed or emptied table gets two passes. The first
+compares row states with the table, restores missing rows from the log and discards the clocks of dropped columns. The
+second fills new columns, or all columns after a primary key change, from the log. It reads the newest events first, so
+most rows are written once, and resends events whose keys only now resolve.
+
+Both passes can be interrupted: new events fold into the same states, and folding is idempotent.
 """
 
 from __future__ import annotations
@@ -29,12 +29,12 @@ from meshnode.store.tables import catalog, row_states, shapes
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.shapes import Progress
 
-STEPS_AT_ONCE: Final = 8  # steps made in the transaction that notices a change; the rest has transactions of its own
+STEPS_AT_ONCE: Final = 8  # steps run in the transaction that detects a change
 _WHOLE: Final = "whole table"
 
 
 def detect_schema_changes(context: Context, tx: Tx) -> None:
-    """Compare every destination with its stored shape, begin what follows, and finish it where that is short."""
+    """Compare each table with its stored shape and schedule the updates. Short ones finish in this transaction."""
     seen = catalog.read_seen(tx)
     now = seen if seen is not None and seen.version == catalog.version_now(tx) else catalog.read_now(tx)
     same = None if now == seen else catalog.same_tables(seen, now)
@@ -47,16 +47,16 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
             shapes.compare_later(tx, entry.no, context.next_position)
     if same is not None:
         catalog.write_seen(tx, now)
-    if context.has_unsigned(tx):  # that is signed first: what a row shows then is not put back
+    if context.has_unsigned(tx):  # sign captured writes first, or the update would revert them
         context.behind_schema = True
         return
-    for _ in range(1 if context.adopted else STEPS_AT_ONCE):  # an application waits for the end of this transaction
+    for _ in range(1 if context.adopted else STEPS_AT_ONCE):  # the application is waiting for the write lock
         if not step(context, tx):
             break
 
 
 def record_new_table(tx: Tx, destination: ReplicatedTable) -> None:
-    """A table was made or registered in this transaction: its shape is known, and no other table changed."""
+    """Store a newly registered table's shape, so that its creation is not treated as a schema change."""
     stored, _ = shapes.read(tx, destination.no)
     if stored is None:
         shapes.write_shape(tx, destination.no, shapes.shape_of(destination))
@@ -64,14 +64,14 @@ def record_new_table(tx: Tx, destination: ReplicatedTable) -> None:
 
 
 def reregister_table(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
-    """A table is registered that was not; where it was one before, nobody saw what was done to it in between."""
+    """Schedule a comparison if the table was registered before, because it may have changed in between."""
     if shapes.read(tx, destination.no)[0] is not None:
         _compare(context, tx, entry, destination, changed=True)
         context.behind_schema = True
 
 
 def step(context: Context, tx: Tx) -> bool:
-    """One bounded step of what is unfinished; whether there may be more."""
+    """Run one bounded step of the pending updates. Return whether more may remain."""
     for entry, destination in _unfinished(context, tx):
         progress = shapes.read(tx, destination.no)[1]
         assert progress is not None
@@ -98,7 +98,7 @@ def _unfinished(context: Context, tx: Tx) -> list[tuple[TableEntry, ReplicatedTa
 
 
 def _is_emptied(tx: Tx, destination: ReplicatedTable) -> bool:
-    """Whether the application took out every row: that is no wish about each of them."""
+    """Return whether the application emptied the table, which is not treated as deleting each row."""
     found = tx.execute(f"SELECT EXISTS (SELECT 1 FROM {destination.quoted} NOT INDEXED)").fetchone()  # noqa: S608
     return not found[0] and bool(row_states.keys_after(tx, destination.no, b"", 1))
 
@@ -111,7 +111,7 @@ def _compare(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
     names = [] if stored is None else shapes.changed_columns(stored, shape)
     shapes.forget_ignored(tx, destination.no, names)
     whole, refold = (progress.whole, progress.refold) if progress is not None else (False, False)
-    if progress is not None and names is not None:  # what was under way goes on with the columns that are still there
+    if progress is not None and names is not None:  # merge with the pending update's remaining columns
         names = None if progress.names is None else sorted({*names, *progress.names} & shape.columns.keys())
     if stored != shape:
         shapes.write_shape(tx, destination.no, shape)
@@ -121,7 +121,7 @@ def _compare(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
 def _step_whole(
     context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable, progress: Progress
 ) -> Progress:
-    """The rows up to `progress.after` are recomputed: after a restart it goes on behind them."""
+    """Run one step of a full rebuild, which resumes from `progress.after` after a restart."""
     done = progress.after or b""
     rebuild = context.work.get(_WHOLE)
     if not (isinstance(rebuild, Rebuild) and rebuild.after == done and rebuild.fits(entry, destination)):
@@ -132,7 +132,7 @@ def _step_whole(
     return progress._replace(after=b"", whole=False)
 
 
-# --- the rows
+# --- First pass: row states
 
 
 def _step_rows(
@@ -153,10 +153,10 @@ def _step_rows(
         if partial:
             sample = f"row {key_text(key)} came back without what lies below the horizon {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
-        if reason is None or after != state:  # what is withheld was tried again when the change was noticed
+        if reason is None or after != state:  # withheld rows were retried when the change was detected
             restated.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))
     restater.write(restated)
-    row_states.remove(tx, destination.no, strange)  # of an earlier primary key: another destination (profile §5)
+    row_states.remove(tx, destination.no, strange)  # states under a former primary key (profile §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
     if progress.names == [] and not progress.refold:
@@ -173,9 +173,12 @@ def _kept(
     *,
     lost: bool,
 ) -> RowState:
-    """The clocks that still hold: not those of columns that were dropped or are declared otherwise, which the log gives
-    again, nor what the horizon cut from a row that is lost."""
-    if names is None:  # another key: all of it is fed from the log again
+    """Return the part of a row state that survives a schema change.
+
+    Dropped and redeclared columns lose their clocks; the second pass refills the latter. A row that is missing from the
+    table (`lost`) also loses everything below the horizon.
+    """
+    if names is None:  # the primary key changed, so all columns are refilled from the log
         return RowState() if lost else frozen_state(state, entry.horizon, context.membership)
     if not state.exists:
         return state
@@ -190,7 +193,7 @@ def _kept(
     return RowState(state.tombstone, upsert, columns)
 
 
-# --- the log
+# --- Second pass: the log
 
 
 def _step_log(
@@ -210,5 +213,5 @@ def _step_log(
             resolved.append(each.position)
     materializer.write(context.env.wall_ms())
     if names is None and event_log.set_states(tx, event_log.APPLIED, resolved) > 0:
-        resend_table(context, tx, entry.schema, entry.name)  # the streams have passed what named no row
+        resend_table(context, tx, entry.schema, entry.name)  # streams skipped these events while unresolved
     return progress._replace(top=bottom) if bottom else None

@@ -1,1 +1,1 @@
-"""Detecting, recording and resolving concurrent writes."""
+"""Listing and resolving conflicts. `engine.conflicts` detects them."""

@@ -1,7 +1,7 @@
-"""What a peer's acks tell of our own events is kept, as far as the conflict ledger needs it (`model/ack_ranges.py`).
+"""Record when a peer acknowledged our events, as evidence for conflict detection (`model/ack_ranges.py`).
 
-An event that the peer rejected or did not keep was not seen there. An ack does not name what was dropped, so a frame of
-which anything was tells nothing.
+The peer has not seen an event that it rejected or dropped. An ack does not identify dropped events, so a frame with any
+drop gives no evidence.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ def record_acks(
     *,
     idle: bool,
 ) -> list[AckRange]:
-    """Keep what the acks of these frames tell, oldest first; returns the ranges of which they told something.
+    """Store the evidence from these acks, oldest first. Return the ranges that have an ack clock.
 
-    `idle` where nothing else is in flight. If then nothing is owed to the peer either, it has all that came before the
-    frames which are known: so it is after acks began to be kept, and after what was known had to be forgotten.
+    `idle` means that nothing else is in flight. If no resend is pending either, the peer also has every event before
+    the recorded ranges. This fills in the history from before recording began or was reset.
     """
     if all(row.items.kind not in _CARRYING for row, _ in settled):
         return []
@@ -62,17 +62,17 @@ def record_acks(
 
 
 def _is_owed(tx: Tx, stream: Stream) -> bool:
-    """Whether anything is still to be sent once more."""
+    """Return whether any resend or backfill is pending."""
     return resend_queue.count(tx, stream)[0] > 0 or backfills.any_pending(tx, stream)
 
 
 def _told(ack: Settlement, now_ms: int) -> Hlc | None:
-    """The clock in an ack; one that is too far ahead is treated as absent (profile §8)."""
+    """Return the ack's clock, or None if it is absent or too far ahead (profile §8)."""
     return None if ack.hlc is None or beyond_skew(ack.hlc.physical, now_ms) else ack.hlc
 
 
 def _again(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
-    """Events that were sent once more, where no ack had told of them before."""
+    """Return ranges for the resent events that no earlier ack covered."""
     known = ack_history.of_peer(tx, stream.no)
     untold = [each for each in known if each.hlc is None and each.kind != SENT]
     rejected = set(ack.rejected)

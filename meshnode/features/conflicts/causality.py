@@ -1,14 +1,14 @@
-"""Whether the author of a foreign event had seen one of ours, and we theirs: what clocks, acks and the log tell.
+"""Decide from clocks, acks and the log whether a remote event is concurrent with one of ours.
 
-Called where the foreign event is applied, so when ours was written theirs was not here. Then
+This runs when their event is first applied, so we had not seen it when writing ours. The cases are:
 
-- theirs has the lower clock: its author had not seen ours, or its clock would be above it. Concurrent;
-- theirs is above the clock of an ack of a frame that carried ours: its author had seen it. Sequential;
-- ours was in no frame to anybody yet, or theirs is not above the ack of the one frame that can have brought ours to
-  anybody first: concurrent. Where ours went to others too, one of them may have passed it on before that ack;
-- else nothing tells.
+- Theirs has the lower clock. Concurrent: had its author seen ours, its clock would be higher.
+- Theirs is later than its author's ack of a frame that carried ours. Sequential.
+- Ours has not been sent, or went only to their author, and theirs is not later than the first ack. Concurrent. Had ours
+  gone to other peers too, one of them could have relayed it before that ack.
+- Otherwise the relation is unknown.
 
-What came here once before and comes again (after an eviction, a restored copy) says nothing of what was seen when.
+An event that arrives for the second time, after an eviction or a restore, gives no evidence.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 
 class Concurrency:
-    """What is stored of the order of events, read once in one transaction."""
+    """Answers causality queries, caching the stored evidence for one transaction."""
 
     def __init__(self, context: Context, tx: Tx) -> None:
         self._context = context
@@ -40,7 +40,7 @@ class Concurrency:
         self._bundled_to = 0
 
     def relation(self, entry: TableEntry, ours: Rank, theirs: Rank) -> Relation | None:
-        """How the two stand to each other; None where one of them may have been here before."""
+        """Return the causal relation of two events, or None if either may have been received before."""
         if self._may_repeat(ours):
             return None
         if hlc_of_rank(theirs) <= hlc_of_rank(ours):
@@ -48,10 +48,10 @@ class Concurrency:
         return self.later(entry, ours, self.position(ours), theirs)
 
     def later(self, entry: TableEntry, ours: Rank, position: int | None, theirs: Rank) -> Relation:
-        """The same for theirs with the higher clock, which we cannot have seen.
+        """Return the relation when their event has the higher clock, so that we cannot have seen it.
 
-        Where ours is of the site that this device was before `identity renew`, or may be written by another copy of it,
-        nobody here knows who had it before it went out from here.
+        If ours predates `identity renew` or may come from another copy of this site, its earlier recipients are
+        unknown.
         """
         if position is None:
             return Relation.UNKNOWN
@@ -70,7 +70,7 @@ class Concurrency:
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
     def position(self, rank: Rank) -> int | None:
-        """Where one of our events is in the log."""
+        """Return the log position of an event, or None if it is not in the log."""
         if rank not in self._positions:
             number = self._context.sites.find(self._tx, rank[SITE_OF_RANK])
             event_id = rank[EVENT_ID_OF_RANK]
@@ -79,17 +79,17 @@ class Concurrency:
         return self._positions[rank]
 
     def held_elsewhere(self, hlc: Hlc) -> None:
-        """A peer has our events up to this clock. What never left this copy left one that this was restored over."""
+        """Record that a peer has our events up to `hlc`. If this copy never sent them, they left before a restore."""
         position = event_log.position_up_to(self._tx, self._context.sites.number(self._tx, self._context.site), hlc)
         if position is not None and not self._is_out(position, None):
             bundles.mark_exported(self._tx, position)
 
     def _is_told(self, entry: TableEntry, site: bytes) -> bool:
-        """Whether everything that we write to the table goes to the site: else a frame may have passed it over."""
+        """Return whether all our writes to the table go to the site. Otherwise its acks may span skipped events."""
         if site not in self._scopes:
             try:
                 self._scopes[site] = peers.scope_of(self._tx, site)
-            except CorruptStateError:  # it is kept anew when the peer links again
+            except CorruptStateError:  # the scope is stored again at the next connection
                 return False
         whole = self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
         return whole and self._scopes[site].contains(entry.schema, entry.name)
@@ -108,10 +108,10 @@ class Concurrency:
         return end is not None and hlc_of_rank(rank) <= end
 
     def _is_out(self, position: int, but: int | None) -> bool:
-        """Whether the event at `position` went, or is on its way, to anybody but the peer of this number.
+        """Return whether the event may have been sent to any peer other than site number `but`.
 
-        A bundle may have been read by anybody, and by that peer before our frame came. So it is with what this copy
-        wrote before a peer showed that it was restored: frames may have gone out that it does not know.
+        Any peer, including that one, may have read a bundle. Events written before a restore was detected count as sent
+        too, because the record of their frames may be lost.
         """
         if self._sent is None:
             self._sent = {stream.key: self._sent_of(stream) for stream in outbound_stream.streams(self._tx)}
@@ -124,11 +124,11 @@ class Concurrency:
         return False
 
     def _sent_of(self, stream: Stream) -> tuple[int, frozenset[int]]:
-        """The position that a stream has passed, settled or in flight, and those that went ahead."""
+        """Return the stream's cursor, including frames in flight, and the positions in flight out of order."""
         try:
             outbound = outbound_stream.read_outbound(self._tx, stream)
             staged = [] if outbound is None else outbound_stream.read_staged(self._tx, stream, outbound)
-        except CorruptStateError:  # whoever needs the stream stops; here anything may have gone out on it
+        except CorruptStateError:  # assume that everything was sent; the sender reports the damage
             return self._context.next_position, frozenset()
         passed = staged[-1].cursor_after if staged else (outbound.cursor if outbound else 0)
         events = (outbound_stream.LIVE, outbound_stream.EVENTS_RESENT)

@@ -1,7 +1,4 @@
-"""What later becomes known of conflicts that were only possible: an ack tells that there is one, or that there is none.
-
-And what ends them without a later event: their events were taken back.
-"""
+"""Confirm or withdraw recorded conflicts when acks arrive or events are purged."""
 
 from __future__ import annotations
 
@@ -24,11 +21,11 @@ TAKEN_BACK: Final = "one of the two events was taken back"
 
 
 def confirm_possible(context: Context, tx: Tx, stream: Stream, told: Sequence[AckRange]) -> None:
-    """Acks of this peer told of our events at these positions."""
+    """Re-evaluate the possible conflicts with this peer that the new acks cover."""
     first, last = min(each.first for each in told), max(each.last for each in told)
     try:
         _settle(context, tx, conflict_store.possible(tx, stream.no, first, last))
-    except CorruptStateError as error:  # what cannot be read of the ledger stops no stream
+    except CorruptStateError as error:  # an unreadable conflict must not stall the stream
         context.record_notice(tx, "unreadable-state", stream.peer, str(error))
 
 
@@ -44,7 +41,7 @@ def _settle(context: Context, tx: Tx, found: Sequence[Conflict]) -> None:
 
 
 def withdraw_purged(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
-    """Events of these sites are not acceptable any more: a conflict with one of them is none."""
+    """Withdraw the conflicts that involve a revoked event of these sites."""
     for each in conflict_store.of_sites(tx, sites):
         judge = context.membership.judge
         if any(judge(side.site, hlc_of_rank(side.rank)) is not None for side in (each.ours, each.theirs)):

@@ -1,7 +1,7 @@
-"""Rows of the conflict ledger: pairs of concurrent events, one of them by this node, and what became of each pair.
+"""Storage for conflicts: pairs of concurrent events, one of them by this node, and their status.
 
-Bounded per other site and in all; what is over first is dropped first. Each row carries the number of its last change,
-so that whoever follows the ledger goes on from a number.
+The table is limited per remote site and in total, and closed conflicts are dropped first. Each row has the sequence
+number of its last change, from which a subscriber can resume.
 """
 
 from __future__ import annotations
@@ -27,12 +27,12 @@ _COLUMNS: Final = (
 
 @dataclass(frozen=True, slots=True)
 class Conflict:
-    """One row of the ledger."""
+    """A stored conflict. It is `watched` as long as later events can affect it."""
 
     id: bytes
     table_no: int
     key_bytes: bytes
-    column: str | None  # None: whether the row exists
+    column: str | None  # None for a conflict between a write and a delete
     ours: Side
     position: int  # of our event in the log
     theirs: Side
@@ -46,7 +46,7 @@ class Conflict:
 
 
 def add(tx: Tx, conflict: Conflict) -> bool:
-    """Keep one more; False where the pair is known, which stays as it is."""
+    """Insert a conflict. Return False, leaving it unchanged, if it already exists."""
     cursor = tx.execute(
         f"INSERT OR IGNORE INTO meshnode_conflicts ({_COLUMNS}) VALUES ({', '.join('?' * 16)})",  # noqa: S608
         (
@@ -72,7 +72,7 @@ def add(tx: Tx, conflict: Conflict) -> bool:
 
 
 def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
-    """No later event goes on from it; one that was acknowledged stays so."""
+    """Stop watching a conflict. An acknowledged one keeps its status, and an agreed pair is deleted."""
     if conflict.status is Status.AGREED:
         tx.execute("DELETE FROM meshnode_conflicts WHERE id = ?", (conflict.id,))
         return
@@ -81,44 +81,44 @@ def end(tx: Tx, conflict: Conflict, status: Status, reason: str) -> None:
 
 
 def acknowledge(tx: Tx, conflict_id: bytes) -> None:
-    """A person leaves it as it is."""
+    """Mark a conflict as acknowledged by the user."""
     _change(tx, conflict_id, "status = ?", Status.ACKNOWLEDGED.value)
 
 
 def resolve(tx: Tx, conflict_id: bytes, reason: str) -> None:
-    """A person chose one of the sides."""
+    """Mark a conflict as resolved by the user."""
     _change(tx, conflict_id, "status = ?, reason = ?, watched = 0", Status.RESOLVED.value, reason)
 
 
 def mark_certain(tx: Tx, conflict_id: bytes) -> None:
-    """Neither author had seen the other's event."""
+    """Record that neither author had seen the other's event."""
     _change(tx, conflict_id, "certain = 1")
 
 
 def watched(tx: Queryable, table_no: int, key_bytes: bytes) -> list[Conflict]:
-    """Those of one row that later events may go on from."""
+    """Return a row's watched conflicts."""
     return _select(tx, "table_no = ? AND key = ? AND watched = 1 ORDER BY no", table_no, key_bytes)
 
 
 def watched_rows(tx: Queryable) -> Iterator[tuple[int, bytes]]:
-    """The rows that have any."""
+    """Yield the table number and key of each row with a watched conflict."""
     yield from tx.execute("SELECT DISTINCT table_no, key FROM meshnode_conflicts WHERE watched = 1")
 
 
 def possible(tx: Queryable, their_no: int, first: int, last: int) -> list[Conflict]:
-    """Those with a site, of our events at these positions, of which it is not known whether they are any."""
+    """Return the unconfirmed conflicts between a site and our events in a range of log positions."""
     return _select(
         tx, "certain = 0 AND watched = 1 AND their_no = ? AND position BETWEEN ? AND ?", their_no, first, last
     )
 
 
 def get(tx: Queryable, conflict_id: bytes) -> Conflict | None:
-    """The one with this id."""
+    """Return the conflict with this ID, or None."""
     return next(iter(_select(tx, "id = ? AND status <> 'agreed'", conflict_id)), None)
 
 
 def find_by_prefix(tx: Queryable, text: str) -> list[Conflict]:
-    """The first two whose ids begin so in hexadecimal."""
+    """Return up to two conflicts whose hexadecimal IDs start with `text`."""
     lowest = bytes.fromhex(text if len(text) % 2 == 0 else text + "0")
     return [
         each
@@ -128,7 +128,7 @@ def find_by_prefix(tx: Queryable, text: str) -> list[Conflict]:
 
 
 def page(tx: Queryable, *, table_no: int | None, everything: bool, limit: int) -> list[Conflict]:
-    """The latest, newest first: open ones, or all."""
+    """Return the latest conflicts, newest first. Closed ones are included only with `everything`."""
     wanted, values = ["status <> 'agreed'" if everything else "status = 'open'"], list[Any]()
     if table_no is not None:
         wanted.append("table_no = ?")
@@ -137,48 +137,48 @@ def page(tx: Queryable, *, table_no: int | None, everything: bool, limit: int) -
 
 
 def changed_after(tx: Queryable, change: int, limit: int) -> list[Conflict]:
-    """The next ones that changed after a number, in the order of their last change."""
+    """Return the conflicts changed after a sequence number, in order of their last change."""
     return _select(tx, "change > ? AND status <> 'agreed' ORDER BY change LIMIT ?", change, limit)
 
 
 def last_change(tx: Tx) -> int:
-    """The number of the last change; it is never used again, not even where its conflict is gone."""
+    """Return the latest sequence number. Numbers are never reused."""
     return meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE) - 1
 
 
 def count_open(tx: Queryable) -> tuple[int, int]:
-    """How many are open: those that are certain, and those that are only possible."""
+    """Return the numbers of certain and of possible open conflicts."""
     sql = "SELECT coalesce(sum(certain), 0), count(*) FROM meshnode_conflicts WHERE status = 'open'"
     certain, every = tx.execute(sql).fetchone()
     return int(certain), int(every - certain)
 
 
 def of_sites(tx: Queryable, sites: Iterable[bytes]) -> list[Conflict]:
-    """Those that are watched and that an event of one of these sites is part of."""
+    """Return the watched conflicts that involve any of these sites."""
     wanted = frozenset(sites)
     found = _select(tx, "watched = 1")
     return [each for each in found if each.ours.site in wanted or each.theirs.site in wanted]
 
 
 def remove_row(tx: Tx, table_no: int, key_bytes: bytes) -> None:
-    """Nothing is kept of one row any more."""
+    """Delete all conflicts of one row."""
     tx.execute("DELETE FROM meshnode_conflicts WHERE table_no = ? AND key = ?", (table_no, key_bytes))
 
 
 def trim(tx: Tx, sites: Iterable[int]) -> dict[int, int]:
-    """Keep to the bounds; returns how many that were still open had to go, by site."""
+    """Enforce the size limits. Return the number of open conflicts dropped, by site number."""
     gone: dict[int, int] = {}
     for their_no in sites:
         _drop(tx, gone, their_no, _count(tx, their_no) - CONFLICTS_PER_SITE)
     beyond = int(tx.execute("SELECT count(*) FROM meshnode_conflicts").fetchone()[0]) - CONFLICTS
-    if beyond > 0:  # whoever has the most pays for it
+    if beyond > 0:  # drop from the site that has the most
         sql = "SELECT their_no, count(*) FROM meshnode_conflicts GROUP BY their_no ORDER BY 2 DESC LIMIT 1"
         _drop(tx, gone, tx.execute(sql).fetchone()[0], beyond)
     return gone
 
 
 def read_all(tx: Queryable) -> Iterator[Conflict]:
-    """Every one, in the order in which they were recorded."""
+    """Yield all conflicts in the order they were recorded."""
     for row in tx.execute(f"SELECT {_COLUMNS} FROM meshnode_conflicts ORDER BY no"):  # noqa: S608
         yield _conflict(row)
 
@@ -189,7 +189,7 @@ def _count(tx: Tx, their_no: int) -> int:
 
 
 def _drop(tx: Tx, gone: dict[int, int], their_no: int, beyond: int) -> None:
-    """The oldest of a site: what is over first."""
+    """Delete a site's oldest conflicts, closed ones first."""
     if beyond <= 0:
         return
     rows = tx.execute(

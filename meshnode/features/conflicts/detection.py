@@ -1,8 +1,7 @@
-"""Concurrent writes of one cell, found where a batch decides it: one of the two by this node (the conflict ledger).
+"""Detect and record conflicts between this node's writes and the events of a batch (profile §5.9).
 
-Which value shows was decided by the ranks (SSP/1 §13); this only keeps that somebody's write was replaced, or lost, to
-one that did not know it. Looked at are rows that hold a write of this node, and those with a conflict that is not over:
-`features/conflicts/row_detection.py` has what is found there.
+Ranks alone decide which value wins (SSP/1 §13); a conflict only records that a write lost to a concurrent one. Only
+rows with a local write or a watched conflict are examined. `row_detection` has the rules.
 """
 
 from __future__ import annotations
@@ -23,12 +22,12 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 
 class ConflictDetector:
-    """Collects the rows of one batch that may be contested; `finish` looks at them once the batch is in the log."""
+    """Collects a batch's candidate rows. `finish` examines them once the batch is in the log."""
 
     def __init__(self, context: Context, tx: Tx, *, local: bool) -> None:
         self._context = context
         self._tx = tx
-        self._local = local  # written here
+        self._local = local  # whether the batch was written on this device
         self._own = context.site
         self._rows: list[tuple[TableEntry, bytes, RowState, Applied]] = []
         self._recorded: dict[int, int] = {}  # by the number of the other site
@@ -36,22 +35,22 @@ class ConflictDetector:
         self._agreed = 0
 
     def may_conflict(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
-        """Whether a row has to be looked at, by its state before the batch."""
+        """Return whether a row needs examining, given its state before the batch."""
         mine = not self._local and _has(before, self._own)
         return mine or (table_no, hash(key_bytes)) in self._context.contested(self._tx)
 
     def add(self, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied) -> None:
-        """A row as it was, and its events in the order of their arrival."""
+        """Queue a row with its previous state and its events in arrival order."""
         if entry.table_class is not TableClass.PRIVATE:
             self._rows.append((entry, key_bytes, before, applied))
 
     def finish(self) -> None:
-        """Record, go on, end; and keep the ledger within its bounds."""
+        """Record new conflicts, close superseded ones and enforce the size limits."""
         evidence = Concurrency(self._context, self._tx)
         for entry, key_bytes, before, applied in self._rows:
             try:
                 self._look(evidence, entry, key_bytes, before, applied)
-            except (CorruptStateError, EnvelopeError) as error:  # what cannot be read here stops no event
+            except (CorruptStateError, EnvelopeError) as error:  # must not block the events
                 self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
             self._trim()
@@ -83,7 +82,7 @@ class ConflictDetector:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 
     def _is_beyond(self, number: int, found: DetectedConflict) -> bool:
-        """Whether this is more than one batch may record: a member may make them without end."""
+        """Return whether the batch has reached its limit. A member could otherwise create unlimited conflicts."""
         if found.agreed:
             return self._agreed >= AGREED_PER_BATCH
         if self._recorded.get(number, 0) < CONFLICTS_PER_SITE:
@@ -127,7 +126,7 @@ class ConflictDetector:
 
 
 def _has(state: RowState, site: bytes) -> bool:
-    """Whether any of the row's clocks is of this site."""
+    """Return whether any rank in the row state belongs to this site."""
     for rank in (state.tombstone, state.upsert):
         if rank is not None and rank[SITE_OF_RANK] == site:
             return True

@@ -1,7 +1,7 @@
-"""What a person does about a conflict: prefer one of its sides, or leave it as it is (NEOTH, `conflicts resolve`).
+"""Resolve or acknowledge a conflict at the user's request (NEOTH, `conflicts resolve`).
 
-To prefer a side is an ordinary write of its value where that does not show already: the others merge it like any other,
-and the other author's ledger sees that it was written by somebody who had both. Both originals stay in the ledger.
+Resolving writes the preferred value as an ordinary event, unless it is already current. Peers merge it as usual, and
+the other author can tell that its writer had seen both sides. The stored conflict keeps both original values.
 """
 
 from __future__ import annotations
@@ -27,14 +27,14 @@ from meshnode.store.tables import row_states
 
 @dataclass(frozen=True, slots=True)
 class Resolved:
-    """What `resolve` did; `event` is None where the preferred value showed already."""
+    """The result of `resolve`. `event` is None if the preferred value was already current."""
 
     conflict_id: bytes
     event: Event | None
 
 
 def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
-    """Let the value of this site show, and keep that a person chose it."""
+    """Make this site's value current and mark the conflict as resolved."""
 
     def work(tx: Tx) -> Resolved:
         conflict = _unfinished(tx, conflict_id)
@@ -51,7 +51,7 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
 
 
 def acknowledge(context: Context, conflict_id: bytes) -> None:
-    """Leave a conflict as it is: it is not counted any more, and the pair is not opened anew."""
+    """Dismiss a conflict without changing the row. It no longer counts as open and is not reopened."""
     with context.transaction() as tx:
         conflict = _unfinished(tx, conflict_id)
         if conflict.status is not Status.ACKNOWLEDGED:
@@ -76,7 +76,7 @@ def _side_of(conflict: Conflict, site: bytes) -> Side:
 
 
 def _change(context: Context, tx: Tx, conflict: Conflict, preferred: Side) -> LocalChange | None:
-    """The write that lets the preferred side show; None where it does."""
+    """Return the write that makes the preferred side current, or None if it already is."""
     entry = context.tables.numbered(tx, conflict.table_no)
     key: Any = cbor.decode_untrusted(conflict.key_bytes)
     found = row_states.load(tx, conflict.table_no, [conflict.key_bytes]).get(conflict.key_bytes)

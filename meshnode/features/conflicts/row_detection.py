@@ -1,11 +1,11 @@
-"""What further events of one row mean to the writes of this node that it holds, and to the conflicts that it has.
+"""The rules that open and close conflicts as events arrive for one row.
 
-- Two upserts with different values for a column: a conflict about the column.
-- A delete against an upsert: a conflict about the row's existence (its column is None), one for the whole row. The
-  value of a write is then what it says of its columns; that of a delete is None.
-- A later event of the other author that still had not seen ours takes the place of its earlier one. One whose author
-  had seen both sides ends the conflict; so does whatever this node writes there, since it has both.
-- Two writes that say the same are none; but it is kept that they did, for what the other author writes next.
+- Two upserts with different values for a column conflict on that column.
+- A delete and an upsert conflict once, on the whole row (column None). The upsert's value is its columns, and the
+  delete's is None.
+- A later event by the other author, still concurrent with ours, replaces that author's earlier event.
+- An event whose author had seen both sides closes the conflict. This includes every local write.
+- Equal values do not conflict. The pair is still stored, because the other author's next write may differ.
 """
 
 from __future__ import annotations
@@ -28,7 +28,7 @@ from meshnode.store.sqlite.id_maps import TableEntry
 
 Columns: TypeAlias = Mapping[str, Scalar]
 Applied: TypeAlias = Sequence[tuple[Rank, Columns | None]]
-"""Events of one row in the order of their arrival: the columns that the destination takes, None for a delete."""
+"""One row's events in arrival order, each with the columns that the table accepts, or None for a delete."""
 
 OVERWRITTEN: Final = "a later write had seen both sides"
 WRITTEN_HERE: Final = "written again on this device, which had both sides"
@@ -38,20 +38,20 @@ AGREED: Final = "both devices say the same now"
 
 @dataclass(slots=True)
 class DetectedConflict:
-    """A pair that belongs into the ledger."""
+    """A conflict that has yet to be stored."""
 
     column: str | None
     ours: Side
     position: int  # of ours in the log
     theirs: Side
     relation: Relation
-    agreed: bool = False  # they say the same
-    over: str | None = None  # why it is over already
+    agreed: bool = False  # both sides wrote the same value
+    over: str | None = None  # the reason, if it was closed within the batch
 
 
 @dataclass(frozen=True, slots=True)
 class _Pair:
-    """One that a later event may go on from: stored before, or found just now."""
+    """A watched conflict, either stored or detected in this batch."""
 
     column: str | None
     ours: Side
@@ -61,7 +61,7 @@ class _Pair:
 
 
 class RowConflicts:
-    """One row of a batch. Afterwards `found` is what is to be recorded, and `ended` what is over, with the reason."""
+    """Examines one row of a batch. Collects new conflicts in `found`, and closed ones with reasons in `ended`."""
 
     def __init__(
         self,
@@ -76,7 +76,7 @@ class RowConflicts:
     ) -> None:
         self.found: list[DetectedConflict] = []
         self.ended: list[tuple[Conflict, str]] = []
-        self.beyond: list[bytes] = []  # whose were more than may be recorded
+        self.beyond: list[bytes] = []  # the remote site of each conflict over the limit
         self._context = context
         self._tx = tx
         self._entry = entry
@@ -90,7 +90,7 @@ class RowConflicts:
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
     def meet(self, rank: Rank, columns: Columns | None) -> None:
-        """The next event meets the row as the ones before left it."""
+        """Check the next event against the row, then fold it in."""
         open_before = self._touched(columns)
         if rank[SITE_OF_RANK] != self._own:
             self._meet_ours(rank, columns)
@@ -101,7 +101,7 @@ class RowConflicts:
         else:
             self._fold.upsert(rank, columns)
 
-    # --- what the row holds of ours
+    # --- New conflicts
 
     def _meet_ours(self, rank: Rank, columns: Columns | None) -> None:
         state = self._fold.state
@@ -112,21 +112,21 @@ class RowConflicts:
         ours = {name: won for name, won in own.items() if name in columns}
         tombstone = state.tombstone
         if tombstone is not None and tombstone[SITE_OF_RANK] == self._own:
-            lost = rank < tombstone and len(ours) < len(columns)  # to the delete, not to what we wrote since
+            lost = rank < tombstone and len(ours) < len(columns)  # to our delete, not to our later writes
             if lost or not state.exists:
                 self._compare_rows(tombstone, {}, Side(rank, dict(columns)))
         if ours:
             self._compare_columns(ours, rank, columns)
 
     def _meet_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
-        """A delete is against all that we wrote of the row: how it stands to the newest of that decides."""
+        """Compare a remote delete with our newest write to the row."""
         upsert = self._fold.state.upsert
         ranks = [*own.values(), *([upsert] if upsert is not None and upsert[SITE_OF_RANK] == self._own else [])]
         if ranks:
             self._compare_rows(max(ranks), own, Side(rank, None))
 
     def _compare_rows(self, won: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
-        """Whether the row exists; values are read last, and where ours is not in the log there is nothing to say."""
+        """Detect a conflict between a write and a delete, unless our events are no longer in the log."""
         relation, position = self._stands(won, theirs.rank)
         values = lookup_values(self._tx, self._context.sites, own) if relation is not None else {}
         if relation is not None and position is not None and len(values) == len(own):
@@ -143,16 +143,16 @@ class RowConflicts:
                 self._find(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
 
     def _stands(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
-        """How one of ours stands to theirs, None where it is no conflict; and where it is in the log."""
+        """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""
         relation = self._evidence.relation(self._entry, won, rank)
         if relation is None or relation is Relation.SEQUENTIAL:
             return None, None
         return relation, self._evidence.position(won)
 
-    # --- conflicts that are not over
+    # --- Watched conflicts
 
     def _go_on(self, pair: _Pair, rank: Rank, columns: Columns | None) -> None:
-        """What one more event of the row means to a conflict."""
+        """Close or replace a watched conflict if this event supersedes it."""
         site = rank[SITE_OF_RANK]
         if site == self._own:
             if self._local:
@@ -168,13 +168,13 @@ class RowConflicts:
             self._continue(pair, rank, columns, relation)
 
     def _continue(self, pair: _Pair, rank: Rank, columns: Columns | None, relation: Relation) -> None:
-        """The other author wrote once more, and had still not seen ours."""
+        """Replace a conflict after the other author wrote again without having seen our event."""
         column, ours = pair.column, pair.ours
         if column is None and columns is not None and ours.is_write:
             self._write_after_delete(pair, rank, columns, relation)
             return
         value: WrittenValue = None if columns is None else dict(columns) if column is None else columns[column]
-        if columns is None and column is not None:  # from now on it is about the row
+        if columns is None and column is not None:  # a delete turns it into a conflict on the row
             if any(each.theirs.rank == rank for each in self._pairs.get(None, ())):
                 self._end(pair, CONTINUED)
                 return
@@ -184,7 +184,7 @@ class RowConflicts:
         self._end(pair, AGREED if agreed else CONTINUED)
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
-        """What it had deleted it wrote anew: the columns are contested, and the row no more if it wrote all of ours."""
+        """Compare columns after the other author recreated the row. Close the row conflict if it wrote all of ours."""
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(pair.ours.rank, written[name]), Side(rank, columns[name])
@@ -194,10 +194,10 @@ class RowConflicts:
         if pair.ours.kept and written.keys() <= columns.keys():
             self._end(pair, CONTINUED)
 
-    # --- the books
+    # --- Bookkeeping
 
     def _touched(self, columns: Columns | None) -> list[_Pair]:
-        """The conflicts that an event of these columns bears on; a delete bears on all."""
+        """Return the conflicts that a write to these columns affects. A delete affects all."""
         names = list(self._pairs) if columns is None else [None, *columns]
         return [pair for name in names for pair in self._pairs.get(name, ())]
 
@@ -218,13 +218,12 @@ class RowConflicts:
         self._pairs[pair.column].remove(pair)
         if isinstance(pair.stored, Conflict):
             self.ended.append((pair.stored, reason))
-        elif pair.stored.agreed or reason is CONTINUED:  # nobody has seen it, and a later one stands for it
+        elif pair.stored.agreed or reason is CONTINUED:  # never stored, and already superseded
             self.found.remove(pair.stored)
         else:
             pair.stored.over = reason
 
 
 def _one(column: str, value: WrittenValue) -> WrittenValue:
-    """A cell's value as part of a row's."""
     assert not isinstance(value, dict)
     return {column: value}
