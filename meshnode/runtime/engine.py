@@ -54,8 +54,8 @@ class Engine:
             migrations.migrate(tx)
             if meta.read(tx, meta.SITE) is not None:
                 raise StoreError(
-                    f"the database {database.path} already belongs to a node: open the home of that one, or give "
-                    "this one a database of its own"
+                    f"the database {database.path} already belongs to a node: open that node's home, or use "
+                    "a different database"
                 )
             meta.write(tx, meta.MESH_ID, mesh_id)
             meta.write(tx, meta.FOUNDER, founder_public_key)
@@ -72,18 +72,18 @@ class Engine:
             migrations.migrate(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)
             if copy is not None:
-                raise StoreError(f"the database {database.path} is an attached app's copy, and no node's own")
+                raise StoreError(f"the database {database.path} is an attached app's copy, not a node's database")
             if site is None:  # inside the transaction, so that no empty tables are left behind
                 raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
         if key is not None and site != site_id_of(key.public_key):
-            raise StoreError(f"the database {database.path} belongs to another site than the key beside it")
+            raise StoreError(f"the database {database.path} belongs to another site, not to this home's key")
         return cls._start(database, env, key, load)
 
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
         context = Context(database, env, key, load)
         context.settle = lambda tx, keys: capture.sign_pending_rows(context, tx, keys)
-        context.on_schema_change = lambda tx: _follow(context, tx)
+        context.on_schema_change = lambda tx: _handle_schema_change(context, tx)
         if key is not None and env.manifests is not None:
             context.after_commit = ManifestKeeper(context, key, env.manifests).committed
         context.transact(lambda tx: _begin(context, tx))
@@ -175,10 +175,10 @@ class Engine:
 
 def _begin(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
-    _follow(context, tx)
+    _handle_schema_change(context, tx)
 
 
-def _follow(context: Context, tx: Tx) -> None:
+def _handle_schema_change(context: Context, tx: Tx) -> None:
     """Handle a schema change. Captured writes are signed first, so that rebuilding rows cannot undo them."""
     if context.adopted:
         capture.restore_triggers(context, tx)

@@ -24,7 +24,7 @@ class Signer:
     gap: tuple[Hlc, Hlc] = (ZERO, ZERO)  # a half-open range of clocks known to be absent from the log
     held_bytes: int = -1  # -1: not looked up yet
     unknown_groups: int = -1
-    unkept: Group | None = None  # rejections in all of the site's untracked groups
+    untracked: Group | None = None  # rejections in all of the site's untracked groups
 
 
 @dataclass(slots=True)

@@ -65,16 +65,16 @@ class Batch:
         scope: Scope,
         peer: bytes | None,
         whole: StreamCompleteness | None = None,
-        seen: bool = False,
+        seen: bool = False,  # the tables already have these values
     ) -> None:
         author = (context.site if peer is None else peer) if author_stream else None
         self._context = context
         self._tx = tx
         self._peer = peer
-        self._progress = WatermarkTracker(context, tx, whole or StreamCompleteness())
-        self._judge = EventValidator(context, tx, scope, author, self._progress, local=peer is None)
-        self._seen = seen
-        self.rows = Materializer(context, tx, seen=seen, contest=ConflictDetector(context, tx, local=peer is None))
+        self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
+        self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
+        self._captured = seen
+        self.rows = Materializer(context, tx, captured=seen, detector=ConflictDetector(context, tx, local=peer is None))
         self._log: list[event_log.LogRow] = []
         self._held: Counter[tuple[int, int]] = Counter()
         self._held_bytes: Counter[tuple[int, int]] = Counter()
@@ -83,17 +83,17 @@ class Batch:
 
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
         """Sign captured writes to the affected rows, validate all events, then write the results."""
-        if self._context.adopted and not self._seen:
+        if self._context.adopted and not self._captured:
             self._context.settle(self._tx, self._keys(checked))
-        judgements: list[ValidationResult] = []
-        for group, run in groupby(self._again(checked), _group):
+        results: list[ValidationResult] = []
+        for group, run in groupby(self._reverify(checked), _group):
             if group is None:
-                judgements += [self._drop(each) for each in run if isinstance(each, InvalidEvent)]
+                results += [self._drop(each) for each in run if isinstance(each, InvalidEvent)]
             else:
-                judgements += self._judge_group([each.event for each in run if isinstance(each, VerifiedEvent)])
+                results += self._validate_group([each.event for each in run if isinstance(each, VerifiedEvent)])
         self._write()
-        self._context.judging.update(judgements)
-        return judgements
+        self._context.judging.update(results)
+        return results
 
     def _keys(self, checked: Sequence[VerificationResult]) -> dict[int, list[bytes]]:
         keys: dict[int, list[bytes]] = {}
@@ -104,7 +104,7 @@ class Batch:
                     keys.setdefault(entry.no, []).append(each.event.key_bytes)
         return keys
 
-    def _again(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
+    def _reverify(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
         """Verify the events again if the keyring has changed since they were verified."""
         generation = self._context.generation
         if all(each.generation == generation for each in checked):
@@ -119,23 +119,23 @@ class Batch:
         self._record_notice(refused.reason, self._peer, "", refused.detail)
         return ValidationResult(Verdict.DROPPED, refused.reason)
 
-    def _judge_group(self, events: Sequence[Event]) -> list[ValidationResult]:
+    def _validate_group(self, events: Sequence[Event]) -> list[ValidationResult]:
         """Validate one group's events individually, and apply each run of accepted events together."""
-        signer, target = self._judge.signer(events[0].site), self._judge.target(events[0])
-        judgements: list[ValidationResult] = []
+        signer, target = self._validator.signer(events[0].site), self._validator.target(events[0])
+        results: list[ValidationResult] = []
         applied: list[Event] = []
         for event in events:
-            judgement = self._judge.judge(event, signer, target)
-            judgements.append(judgement)
-            if judgement is APPLIED:
+            result = self._validator.judge(event, signer, target)
+            results.append(result)
+            if result is APPLIED:
                 self._retain(event, signer, target)
                 applied.append(event)
             else:
                 self._apply(applied, signer, target)
                 applied = []
-                self._set_aside(event, judgement, signer, target)
+                self._set_aside(event, result, signer, target)
         self._apply(applied, signer, target)
-        return judgements
+        return results
 
     def _apply(self, events: Sequence[Event], signer: Signer, target: Target) -> None:
         if not events:
@@ -145,30 +145,30 @@ class Batch:
         self._append(events, signer, target, event_log.APPLIED)
         self._observe(clocks, signer)
         self.rows.add(target.entry, target.destination, *events)
-        self._progress.settle(signer, target, clocks, advances=True)
+        self._watermarks.settle(signer, target, clocks, advances=True)
 
-    def _set_aside(self, event: Event, judgement: ValidationResult, signer: Signer, target: Target) -> None:
+    def _set_aside(self, event: Event, result: ValidationResult, signer: Signer, target: Target) -> None:
         """Handle any verdict other than `applied`."""
-        verdict = judgement.verdict
+        verdict = result.verdict
         if verdict is Verdict.HELD:
             self._hold(event, signer, target)
         elif verdict is Verdict.BELOW_HORIZON:
             self._observe([event.hlc], signer)
         elif verdict is not Verdict.DUPLICATE:
-            self._refuse(event, judgement)
+            self._discard(event, result)
         if verdict is Verdict.REJECTED:
-            if not self._judge.is_known(event, signer):  # a duplicate can look future-dated after a clock step
-                self._progress.reject(signer, target, event.hlc)
-        elif verdict is not Verdict.DROPPED or judgement.reason in ADVANCING_DROPS:
-            self._progress.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
+            if not self._validator.is_known(event, signer):  # a duplicate can look future-dated after a clock step
+                self._watermarks.reject(signer, target, event.hlc)
+        elif verdict is not Verdict.DROPPED or result.reason in ADVANCING_DROPS:
+            self._watermarks.settle(signer, target, [event.hlc], advances=verdict is not Verdict.DUPLICATE)
 
     def _retain(self, event: Event, signer: Signer, target: Target) -> None:
         """Make a kept event visible to the rest of the batch, and record notices for anomalies."""
-        if self._judge.retain(event, signer):
+        if self._validator.retain(event, signer):
             self._record_notice("hlc-reuse", event.site, target.entry.text, _describe(event))
         if signer.retired:
             self._record_notice("late-below-cutoff", event.site, target.entry.text, _describe(event))
-        if signer.own and beyond_skew(event.hlc.physical, self._judge.now_ms):
+        if signer.own and beyond_skew(event.hlc.physical, self._validator.now_ms):
             text = f"a write is dated {clock_text(event.hlc)}, ahead of the system clock; see `meshnode clock`"
             self._record_notice("clock-behind", event.site, "", text)
 
@@ -182,7 +182,7 @@ class Batch:
         self._retain(event, signer, target)
         self._append([event], signer, target, event_log.HELD)
         self._observe([event.hlc], signer)
-        self._progress.open(signer, target)
+        self._watermarks.open(signer, target)
         signer.held_bytes += len(event.data)
         group = (signer.no, self._context.tables.number(self._tx, target.entry))
         self._held[group] += 1
@@ -192,19 +192,19 @@ class Batch:
         """Merge the events' clocks into the HLC (SSP/1 §12, step 5), except those that it produced itself."""
         if signer.own:
             clocks = [each for each in clocks if each > self._clock]
-        self._clock = observe_all(self._clock, clocks, self._judge.now_ms)
+        self._clock = observe_all(self._clock, clocks, self._validator.now_ms)
 
-    def _refuse(self, event: Event, judgement: ValidationResult) -> None:
+    def _discard(self, event: Event, result: ValidationResult) -> None:
         """Record a notice for a discarded event, or only a receipt if its row is forgotten."""
-        assert judgement.reason is not None
-        if judgement.reason == FORGOTTEN:
+        assert result.reason is not None
+        if result.reason == FORGOTTEN:
             self._receipts.append(event.event_id)
             return
         table = event.table if event.schema == "main" else f"{event.schema}.{event.table}"
-        told = _describe(event)
-        if judgement.reason == UNRESOLVED_KEY:
-            told += f": {key_mismatch_message(table)}"
-        self._record_notice(judgement.reason, event.site, table, told)
+        sample = _describe(event)
+        if result.reason == UNRESOLVED_KEY:
+            sample += f": {key_mismatch_message(table)}"
+        self._record_notice(result.reason, event.site, table, sample)
 
     def _record_notice(self, kind: str, site: bytes | None, table: str, sample: str) -> None:
         self._context.record_notice(self._tx, kind, site, sample, table=table)
@@ -218,10 +218,10 @@ class Batch:
         if self._receipts:
             held.save_receipts(self._tx, self._receipts)
         if self._peer is not None:
-            self._judge.record_own_returned()
-        self.rows.write(self._judge.now_ms)
-        self._progress.write()
-        self._judge.finish()
+            self._validator.record_own_returned()
+        self.rows.write(self._validator.now_ms)
+        self._watermarks.write()
+        self._validator.finish()
 
 
 def _group(checked: VerificationResult) -> tuple[bytes, str, str] | None:

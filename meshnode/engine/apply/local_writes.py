@@ -26,7 +26,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 UNSIGNED: Final = "unsigned"
 """The notice kind for captured SQL writes that this device could not sign."""
 
-_WHY = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
+_DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
 
 class LocalChange(msgspec.Struct, frozen=True, gc=False):
@@ -42,7 +42,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed."""
     key = context.key
     if key is None:
-        raise UsageError("this device's site key is not loaded: nothing can be written")
+        raise UsageError("cannot write: this device's site key is not loaded")
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
@@ -50,7 +50,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     destinations = [tables[name] for name in names]
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
-    _settle(context, tx, changes, destinations)
+    _sign_pending(context, tx, changes, destinations)
     now_ms = context.env.wall_ms()
     events = [_author(context, key, change, now_ms) for change in changes]
     if any(change.columns is None for change in changes):
@@ -60,11 +60,11 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.reason == "forgotten":
             raise UsageError(
-                f"row {key_text(event.key)} of table {event.table!r} is forgotten on this device: end that with "
+                f"row {key_text(event.key)} of table {event.table!r} is forgotten on this device: run "
                 "`meshnode forget … --undo` first"
             )
         if judgement.verdict is not Verdict.APPLIED:
-            why = _WHY.get(judgement.reason or "", judgement.text())
+            why = _DROP_MESSAGES.get(judgement.reason or "", judgement.text())
             raise MembershipError(f"this device may not write to {event.table!r}: {why}")
     for entry, row in batch.rows.withheld:
         if row.reason_before is None:
@@ -84,12 +84,14 @@ def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) ->
     judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.verdict is not Verdict.APPLIED:
-            sample = f"row {str(event.key)[:100]} was written here and could not be signed: {judgement.text()}"
+            sample = f"row {str(event.key)[:100]} was written locally but could not be signed: {judgement.text()}"
             entry = context.tables.entry(tx, event.schema, event.table)
             context.record_notice(tx, UNSIGNED, None, sample, table=entry.text)
 
 
-def _settle(context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]) -> None:
+def _sign_pending(
+    context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]
+) -> None:
     if not context.adopted:
         return
     keys: dict[int, list[bytes]] = {}
@@ -115,8 +117,8 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
     if not destination.resolves(change.key):
         named = ", ".join(f"{column.name} {column.declared}".rstrip() for column in destination.key)
         raise UsageError(
-            f"{key_text(change.key) or 'nothing'} is no key of table {destination.text!r}: it has exactly the key "
-            f"columns {named}, each a value of that type"
+            f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
+            f"got {key_text(change.key) or 'an empty key'}"
         )
     if change.columns is None or destination.accepted(change.columns) is change.columns:
         return
@@ -130,7 +132,7 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
         if not destination.accepts(name, value):
             declared = destination.columns[name].declared
             raise UsageError(
-                f"column {quoted(name)} of table {destination.text!r} is {declared} and takes no such value"
+                f"column {quoted(name)} of table {destination.text!r} is {declared} and cannot store this value"
             )
 
 

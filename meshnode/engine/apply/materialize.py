@@ -33,7 +33,7 @@ Ranked: TypeAlias = list[tuple[Rank, Event]]
 Old: TypeAlias = Mapping[bytes, dict[str, Any]]
 """Previous column values, by encoded row key."""
 
-_WHOLE: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row
+_FULL_ROW: Final = frozenset((changes.RESURRECT, changes.SHOW))  # these changes carry the full row
 
 
 class Materializer:
@@ -44,15 +44,15 @@ class Materializer:
         context: Context,
         tx: Tx,
         *,
-        again: bool = False,
-        seen: bool = False,
-        contest: ConflictDetector | None = None,
+        replay: bool = False,
+        captured: bool = False,
+        detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
         self._tx = tx
-        self._contest = contest
-        self._again = again  # a replay: ignored columns have already been counted
-        self._seen = seen  # captured writes: the table already has these values
+        self._detector = detector
+        self._replay = replay  # a replay: ignored columns have already been counted
+        self._captured = captured  # captured writes: the table already has these values
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str]] = Counter()
         self._changes: list[changes.ChangeRow] = []
@@ -69,8 +69,8 @@ class Materializer:
         for entry, destination, events in self._tables.values():
             self._write_table(entry, destination, events)
         changes.append(self._tx, self._changes)
-        if self._contest is not None:
-            self._contest.finish()
+        if self._detector is not None:
+            self._detector.finish()
         if self._ignored:
             waiting.count_ignored(self._tx, self._ignored, now_ms)
             self._note_drift(now_ms)
@@ -78,21 +78,23 @@ class Materializer:
     def _write_table(self, entry: TableEntry, destination: ReplicatedTable, events: Mapping[bytes, Ranked]) -> None:
         states = row_states.load(self._tx, destination.no, list(events))
         names = [column.name for column in destination.key]
-        contest = self._contest
+        detector = self._detector
         writes = []
         seen_before: list[tuple[RowWrite, RowState]] = []  # visible rows that change, with their previous state
         for key_bytes, ranked in events.items():
             before, reason = states.get(key_bytes, (None, None))
             fold = self._fold(destination, before and before.copy(), ranked)
-            if before and contest and contest.may_conflict(destination.no, key_bytes, before):
-                contest.add(entry, key_bytes, before, _applied(destination, ranked))
+            if before and detector and detector.may_conflict(destination.no, key_bytes, before):
+                detector.add(entry, key_bytes, before, _applied(destination, ranked))
             if fold.touched or reason is not None:
                 key = ranked[0][1].key or {}
                 write = RowWrite(key_bytes, tuple(map(key.get, names)), fold, reason)
                 writes.append(write)
                 if before and write.shown and fold.changed:
                     seen_before.append((write, before))
-        old = self._old_of_log(destination, seen_before) if self._seen else self._old_of_sql(destination, seen_before)
+        old = (
+            self._old_of_log(destination, seen_before) if self._captured else self._old_of_sql(destination, seen_before)
+        )
         self._write_rows(destination, writes)
         self._note_changes(entry, destination, writes, events, old)
 
@@ -135,7 +137,7 @@ class Materializer:
 
     def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
         context = self._context
-        if not self._seen:
+        if not self._captured:
             TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.barred).write(writes)
         row_states.save(
             self._tx, [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
@@ -158,12 +160,12 @@ class Materializer:
                 continue
             accepted = destination.accepted(columns)
             if accepted is not columns:
-                self._meter(destination.no, columns, accepted)
+                self._count_ignored(destination.no, columns, accepted)
             fold.upsert(rank, accepted)
         return fold
 
-    def _meter(self, table_no: int, columns: Mapping[str, Scalar], accepted: Mapping[str, Scalar]) -> None:
-        if self._again:
+    def _count_ignored(self, table_no: int, columns: Mapping[str, Scalar], accepted: Mapping[str, Scalar]) -> None:
+        if self._replay:
             return
         for name in columns:
             if name not in accepted:
@@ -176,7 +178,7 @@ class Materializer:
                 continue
             drifting = waiting.ignored_since(self._tx, entry.no or 0, now_ms - SCHEMA_DRIFT_MS, now_ms)
             if drifting:
-                sample = f"events go on naming columns that the table does not have: {', '.join(drifting)[:300]}"
+                sample = f"peers keep writing columns that this table does not have: {', '.join(drifting)[:300]}"
                 self._context.record_notice(self._tx, "schema-drift", None, sample, table=entry.text)
 
     def _note_changes(
@@ -215,7 +217,7 @@ class Materializer:
         if op not in changes.HIDES:
             values = _values(write, destination)
             cleared = _cleared(op, write, destination)
-            partial = bool(write.lost) or (op in _WHOLE and _is_cut(entry, write.fold.state))
+            partial = bool(write.lost) or (op in _FULL_ROW and _may_be_partial(entry, write.fold.state))
             if not old.keys() <= values.keys():
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         physical, logical, site = split_clock(newest)
@@ -231,10 +233,10 @@ class Materializer:
         """Record a resurrection (SSP/1 §13.2), and whether the horizon may have left the row partial (§13.4)."""
         row = f"row {_key_text(write)}"
         self._context.record_notice(
-            self._tx, "resurrected", None, f"{row} was deleted and exists again", table=entry.text
+            self._tx, "resurrected", None, f"{row} was deleted, then recreated by a later write", table=entry.text
         )
-        if _is_cut(entry, write.fold.state):
-            sample = f"{row} exists again, possibly without values from below the horizon {clock_text(entry.horizon)}"
+        if _may_be_partial(entry, write.fold.state):
+            sample = f"{row} was recreated and may lack values from before the horizon {clock_text(entry.horizon)}"
             self._context.record_notice(self._tx, "partial", None, sample, table=entry.text)
 
 
@@ -246,7 +248,7 @@ def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: RowWrite) -> None:
     """Record that a row is back without some values, which were evicted while it was hidden (profile §5)."""
     names = ", ".join(write.lost)[:100]
-    sample = f"row {_key_text(write)} is shown again without its values of {names}: their events were evicted"
+    sample = f"row {_key_text(write)} was restored without the values of {names}: their events were evicted"
     context.record_notice(tx, "partial", None, sample, table=destination.text)
 
 
@@ -280,7 +282,7 @@ def _values(write: RowWrite, destination: ReplicatedTable) -> dict[str, Scalar]:
 def _cleared(op: str, write: RowWrite, destination: ReplicatedTable) -> list[str]:
     """Return the newly cleared columns. A row's first delete also clears those that were never written."""
     fold = write.fold
-    if op in _WHOLE:
+    if op in _FULL_ROW:
         return fold.state.cleared(destination.columns)
     if not fold.tombstone_moved:
         return []
@@ -288,6 +290,6 @@ def _cleared(op: str, write: RowWrite, destination: ReplicatedTable) -> list[str
     return cleared if fold.tombstone_before is None else [name for name in cleared if name in fold.cleared]
 
 
-def _is_cut(entry: TableEntry, state: RowState) -> bool:
+def _may_be_partial(entry: TableEntry, state: RowState) -> bool:
     """Return whether writes newer than the row's tombstone may lie below the horizon (SSP/1 §13.4)."""
     return state.tombstone is not None and hlc_of_rank(state.tombstone) < entry.horizon

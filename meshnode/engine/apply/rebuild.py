@@ -66,11 +66,11 @@ class Rebuild:
         self._all = choice is None and keys is None
         self._folds = RebuildBuffer("whole" if self._all else "chosen" if keys is None else "named")
         self._folds.create(tx)
-        self._looked: bytes | None = after  # the last key scanned; None once selection is done
+        self._scanned: bytes | None = after  # the last key scanned; None once selection is done
         self._chosen = self._all  # whether there is any row to recompute
         if keys is not None:
             self._folds.expect(tx, keys)
-            self._looked, self._chosen = None, True
+            self._scanned, self._chosen = None, True
         self._read = 0  # the last log position folded
 
     def fits(self, entry: TableEntry, destination: ReplicatedTable) -> bool:
@@ -81,23 +81,23 @@ class Rebuild:
     def step(self, tx: Tx) -> bool:
         """Run one bounded step. Return whether more remains."""
         newest = self._context.next_position - 1
-        if self._looked is not None:
-            self._look(tx, self._looked)
-            more = self._looked is not None or self._chosen
+        if self._scanned is not None:
+            self._select_rows(tx, self._scanned)
+            more = self._scanned is not None or self._chosen
         else:
             if self._read < newest:
                 self._feed(tx, newest)
-            more = self._read < newest or self._restate(tx)
+            more = self._read < newest or self._write_rows(tx)
         if not more:
             self._folds.drop(tx)
         return more
 
-    def _look(self, tx: Tx, after: bytes) -> None:
+    def _select_rows(self, tx: Tx, after: bytes) -> None:
         page = row_states.page(tx, self._destination.no, after, ROWS_LOOKED_AT)
         keys = [key for key, state, _ in page if self._choice is None or self._choice(key, state)]
         self._folds.expect(tx, keys)
         self._chosen = self._chosen or bool(keys)
-        self._looked = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
+        self._scanned = page[-1][0] if len(page) == ROWS_LOOKED_AT else None
 
     def _feed(self, tx: Tx, newest: int) -> None:
         """Fold the next page of the table's events, skipping those that are held or below the horizon."""
@@ -121,20 +121,20 @@ class Rebuild:
             return False
         return self._context.membership.judge(event.site, event.hlc) is None
 
-    def _restate(self, tx: Tx) -> bool:
+    def _write_rows(self, tx: Tx) -> bool:
         page = self._folds.page(tx, self.after, BATCH_EVENTS, BYTES_PER_STEP)
         if not page:
             return False
         before = row_states.load(tx, self._destination.no, [key_bytes for key_bytes, _ in page])
-        restated = []
+        updates = []
         for key_bytes, evidence in page:
             key = key_values(self._destination, key_bytes)
             if key is not None:
                 state, reason = before.get(key_bytes, (None, None))
                 fold = self._folded(tx, state, evidence)
-                restated.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
-                _note_partial(self._context, tx, self._entry, self._destination, restated[-1])
-        self.rewritten += self._restater(tx).write(restated)
+                updates.append(RowUpdate(key_bytes, key, state, reason, fold.state, fold.values))
+                _note_partial(self._context, tx, self._entry, self._destination, updates[-1])
+        self.rewritten += self._restater(tx).write(updates)
         self.after = page[-1][0]
         return True
 
@@ -212,7 +212,8 @@ def _note_partial(context: Context, tx: Tx, entry: TableEntry, destination: Repl
     known = ((name, rank) for name, rank in each.before.columns.items() if name in destination.columns)
     moved = any(_lowered(rank, after.columns.get(name)) for name, rank in known)
     if moved or _lowered(each.before.upsert, after.upsert) or _lowered(each.before.tombstone, after.tombstone):
-        sample = f"row {str(each.key)[:100]} was rebuilt, possibly without what lies below {tuple(entry.horizon)}"
+        horizon = tuple(entry.horizon)
+        sample = f"row {str(each.key)[:100]} was rebuilt and may lack values from before the horizon {horizon}"
         context.record_notice(tx, "partial", None, sample, table=entry.text)
         each.partial = True
 

@@ -114,11 +114,11 @@ class Rematerializer:
             return False
         return True
 
-    def write(self, restated: Sequence[RowUpdate]) -> int:
+    def write(self, updates: Sequence[RowUpdate]) -> int:
         """Write the rows that differ and their change feed entries. Return the number of rows written."""
         found: list[tuple[RowUpdate, RowWrite, Shown | None]] = []
         writes: list[RowWrite] = []
-        for each in restated:
+        for each in updates:
             shown = self.shown(each.key)
             fold = self._differs(each, shown)
             if fold is not None:
@@ -129,16 +129,16 @@ class Rematerializer:
                 found.append((each, RowWrite(each.key_bytes, each.key, self._fold(each, {})), shown))
         sites, barred = self._context.sites, self._context.barred
         TableWriter(self._tx, self._context.env.sqlite, self._table, sites, barred).write(writes)
-        self._save(restated, {write.key_bytes: write.reason for write in writes})
+        self._save(updates, {write.key_bytes: write.reason for write in writes})
         noted = [row for each, write, shown in found if (row := self._change(each, write, shown)) is not None]
         changes.append(self._tx, noted)
         return len(writes)
 
-    def _save(self, restated: Sequence[RowUpdate], reasons: Mapping[bytes, str | None]) -> None:
+    def _save(self, updates: Sequence[RowUpdate], reasons: Mapping[bytes, str | None]) -> None:
         no = self._table.no
-        empty = [each for each in restated if not each.after.exists and each.after.tombstone is None]
+        empty = [each for each in updates if not each.after.exists and each.after.tombstone is None]
         row_states.remove(self._tx, no, [each.key_bytes for each in empty if each.before is not None])
-        kept = [each for each in restated if each.after.exists or each.after.tombstone is not None]
+        kept = [each for each in updates if each.after.exists or each.after.tombstone is not None]
         stored = [
             (no, each.key_bytes, each.after.pack(), reasons.get(each.key_bytes, each.reason))
             for each in kept
@@ -237,9 +237,9 @@ class Rematerializer:
             if write.lost:
                 report_lost_row(self._context, self._tx, self._table, write)
             before = each.before if existed and each.before is not None else RowState()
-            change = self._seen(change, each, write, before, (existed and shown) or {})
-            told = change.values or change.cleared or change.unmaterialized
-            if existed and shown is not None and not told:
+            change = self._with_columns(change, each, write, before, (existed and shown) or {})
+            changed = change.values or change.cleared or change.unmaterialized
+            if existed and shown is not None and not changed:
                 return None  # only a default in an unwritten column changed, which readers are not shown
         return changes.row(self._context.allocate_change(), self._table.no, change)
 
@@ -252,7 +252,9 @@ class Rematerializer:
             return changes.DELETE
         return changes.SHOW if each.reason is not None and write.fold.existed else changes.UPSERT
 
-    def _seen(self, change: RowChange, each: RowUpdate, write: RowWrite, before: RowState, shown: Shown) -> RowChange:
+    def _with_columns(
+        self, change: RowChange, each: RowUpdate, write: RowWrite, before: RowState, shown: Shown
+    ) -> RowChange:
         """Complete a change with the columns that differ from `shown` or no longer have a value."""
         known = self._table.columns
         values = {

@@ -64,7 +64,7 @@ class EventValidator:
                 streams=site == self._author,
                 retired=self._membership.retired(site) is not None,
                 newest=self._context.newest(self._tx, number),
-                unkept=watermarks.load(self._tx, number, watermarks.UNTRACKED),
+                untracked=watermarks.load(self._tx, number, watermarks.UNTRACKED),
             )
         return signer
 

@@ -22,14 +22,14 @@ class WatermarkTracker:
         self._tx = tx
         self._whole = whole
         self._groups: list[Group] = []
-        self._unkept: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
+        self._untracked: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
 
     def settle(self, signer: Signer, target: Target, clocks: Sequence[Hlc], *, advances: bool) -> None:
         """Record events whose verdict is final."""
-        reaches = advances and signer.streams and self._shows_whole(signer, target)
-        if signer.unkept is not None and signer.unkept.is_open:
-            signer.unkept.settle(*clocks)
-            self._unkept[signer.no] = signer.unkept
+        reaches = advances and signer.streams and self._is_complete(signer, target)
+        if signer.untracked is not None and signer.untracked.is_open:
+            signer.untracked.settle(*clocks)
+            self._untracked[signer.no] = signer.untracked
         group = self.open(signer, target) if reaches else self._find(signer, target)
         if group is None:
             return
@@ -38,21 +38,23 @@ class WatermarkTracker:
         if reaches:
             group.reach(max(clocks))
 
-    def _shows_whole(self, signer: Signer, target: Target) -> bool:
+    def _is_complete(self, signer: Signer, target: Target) -> bool:
         """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
         whole = target.whole.get(signer.no)
         if whole is None:
             entry = target.entry
             takes = signer.own or self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
-            whole = target.whole[signer.no] = takes and self._whole.shows(signer.site, entry.schema, entry.name)
+            whole = target.whole[signer.no] = takes and self._whole.is_complete_for(
+                signer.site, entry.schema, entry.name
+            )
         return whole
 
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:
         """Keep the watermark below a rejected event, which the peer will resend."""
         group = self.open(signer, target)
         if group is None:
-            signer.unkept = self._unkept[signer.no] = signer.unkept or Group(signer.no, UNTRACKED)
-            signer.unkept.reject(hlc)
+            signer.untracked = self._untracked[signer.no] = signer.untracked or Group(signer.no, UNTRACKED)
+            signer.untracked.reject(hlc)
             return
         if group.reached < hlc:  # the watermark may still cover the earlier events
             group.advance(held=target.destination is None or self._is_barred(signer, group))
@@ -83,9 +85,9 @@ class WatermarkTracker:
 
     def write(self) -> None:
         """Advance and store the watermarks. A group with held events does not advance (fail closed)."""
-        unkept = [group for group in self._unkept.values() if group.changed]
-        if unkept:
-            watermarks.save(self._tx, unkept)
+        untracked = [group for group in self._untracked.values() if group.changed]
+        if untracked:
+            watermarks.save(self._tx, untracked)
         changed = []
         for group in self._groups:
             if group.reached > group.applied:
@@ -94,14 +96,14 @@ class WatermarkTracker:
                 changed.append(group)
         if changed:
             watermarks.save(self._tx, changed)
-        for group in unkept:
+        for group in untracked:
             if not group.is_open:
                 watermarks.advance_site(self._tx, group.site_no)
 
     @staticmethod
     def _is_barred(signer: Signer, group: Group) -> bool:
         """Return whether the site's untracked rejections may belong to this group."""
-        return group.applied == ZERO and signer.unkept is not None and signer.unkept.is_open
+        return group.applied == ZERO and signer.untracked is not None and signer.untracked.is_open
 
     def _find(self, signer: Signer, target: Target) -> Group | None:
         if signer.no in target.groups:

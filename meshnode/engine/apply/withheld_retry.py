@@ -15,7 +15,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
 from meshnode.store.tables.table_writer import UNTRIED
 
-ROWS_A_STEP: Final = 16  # small, so that a rollback wastes little work
+ROWS_PER_STEP: Final = 16  # small, so that a rollback wastes little work
 
 
 def step(context: Context, tx: Tx) -> bool:
@@ -24,7 +24,7 @@ def step(context: Context, tx: Tx) -> bool:
         destination = context.destination(tx, entry)
         if destination is None:
             continue  # its withheld rows are retried once the table is usable
-        keys = row_states.withheld_because(tx, destination.no, UNTRIED, ROWS_A_STEP)
+        keys = row_states.withheld_because(tx, destination.no, UNTRIED, ROWS_PER_STEP)
         if keys:
             materializer = Materializer(context, tx)
             materializer.retry(entry, destination, keys)

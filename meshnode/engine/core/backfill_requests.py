@@ -57,20 +57,20 @@ def site_request(context: Context, site: bytes) -> Request:
 
 def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
     """Request a site's events from one peer, unless that request is already pending."""
-    _ask_once(tx, peer_no, site_request(context, site))
+    _request_once(tx, peer_no, site_request(context, site))
 
 
 def request_everything(context: Context, tx: Tx, peer_no: int) -> None:
     """Request a peer's whole log after a restore, when only relayed events can be missing from its stream."""
-    _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False), restored=True)
+    _request_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False), restored=True)
 
 
 def request_history(context: Context, tx: Tx, peer_no: int) -> None:
     """Request a peer's whole log when any event may be missing, including the peer's own."""
-    _ask_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False))
+    _request_once(tx, peer_no, table_request(context, WILDCARD, WILDCARD, covering=False))
 
 
-def _ask_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
+def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
     """Store a request. If an equal one is pending, reuse it and widen what it marks as incomplete."""
     for request_id, number, body in history_requests.requests(tx):
         request = read_request(body) if number == peer_no else None

@@ -24,18 +24,18 @@ class StreamCompleteness:
     requests: tuple[Request | None, ...] = ()  # our unanswered requests to the peer
     restored: tuple[Request | None, ...] = ()  # the same, but only relayed events may be missing
 
-    def shows(self, site: bytes, schema: str, table: str) -> bool:
+    def is_complete_for(self, site: bytes, schema: str, table: str) -> bool:
         """Return whether the stream has delivered this group without gaps so far."""
-        doubts = self.requests if site == self.peer else (*self.requests, *self.restored)
-        return self.epoch and not any(covers(each, site, schema, table) for each in doubts)
+        unanswered = self.requests if site == self.peer else (*self.requests, *self.restored)
+        return self.epoch and not any(covers(each, site, schema, table) for each in unanswered)
 
 
 def read_completeness(tx: Tx, stream: Stream) -> StreamCompleteness:
     """Read a stream's current completeness. Committing an `answered` frame changes it."""
-    doubts = inbound.incomplete_requests(tx, stream)
+    unanswered = inbound.incomplete_requests(tx, stream)
     return StreamCompleteness(
         stream.peer,
         inbound.is_complete(tx, stream),
-        tuple(request for request, restored in doubts if not restored),
-        tuple(request for request, restored in doubts if restored),
+        tuple(request for request, restored in unanswered if not restored),
+        tuple(request for request, restored in unanswered if restored),
     )

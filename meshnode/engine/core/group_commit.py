@@ -14,7 +14,7 @@ from meshnode.engine.core.context import Context
 from meshnode.store.sqlite.writer import Job
 
 
-class _SpoiledError(Exception):
+class _JoinedJobError(Exception):
     """Wraps a joined job's error, so that the host job cannot mistake it for its own."""
 
 
@@ -29,7 +29,7 @@ def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
             try:
                 results.append(job.work())
             except Exception as error:
-                raise _SpoiledError from error
+                raise _JoinedJobError from error
 
     commits, context.before_commit = context.commits, join
     answer = first.attempt()

@@ -56,7 +56,7 @@ class Coverage:
 
     def __init__(self, context: Context) -> None:
         self.scanned = 0
-        self._walks: dict[int, _Walk] = {}
+        self._cursors: dict[int, _Cursor] = {}
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
 
@@ -83,28 +83,28 @@ class Coverage:
         if len(outline) < GATHER_ROWS:
             self.scanned = up_to
 
-    def walk(self, backfill: Backfill) -> _Walk:
+    def cursor(self, backfill: Backfill) -> _Cursor:
         """Return a backfill's cursor."""
-        walk = self._walks.get(backfill.no)
-        if walk is None or walk.stored != backfill.place:
-            walk = self._walks[backfill.no] = _Walk(backfill.place)
-        return walk
+        cursor = self._cursors.get(backfill.no)
+        if cursor is None or cursor.stored != backfill.place:
+            cursor = self._cursors[backfill.no] = _Cursor(backfill.place)
+        return cursor
 
     def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
         """Return the next page of the index."""
         return self._gathered.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
-    def left(self, backfill: Backfill) -> bool:
+    def release(self, backfill: Backfill) -> bool:
         """Remove a finished backfill's cursor. Return whether the index is now unused."""
-        del self._walks[backfill.no]
-        return not self._walks
+        del self._cursors[backfill.no]
+        return not self._cursors
 
     def drop(self, tx: Tx) -> None:
         """Drop the temporary table."""
         self._gathered.drop(tx)
 
 
-class _Walk:
+class _Cursor:
     """One backfill's position in the index. It is replaced if the backfill restarts."""
 
     def __init__(self, stored: bytes) -> None:
@@ -144,7 +144,7 @@ def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: 
     for position, table_no, site_no, state in event_log.outline_after(tx, scanned, backfill.last, offers.SCAN_ROWS):
         scanned, seen = position, seen + 1
         wants = author in (None, site_no) and table_no in tables and state != event_log.UNRESOLVED
-        if wants and _comes_again(backfill, stream, own_no, position, site_no):
+        if wants and _needs_resend(backfill, stream, own_no, position, site_no):
             found.append(position)
     resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
     return _POSITION.pack(scanned) if seen == offers.SCAN_ROWS else None
@@ -156,29 +156,29 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
     coverage = context.coverages.get(name)
     if coverage is None:
         coverage = context.coverages[name] = Coverage(context)
-    walk = coverage.walk(backfill)
+    cursor = coverage.cursor(backfill)
     if coverage.scanned < backfill.last:
         coverage.gather(tx, tables, backfill.last)
         return backfill.place
-    places = coverage.after(tx, walk.place)
+    places = coverage.after(tx, cursor.place)
     own_no = context.sites.number(tx, context.site)
-    found = [place.position for place in places if _is_needed(context, tx, stream, backfill, walk, place, own_no)]
+    found = [place.position for place in places if _is_needed(context, tx, stream, backfill, cursor, place, own_no)]
     resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
     if len(places) == BATCH_EVENTS:
-        walk.stored = _pack(walk.place)
-        return walk.stored
-    if coverage.left(backfill):
+        cursor.stored = _pack(cursor.place)
+        return cursor.stored
+    if coverage.release(backfill):
         del context.coverages[name]
         coverage.drop(tx)
     return None
 
 
 def _is_needed(
-    context: Context, tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: RowIndexEntry, own_no: int
+    context: Context, tx: Tx, stream: Stream, backfill: Backfill, cursor: _Cursor, place: RowIndexEntry, own_no: int
 ) -> bool:
-    if place.row != walk.place.row:
-        walk.needed.clear()
-    walk.place = place
+    if place.row != cursor.place.row:
+        cursor.needed.clear()
+    cursor.place = place
     outline = event_log.outline_after(tx, place.position - 1, place.position, 1)
     if not outline:
         return False  # it was removed meanwhile
@@ -188,17 +188,17 @@ def _is_needed(
     if context.membership.judge(event.site, event.hlc) is not None:
         return False  # revoked and about to be purged, so it supersedes nothing
     key = (table_no, event.key_bytes)
-    if key not in walk.needed:
-        walk.needed[key] = CoveringSet(acceptance)
-    if not walk.needed[key].needs(event.columns):
-        if table_no not in walk.thinned:
-            walk.thinned.add(table_no)
+    if key not in cursor.needed:
+        cursor.needed[key] = CoveringSet(acceptance)
+    if not cursor.needed[key].needs(event.columns):
+        if table_no not in cursor.thinned:
+            cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
         return False
-    return _comes_again(backfill, stream, own_no, place.position, site_no)
+    return _needs_resend(backfill, stream, own_no, place.position, site_no)
 
 
-def _comes_again(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
+def _needs_resend(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
     """Return whether only a resend can deliver the event: the stream is past it, or the peer requested its own."""
     if site_no == stream.no:
         return backfill.wanted.own

@@ -103,7 +103,7 @@ def _receive(
     else:
         assert held is not None
         next_no, stored = held.next, {ack.no: ack for ack in held.acks}
-    parted = _part(frames, next_no, stored)
+    parted = _split_repeats(frames, next_no, stored)
     if parted is None:
         return None
     repeats, fresh = parted
@@ -129,7 +129,7 @@ def _receive(
     )
 
 
-def _part(
+def _split_repeats(
     frames: Sequence[ReceivedFrame], next_no: int, stored: dict[int, StoredAck]
 ) -> tuple[list[StoredAck], list[ReceivedFrame]] | None:
     """Split frames into the stored acks of repeats and the new frames. Return None on a gap or a mismatch."""

@@ -40,7 +40,7 @@ class OfferPlanner:
         due_to: int,
     ) -> None:
         self.cursor = cursor
-        self.looked = False
+        self.scanned = False
         self.passed_held = False  # whether the cursor passed an event that the peer may already have
         self._context = context
         self._tx = tx
@@ -54,7 +54,7 @@ class OfferPlanner:
         self._linked = linked
         self._due_to = min(due_to, context.next_position - 1)
         own_no = context.sites.number(tx, context.site)
-        self._but = (own_no, own_no if cursor < relay_positions.up_to(tx, stream.no) else stream.no)
+        self._excluded = (own_no, own_no if cursor < relay_positions.up_to(tx, stream.no) else stream.no)
 
     @property
     def waiting(self) -> frozenset[bytes]:
@@ -66,7 +66,7 @@ class OfferPlanner:
         """Whether anything is left to be offered now."""
         return self.cursor < max(self._due_to, self._known.urgent_to)
 
-    def look(self) -> bool:
+    def scan(self) -> bool:
         """Classify new log rows as urgent or delayed. Return False if the scan needs another transaction.
 
         The cursor skips rows that need no offer, up to the first one that does.
@@ -76,16 +76,16 @@ class OfferPlanner:
         if known.looked_to < self.cursor or changed:
             known.rescan(self.cursor)
         known.linked, known.filter = self._linked, self._allowed.text
-        count = self._look_past()
+        count = self._skip_page()
         if count is None:
-            count = self._look_at_each()
-        self.looked = count < offers.SCAN_ROWS
-        return self.looked
+            count = self._scan_page()
+        self.scanned = count < offers.SCAN_ROWS
+        return self.scanned
 
-    def _look_past(self) -> int | None:
+    def _skip_page(self) -> int | None:
         """Skip a page written only by this node or the peer. Return its row count, or None if it has other rows."""
         known = self._known
-        found = offers.none_after(self._tx, known.looked_to, self._but)
+        found = offers.none_after(self._tx, known.looked_to, self._excluded)
         if found is None or not found.whole:
             return None
         if found.rows and known.looked_to == self.cursor:
@@ -93,10 +93,10 @@ class OfferPlanner:
         known.looked_to = found.last
         return found.rows
 
-    def _look_at_each(self) -> int:
+    def _scan_page(self) -> int:
         known, linked = self._known, self._linked_numbers()
         count = 0
-        for position, site_no in offers.authors_after(self._tx, known.looked_to, self._but, self._allowed):
+        for position, site_no in offers.authors_after(self._tx, known.looked_to, self._excluded, self._allowed):
             count += 1
             held = site_no is not None and position in known.holds
             if held or site_no is None:
@@ -119,7 +119,7 @@ class OfferPlanner:
         due_to = max(self._due_to, self._known.urgent_to)
         found: list[_Found] = []
         passed_bytes = 0
-        upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._but, self._allowed)
+        upcoming = offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed)
         for position, event in upcoming:
             self._pass(position, held=event is not None)
             if event is not None and position not in self._known.holds:
@@ -131,12 +131,12 @@ class OfferPlanner:
             if len(found) >= OFFER_EVENTS or passed_bytes > offers.SCAN_BYTES:
                 break
         else:
-            if next(offers.foreign_after(self._tx, self.cursor, due_to, self._but, self._allowed), None) is None:
+            if next(offers.foreign_after(self._tx, self.cursor, due_to, self._excluded, self._allowed), None) is None:
                 offers.skip_removed(self._tx, self.cursor + 1, due_to)
                 self.cursor = self._known.cursor = max(self.cursor, due_to)
         if not self.more:
             self._known.rescan(self.cursor)
-            self.looked = False
+            self.scanned = False
         found.sort()
         return [each.position for each in found], [each.named for each in found]
 

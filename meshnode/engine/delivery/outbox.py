@@ -88,11 +88,11 @@ def advance(
         if _is_worth_writing(before, outbound, at_once=more or staging.passed_held):
             outbound_stream.write_outbound(tx, stream, outbound)
         waits, seen_to = staging.waiting, staging.seen_to  # before other jobs join this transaction
-        told = claimable(context, tx, offered, waits) if watermarks and staging.may_report and fault is None else None
+        claims = claimable(context, tx, offered, waits) if watermarks and staging.may_report and fault is None else None
     if fault is not None:
         raise fault
     all_frames = (*frames, *staging.frames)
-    return AdvanceResult(outbound.settled_no, all_frames, more, told, ahead.after, seen_to, bool(waits))
+    return AdvanceResult(outbound.settled_no, all_frames, more, claims, ahead.after, seen_to, bool(waits))
 
 
 def _settled(
@@ -152,7 +152,7 @@ def open_epoch(context: Context, peer: bytes, path: str, *, expected: bytes | No
         before = outbound_stream.read_outbound(tx, stream)
         if (before.epoch if before else None) != expected:
             return None
-        outbound = _another_epoch(context, tx, stream, before, at)
+        outbound = _next_epoch(context, tx, stream, before, at)
         outbound_stream.write_outbound(tx, stream, outbound)
         return outbound_stream.stream_view(outbound, [])
 
@@ -160,7 +160,7 @@ def open_epoch(context: Context, peer: bytes, path: str, *, expected: bytes | No
 def reopen(context: Context, tx: Tx, stream: Stream) -> None:
     """Discard the staged frames and open a new epoch at the settled cursor. An active session then closes."""
     before = outbound_stream.read_outbound(tx, stream)
-    outbound_stream.write_outbound(tx, stream, _another_epoch(context, tx, stream, before, SETTLED))
+    outbound_stream.write_outbound(tx, stream, _next_epoch(context, tx, stream, before, SETTLED))
 
 
 def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, offers: bool = False) -> bool:
@@ -224,7 +224,7 @@ def _passed(tx: Tx, stream: Stream) -> tuple[_Passed, list[StagedRow]]:
     return _Passed(cursor, cursor if offered is None else offered), staged
 
 
-def _another_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
+def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
     context.clear_peer_cache(stream.key)
     outbound = Outbound(context.env.random_bytes(EPOCH_BYTES))
     if before is None:
@@ -287,9 +287,9 @@ def _settle(
             _note_taken(context.known(stream.key), row, ack)
     if not matched:
         return outbound
-    told = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
-    if told:
-        confirm_possible(context, tx, stream, told)
+    acked = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])
+    if acked:
+        confirm_possible(context, tx, stream, acked)
     last = matched[-1][0]
     outbound_stream.remove_staged(tx, stream, last.no)
     return replace(
@@ -365,14 +365,14 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     from an unretired peer, and authors with delayed offers (profile §14). Other requests only stop watermarks from
     advancing (`engine.core.completeness`), so a peer that never answers cannot suppress the reports.
     """
-    asked = [
+    requests = [
         inbound.read_request(body)
         for _, peer_no, body in history_requests.requests(tx)
         if context.membership.retired(context.sites.site_of(tx, peer_no)) is None
     ]
-    lost = any(request is None or request.site == context.site for request in asked)
+    lost = any(request is None or request.site == context.site for request in requests)
 
-    def told(each: Watermark) -> bool:
+    def is_complete(each: Watermark) -> bool:
         entry = context.tables.entry(tx, each.schema, each.table)
         whole = context.policy.days(entry.table_class) == inf
         taken = not lost if each.site == context.site else context.policy.scope.contains(each.schema, each.table)
@@ -381,5 +381,5 @@ def claimable(context: Context, tx: Tx, offered: PeerFilter, waiting: Collection
     return tuple(
         WatermarkEntry(each.site, each.schema, each.table, each.hlc.physical, each.hlc.logical)
         for each in all_watermarks(tx)
-        if each.site not in waiting and offered.scope.contains(each.schema, each.table) and told(each)
+        if each.site not in waiting and offered.scope.contains(each.schema, each.table) and is_complete(each)
     )

@@ -82,12 +82,12 @@ class PeerCache:
         self.looked_to = cursor
         self.waiting.clear()
 
-    def news(self, clock: Mapping[bytes, int], own: bytes, heard: Collection[bytes]) -> dict[bytes, int]:
+    def frontier_delta(self, clock: Mapping[bytes, int], own: bytes, connected: Collection[bytes]) -> dict[bytes, int]:
         """Return the frontier counters to send: ours, and increased ones of sites not connected to the peer."""
-        told = {
+        counters = {
             site: counter
             for site, counter in clock.items()
-            if site == own or (site not in heard and counter > self._slots.get(site, 0))
+            if site == own or (site not in connected and counter > self._slots.get(site, 0))
         }
-        self._slots.update(told)
-        return told
+        self._slots.update(counters)
+        return counters

@@ -57,7 +57,7 @@ def classify(
     with context.transaction() as tx:
         entry = context.tables.entry(tx, schema, name)
         if entry.no is None:
-            raise NotFoundError(f"nothing is known of a table {entry.text!r}: add it first")
+            raise NotFoundError(f"unknown table {entry.text!r}: add it first")
         return set_class(context, tx, entry, table_class, linked=linked)
 
 

@@ -26,10 +26,10 @@ def apply_relay_watermarks_untrusted(
 
     Watermarks of non-members, of this site and of groups for which the stream is incomplete are ignored.
     """
-    whole = read_completeness(tx, stream)
+    completeness = read_completeness(tx, stream)
     groups, advanced = [], False
     for claim in claims:
-        if not whole.shows(*claim[:3]):
+        if not completeness.is_complete_for(*claim[:3]):
             continue
         group = _group(context, tx, claim, scope)
         hlc = Hlc(claim.physical, claim.logical)

@@ -39,7 +39,10 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
         admitted = frontier.admit(tx, context.site, peer)
         if not admitted:
             context.record_notice(
-                tx, "frontier-full", peer, f"a mesh has at most {FRONTIER_SITES} nodes that ever linked"
+                tx,
+                "frontier-full",
+                peer,
+                f"connection refused: a mesh is limited to {FRONTIER_SITES} devices, past or present",
             )
         fault: CorruptStateError | None = None
         state: LinkState | None = None
@@ -90,7 +93,7 @@ def request_own_history(context: Context, peer: bytes, path: str, *, everything:
             request_everything(context, tx, stream.no)
         bundles.mark_exported(tx, context.next_position - 1)
         context.record_notice(
-            tx, "rolled-back", peer, "it knows later events of this device than are here: asked for them"
+            tx, "rolled-back", peer, "this device is missing some of its own writes; requested them from the peer"
         )
         return inbound.requests(tx, stream)
 

@@ -62,8 +62,8 @@ class FrameStager:
         self._no = outbound.settled_no
         self._batch = batch
         self._in_order = 0  # frames among `frames` that are not live
-        self._waits = False  # the scan limit was hit on filtered rows; continue in the next transaction
-        self._looks = False  # the offer scan is unfinished; continue in the next transaction
+        self._log_scan_pending = False  # the scan limit was hit on filtered rows; continue in the next transaction
+        self._offer_scan_pending = False  # the offer scan is unfinished; continue in the next transaction
         self._offer_carried = outbound.offer_cursor  # the offer cursor stored with the latest frame
         self._in_flight = False
         self._backfill_looked = False
@@ -76,7 +76,7 @@ class FrameStager:
         )
         self._linked = linked
         self._offer_to = offer_to
-        self._offering: OfferPlanner | None = None
+        self._planner: OfferPlanner | None = None
         self._slots: dict[bytes, int] | None = None
 
     def follow(self, staged: Sequence[StagedRow]) -> None:
@@ -94,16 +94,18 @@ class FrameStager:
         `cursor` moves past filtered events even if nothing is staged.
         """
         if room > 0 and self.offer_cursor is not None:
-            self._look(self._begin_offering(self.offer_cursor))  # first, so that frames store the new offer cursor
+            self._scan_offers(
+                self._begin_offering(self.offer_cursor)
+            )  # first, so that frames store the new offer cursor
         records = self._take(room, self._new_records, self._records_again)
         if ahead.room and (records or self._records_are_out()):
-            self._go_ahead(ahead)
+            self._stage_live(ahead)
         events = (self._events_again, self._new_events, self._offers, self._answers)
-        self.caught_up = records and self._take(room, *events) and not (self._looks or self._backfill_left)
+        self.caught_up = records and self._take(room, *events) and not (self._offer_scan_pending or self._backfill_left)
         if self._slots is not None:
             frontier.write_local(self._tx, self._slots, self._context.site)
         # The stored cursor cannot skip filtered rows while frames are in flight. The next ack resumes the scan.
-        passed = self._waits or (self._looks and self.offer_cursor != self._offer_carried)
+        passed = self._log_scan_pending or (self._offer_scan_pending and self.offer_cursor != self._offer_carried)
         waits = passed and (self._in_flight or self.frames)
         return self._backfill_left or not (self.caught_up or waits)
 
@@ -112,7 +114,7 @@ class FrameStager:
         for step in steps:
             while self._in_order < room and step():
                 pass
-            if self._in_order >= room or self._waits:
+            if self._in_order >= room or self._log_scan_pending:
                 return False
         return True
 
@@ -123,7 +125,7 @@ class FrameStager:
         after = offers.records_after(self._tx, self.record_cursor)
         return not after.positions and not resend_queue.due(self._tx, self._stream, resend_queue.RECORD, 1)
 
-    def _go_ahead(self, ahead: LiveCursor) -> None:
+    def _stage_live(self, ahead: LiveCursor) -> None:
         """Stage new own events as live frames, unless the cursor will reach them soon."""
         end = self._context.next_position - 1
         positions = (
@@ -168,17 +170,17 @@ class FrameStager:
     @property
     def waiting(self) -> frozenset[bytes]:
         """The authors of events that wait to be offered."""
-        return frozenset() if self._offering is None else self._offering.waiting
+        return frozenset() if self._planner is None else self._planner.waiting
 
     @property
     def passed_held(self) -> bool:
         """Whether the offer cursor passed an event that the peer may already have."""
-        return self._offering is not None and self._offering.passed_held
+        return self._planner is not None and self._planner.passed_held
 
     @property
     def seen_to(self) -> int:
         """The last log position if the offer scan is complete, otherwise 0."""
-        return self._context.next_position - 1 if self._offering is not None and self._offering.looked else 0
+        return self._context.next_position - 1 if self._planner is not None and self._planner.scanned else 0
 
     @property
     def may_report(self) -> bool:
@@ -231,32 +233,32 @@ class FrameStager:
         self.cursor = offer.scanned_to
         if offer.positions:
             self._stage_events(outbound_stream.EVENTS, content)
-        self._waits = not offer.positions and not offer.exhausted
-        return not (offer.exhausted or self._waits)
+        self._log_scan_pending = not offer.positions and not offer.exhausted
+        return not (offer.exhausted or self._log_scan_pending)
 
     def _offers(self) -> bool:
-        offering = self._offering
-        if offering is None:
+        planner = self._planner
+        if planner is None:
             return False
-        if not offering.looked:
-            self._look(offering)
-        if not offering.more:
+        if not planner.scanned:
+            self._scan_offers(planner)
+        if not planner.more:
             return False
-        positions, named = offering.take()
-        self.offer_cursor = offering.cursor
+        positions, named = planner.take()
+        self.offer_cursor = planner.cursor
         if positions:
             frame = Offer(epoch=self._epoch, no=self._no + 1, events=pack(named))
             self._add(Items(outbound_stream.OFFERED, tuple(positions)), encode_frame(frame))
             self._offer_in_flight = True
-        self._waits = not positions and offering.more
-        return not self._waits
+        self._log_scan_pending = not positions and planner.more
+        return not self._log_scan_pending
 
-    def _look(self, offering: OfferPlanner) -> None:
-        self._looks = not offering.look()
-        self.offer_cursor = offering.cursor
+    def _scan_offers(self, planner: OfferPlanner) -> None:
+        self._offer_scan_pending = not planner.scan()
+        self.offer_cursor = planner.cursor
 
     def _begin_offering(self, cursor: int) -> OfferPlanner:
-        self._offering = OfferPlanner(
+        self._planner = OfferPlanner(
             self._context,
             self._tx,
             self._stream,
@@ -265,7 +267,7 @@ class FrameStager:
             linked=self._linked,
             due_to=self._offer_to,
         )
-        return self._offering
+        return self._planner
 
     def _answers(self) -> bool:
         waiting = resend_queue.answers(self._tx, self._stream, 1)
@@ -288,8 +290,8 @@ class FrameStager:
             self._slots = frontier.read(self._tx)
         clock = frontier.tick(self._slots, self._context.site)
         if self.offer_cursor is not None:
-            heard = {self._stream.peer, *(self._linked or ())}
-            clock = self._context.known(self._stream.key).news(clock, self._context.site, heard)
+            connected = {self._stream.peer, *(self._linked or ())}
+            clock = self._context.known(self._stream.key).frontier_delta(clock, self._context.site, connected)
         if kind == outbound_stream.LIVE:
             frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
         else:

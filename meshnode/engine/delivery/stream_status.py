@@ -64,7 +64,7 @@ def sync_state(
     state = SyncState()
     staged = _sending(tx, stream, state)
     state.inbound = _try(state, lambda: inbound.read_checked(tx, stream))
-    state.asked = _try(state, lambda: _asked(tx, stream)) or ()
+    state.asked = _try(state, lambda: _pending_requests(tx, stream)) or ()
     state.backfills = [each.wanted for each in _try(state, lambda: backfills.pending(tx, stream)) or ()]
     state.unanswered = resend_queue.answers(tx, stream)
     state.reoffers, state.rejected = resend_queue.count(tx, stream)
@@ -75,7 +75,7 @@ def sync_state(
         state.events_behind, state.unconfirmed = counts
         state.records_behind = records_after(tx, at.record_cursor)
         state.oldest_ms = oldest_after(tx, stream, at, allowed)
-        _try(state, lambda: _next(tx, stream, at, staged, allowed))
+        _try(state, lambda: _dry_run(tx, stream, at, staged, allowed))
     return state
 
 
@@ -110,7 +110,7 @@ def _sending(tx: Tx, stream: Stream, state: SyncState) -> list[StagedRow]:
     return staged
 
 
-def _next(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow], allowed: TableFilter) -> None:
+def _dry_run(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow], allowed: TableFilter) -> None:
     """Read the data that would be staged next. Raises CorruptStateError if it is unreadable."""
     cursor = staged[-1].cursor_after if staged else outbound.cursor
     offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
@@ -125,7 +125,7 @@ def _next(tx: Tx, stream: Stream, outbound: Outbound, staged: Sequence[StagedRow
         next((event for _, event in others if event is not None), None)
 
 
-def _asked(tx: Tx, stream: Stream) -> list[Request]:
+def _pending_requests(tx: Tx, stream: Stream) -> list[Request]:
     found = [inbound.read_request(body) for body in inbound.requests(tx, stream)]
     return [each for each in found if each is not None]
 

@@ -17,7 +17,7 @@ from meshnode.wire.stream_state import GroupName, PeerWatermark
 
 
 def save_peer_watermarks_untrusted(
-    context: Context, tx: Tx, peer: bytes, told: Mapping[GroupName, PeerWatermark], *, anew: bool
+    context: Context, tx: Tx, peer: bytes, reported: Mapping[GroupName, PeerWatermark], *, anew: bool
 ) -> None:
     """Store a peer's advanced watermarks. With `anew`, first discard those from earlier connections."""
     peer_no = context.sites.number(tx, peer)
@@ -25,7 +25,7 @@ def save_peer_watermarks_untrusted(
         peer_watermarks.clear(tx, peer_no)
     unknown: dict[int, int] = {}  # groups of unknown tables so far, by author
     kept = []
-    for (site, schema, table), word in told.items():
+    for (site, schema, table), watermark in reported.items():
         if context.membership.key_of(site) is None:
             continue
         site_no = context.sites.number(tx, site)
@@ -37,5 +37,5 @@ def save_peer_watermarks_untrusted(
             if count >= UNKNOWN_GROUPS_PER_SITE:
                 continue
             unknown[site_no] = count + 1
-        kept.append(PeerWatermarkRow(site_no, schema, table, word))
+        kept.append(PeerWatermarkRow(site_no, schema, table, watermark))
     peer_watermarks.save(tx, peer_no, kept)

@@ -50,7 +50,7 @@ def issue_initial_records(context: Context, tx: Tx, recovery: SiteKey, name: str
 def issue_vouch(context: Context, tx: Tx, public_key: bytes, name: str, *, signer: SiteKey | None = None) -> bytes:
     """Admit the site of `public_key` and return the record. Raises MembershipError if it would have no effect."""
     if len(name.encode()) > LABEL_BYTES:
-        raise UsageError(f"a device name has at most {LABEL_BYTES} bytes")
+        raise UsageError(f"a device name must be at most {LABEL_BYTES} bytes")
     site = site_id_of(public_key)
     return _issue(context, tx, signer, site, lambda issued: Vouch(site, public_key, name, issued))
 
@@ -97,7 +97,7 @@ def check_can_leave(context: Context) -> None:
     with context.transaction():
         site = own_key(context).site
         issued = next_issued(context, site, site)
-        _refuse(context, site, Retirement(site, issued, (), issued))
+        _check_can_issue(context, site, Retirement(site, issued, (), issued))
 
 
 def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
@@ -114,7 +114,7 @@ def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
 def own_key(context: Context) -> SiteKey:
     """Return this device's site key. Raises UsageError if it is not loaded."""
     if context.key is None:
-        raise UsageError("this device's site key is not loaded: nothing can be signed")
+        raise UsageError("cannot sign: this device's site key is not loaded")
     return context.key
 
 
@@ -139,41 +139,41 @@ def _issue(
     """Sign and store one record. Raises MembershipError if it would have no effect."""
     key = signer if signer is not None else own_key(context)
     if signer is not None and context.membership.retired(context.site) is not None:
-        raise MembershipError(f"nothing was signed, since nobody would hear of it: {RETIRED_HERE}")
+        raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
-    _refuse(context, key.site, body)
+    _check_can_issue(context, key.site, body)
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
     data = seal_record(key, context.mesh_id, body)
     if alone:
-        _refuse_company(context, tx, data)
+        _check_no_cascade(context, tx, data)
     add_records(context, tx, [data], peer=None)
     if blake3_256(data) not in context.membership.counted:
         raise MembershipError(
-            f"nothing was kept: a record by {site_label(context.membership, key.site)} would not count"
+            f"membership not changed: a record by {site_label(context.membership, key.site)} would have no effect"
         )
     return data
 
 
-def _refuse(context: Context, signer: bytes, body: RecordBody) -> None:
+def _check_can_issue(context: Context, signer: bytes, body: RecordBody) -> None:
     why = cannot_issue_reason(context.membership, signer, body)
     if why is not None:
-        raise MembershipError(f"nothing was signed: {why}{_instead(context, body)}")
+        raise MembershipError(f"membership not changed: {why}{_signers_hint(context, body)}")
 
 
-def _refuse_company(context: Context, tx: Tx, data: bytes) -> None:
+def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
     ended = ended_with(context, tx, data)
     if ended:
         who = ", ".join(site_label(context.membership, each.site) for each in ended[:MAX_NAMED])
         more = f" and {len(ended) - MAX_NAMED} others" if len(ended) > MAX_NAMED else ""
         raise MembershipError(
-            f"nothing was signed: with it {who}{more} would be out too, having been let in by it alone and after that "
-            "time, and what they wrote would be removed on every device. `meshnode vouch SITE`, by another authority "
-            f"or with --recovery FILE, keeps one in; {CASCADE_HINT}"
+            f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
+            "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch SITE` on another "
+            f"authority or with --recovery FILE; {CASCADE_HINT}"
         )
 
 
-def _instead(context: Context, body: RecordBody) -> str:
+def _signers_hint(context: Context, body: RecordBody) -> str:
     """Return an error message suffix that lists the eligible signers."""
     membership = context.membership
     able = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]

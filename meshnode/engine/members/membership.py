@@ -154,7 +154,7 @@ class _Batch:
     def finish(self) -> RecordsOutcome:
         """Evaluate the membership, enforce the quotas, store the records and apply the changes."""
         if any(self._may_count(candidate) for candidate in self._new.values()):
-            self._walk()
+            self._evaluate()
         self._bound_pending()
         self._bound_unverified()
         for record_id, candidate in self._new.items():
@@ -179,7 +179,7 @@ class _Batch:
         body = record.body
         return isinstance(body, Void) or (isinstance(body, Retirement) and body.site == record.signer)
 
-    def _walk(self) -> None:
+    def _evaluate(self) -> None:
         """Evaluate to a fixed point: a new member's key can verify waiting records, which can admit others."""
         stored = stored_records(self._tx)
         waiting = rows.unverified_signers(self._tx)
@@ -199,20 +199,20 @@ class _Batch:
         assert public_key is not None
         for record_id, data in rows.unverified_by(self._tx, site):
             envelope = split_record_untrusted(data)
-            if self._holds(envelope, public_key):
+            if self._has_valid_signature(envelope, public_key):
                 rows.mark_verified(self._tx, record_id)
                 stored.append(parse_record_untrusted(envelope, data))
             else:
                 rows.remove(self._tx, record_id)
         for record_id, candidate in list(self._new.items()):
             if candidate.record.signer == site and not candidate.verified:
-                if self._holds(candidate.envelope, public_key):
+                if self._has_valid_signature(candidate.envelope, public_key):
                     candidate.verified = True
                 else:
                     del self._new[record_id]
                     self._dropped += 1
 
-    def _holds(self, envelope: Envelope, public_key: bytes) -> bool:
+    def _has_valid_signature(self, envelope: Envelope, public_key: bytes) -> bool:
         try:
             check_signature(envelope, self._context.mesh_id, public_key)
         except EnvelopeError as error:
@@ -239,7 +239,7 @@ class _Batch:
                 again = again or counts
             kept[signer] += 1
         if again:
-            self._walk()
+            self._evaluate()
 
     def _is_authority(self, signer: bytes) -> bool:
         """Return whether the signer is the founder or has ever been an authority."""

@@ -55,7 +55,7 @@ def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
             return
     for site in sites:
         if not notices.is_active(tx, TAKING_BACK, site):
-            sample = "events that are no longer acceptable are being taken back: until then rows may still show them"
+            sample = "reverting revoked writes; rows may still show them until this finishes"
             context.record_notice(tx, TAKING_BACK, site, sample)
 
 
@@ -64,8 +64,8 @@ def step(context: Context, tx: Tx) -> bool:
     if not context.taking_back:
         return False
     work = context.work.get(_WORK)
-    if not isinstance(work, _TakeBack):
-        work = context.work[_WORK] = _TakeBack(context)
+    if not isinstance(work, _Purge):
+        work = context.work[_WORK] = _Purge(context)
     if work.step(tx):
         return True
     del context.work[_WORK]
@@ -73,7 +73,7 @@ def step(context: Context, tx: Tx) -> bool:
     return False
 
 
-class _TakeBack:
+class _Purge:
     """The progress of a purge. It is derived again from the store after a restart or a rollback."""
 
     def __init__(self, context: Context) -> None:
@@ -131,7 +131,9 @@ class _TakeBack:
 
             def choice(_key_bytes: bytes, state: RowState) -> bool:
                 gone = [
-                    rank for rank in _ranks(state) if rank[16:32] in self._sites and self._went(tx, evicted_below, rank)
+                    rank
+                    for rank in _ranks(state)
+                    if rank[16:32] in self._sites and self._is_purged(tx, evicted_below, rank)
                 ]
                 self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in gone)
                 return bool(gone)
@@ -145,7 +147,7 @@ class _TakeBack:
             self._reverted_ms.clear()
         return more
 
-    def _went(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
+    def _is_purged(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
         """Return whether an event is revoked, or was removed before it became acceptable again (profile §9)."""
         site, hlc = rank[16:32], hlc_of_rank(rank)
         if self._context.membership.judge(site, hlc) is not None:
@@ -164,7 +166,7 @@ class _TakeBack:
                 if taken or site not in self._context.membership.voids:
                     replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
             if taken:
-                sample = f"taken back, since no longer acceptable: {pluralize(taken, 'event')}"
+                sample = f"reverted revoked writes: {pluralize(taken, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))

@@ -106,7 +106,7 @@ def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[Tab
     entry = context.tables.entry(tx, schema, name)
     destination = context.destination(tx, entry)
     if destination is None:
-        state = "cannot be used as it stands: see its notice" if entry.registered else "is not registered: add it first"
+        state = "cannot be used: see `meshnode notices`" if entry.registered else "is not registered: add it first"
         raise NotFoundError(f"table {entry.text!r} {state}")
     return entry, destination
 
@@ -125,7 +125,7 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
                 applied.append(at)
             else:
                 unresolved.append(at)
-                sample = f"the held event {event.event_id.hex()[:16]} names no row: {key_mismatch_message(entry.text)}"
+                sample = f"held event {event.event_id.hex()[:16]} matches no row: {key_mismatch_message(entry.text)}"
                 context.record_notice(tx, "unresolved-key", event.site, sample, table=entry.text)
         event_log.set_states(tx, event_log.APPLIED, applied)
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)
@@ -139,24 +139,24 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
 def _check_spec(spec: TableSpec) -> None:
     for name in (spec.schema, spec.name, *spec.key, *spec.columns):
         if not name or "\0" in name or len(name.encode("utf-8", "replace")) > NAME_BYTES:
-            raise RegistrationError(f"{name[:40]!r} cannot be a name: it has 1 to {NAME_BYTES} bytes and no NUL")
+            raise RegistrationError(f"invalid name {name[:40]!r}: must be 1 to {NAME_BYTES} bytes, without NUL")
     if is_reserved(spec.schema, spec.name):
         raise RegistrationError(
-            f"{spec.schema}.{spec.name} is reserved: a name holds no dot and does not begin with sqlite_ or meshnode_"
+            f"{spec.schema}.{spec.name} is reserved: names cannot contain a dot or start with sqlite_ or meshnode_"
         )
     if len(spec.key) > KEY_COLUMNS or len(spec.columns) > PAYLOAD_COLUMNS:
-        raise RegistrationError(f"a table has at most {KEY_COLUMNS} key columns and {PAYLOAD_COLUMNS} others")
+        raise RegistrationError(f"a table can have at most {KEY_COLUMNS} key columns and {PAYLOAD_COLUMNS} others")
     if spec.columns and not spec.key:
-        raise RegistrationError(f"table {spec.text!r} needs a key: --key id:TEXT")
+        raise RegistrationError(f"table {spec.text!r} needs a key, for example --key id:TEXT")
     for name, declared in (*spec.key.items(), *spec.columns.items()):
         if declared and (not _TYPE.match(declared) or not _CONSTRAINTS.isdisjoint(declared.upper().split())):
             raise RegistrationError(
-                f"column {quoted(name)}: {declared[:40]!r} is no SQLite type name; for constraints, CREATE the "
-                "table in SQL and register it as it is"
+                f"column {quoted(name)}: {declared[:40]!r} is not a SQLite type name; for constraints, CREATE the "
+                "table in SQL and then add it without listing columns"
             )
     folded = [name.lower() for name in (*spec.key, *spec.columns)]
     if len(set(folded)) != len(folded):
-        raise RegistrationError(f"two columns of table {spec.text!r} have the same name, letter case aside")
+        raise RegistrationError(f"two columns of table {spec.text!r} have the same name (ignoring case)")
 
 
 def _create_sql(spec: TableSpec) -> str:
@@ -173,7 +173,7 @@ def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
     if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:
         raise RegistrationError(
             f"table {spec.text!r} exists with other columns: key {sorted(dict(found))}, others {sorted(dict(others))}; "
-            "register it as it is by naming no columns, or ALTER TABLE first"
+            "add it without listing columns, or run ALTER TABLE first"
         )
 
 

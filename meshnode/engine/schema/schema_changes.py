@@ -140,23 +140,23 @@ def _step_rows(
 ) -> Progress | None:
     assert progress.after is not None
     page = row_states.page(tx, destination.no, progress.after, BATCH_EVENTS)
-    restater = Rematerializer(context, tx, entry, destination)
-    restated, strange = [], []
+    rematerializer = Rematerializer(context, tx, entry, destination)
+    updates, obsolete = [], []
     for key_bytes, state, reason in page:
         key = key_values(destination, key_bytes)
         if key is None:
-            strange.append(key_bytes)
+            obsolete.append(key_bytes)
             continue
-        lost = reason is None and state.exists and restater.shown(key) is None
+        lost = reason is None and state.exists and rematerializer.shown(key) is None
         after = _kept(context, entry, destination, state, progress.names, lost=lost)
         partial = lost and after != state and entry.horizon > ZERO
         if partial:
-            sample = f"row {key_text(key)} came back without what lies below the horizon {clock_text(entry.horizon)}"
+            sample = f"row {key_text(key)} was restored without values before the horizon {clock_text(entry.horizon)}"
             context.record_notice(tx, "partial", None, sample, table=entry.text)
         if reason is None or after != state:  # withheld rows were retried when the change was detected
-            restated.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))
-    restater.write(restated)
-    row_states.remove(tx, destination.no, strange)  # states under a former primary key (profile §5)
+            updates.append(RowUpdate(key_bytes, key, state, reason, after, partial=partial))
+    rematerializer.write(updates)
+    row_states.remove(tx, destination.no, obsolete)  # states under a former primary key (profile §5)
     if len(page) == BATCH_EVENTS:
         return progress._replace(after=page[-1][0])
     if progress.names == [] and not progress.refold:
@@ -202,7 +202,7 @@ def _step_log(
     bottom = max(progress.top - POSITIONS_PER_STEP, 0)
     found, bottom = event_log.read_table_down(tx, destination.no, bottom, progress.top, BYTES_PER_STEP)
     names = None if progress.names is None or progress.refold else frozenset(progress.names)
-    materializer = Materializer(context, tx, again=True)
+    materializer = Materializer(context, tx, replay=True)
     resolved = []
     for each in found:
         event = event_log.parse(each.event)

@@ -38,8 +38,8 @@ def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
             f"future-dated changes by {', '.join(others)} override newer ones. Run `meshnode clock --repair` there, "
             "or retire that device"
         )
-    heard = [peer for peer in peers.read_all(tx).values() if membership.retired(peer.site) is None]
-    if heard and all(peer.clock_offset_ms < -SKEW_MS for peer in heard):
+    active = [peer for peer in peers.read_all(tx).values() if membership.retired(peer.site) is None]
+    if active and all(peer.clock_offset_ms < -SKEW_MS for peer in active):
         return (
             "this device's clock was ahead of every peer's at last contact; they reject its changes until clocks agree"
         )

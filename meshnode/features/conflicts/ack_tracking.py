@@ -45,7 +45,7 @@ def record_acks(
     low, end = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
     for row, ack in settled:
-        hlc = _told(ack, now_ms)
+        hlc = _ack_clock(ack, now_ms)
         whole = None if ack.rejected or ack.dropped else hlc
         if row.items.kind == outbound_stream.EVENTS and row.cursor_after > end:
             ranges.append(AckRange(end + 1, row.cursor_after, whole, ORDERED))
@@ -53,31 +53,31 @@ def record_acks(
         elif row.items.kind == outbound_stream.LIVE:
             ranges.append(AckRange(row.items.positions[0], row.items.positions[-1], whole, LIVE))
         elif row.items.kind == outbound_stream.EVENTS_RESENT and hlc is not None and not ack.dropped:
-            ranges += _again(tx, stream, row, ack, hlc)
-    last = _told(settled[-1][1], now_ms)
-    if low > 1 and idle and last is not None and not _is_owed(tx, stream):
+            ranges += _resent_ranges(tx, stream, row, ack, hlc)
+    last = _ack_clock(settled[-1][1], now_ms)
+    if low > 1 and idle and last is not None and not _has_pending_resends(tx, stream):
         ranges.append(AckRange(1, low - 1, last, MERGED))
     ack_history.add(tx, stream, ranges, (settled[0][0].no, settled[-1][0].no))
     return [each for each in ranges if each.hlc is not None]
 
 
-def _is_owed(tx: Tx, stream: Stream) -> bool:
+def _has_pending_resends(tx: Tx, stream: Stream) -> bool:
     """Return whether any resend or backfill is pending."""
     return resend_queue.count(tx, stream)[0] > 0 or backfills.any_pending(tx, stream)
 
 
-def _told(ack: Settlement, now_ms: int) -> Hlc | None:
+def _ack_clock(ack: Settlement, now_ms: int) -> Hlc | None:
     """Return the ack's clock, or None if it is absent or too far ahead (profile §8)."""
     return None if ack.hlc is None or beyond_skew(ack.hlc.physical, now_ms) else ack.hlc
 
 
-def _again(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
+def _resent_ranges(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
     """Return ranges for the resent events that no earlier ack covered."""
     known = ack_history.of_peer(tx, stream.no)
-    untold = [each for each in known if each.hlc is None and each.kind != SENT]
+    unacked = [each for each in known if each.hlc is None and each.kind != SENT]
     rejected = set(ack.rejected)
     return [
         AckRange(position, position, hlc, RESENT)
         for index, position in enumerate(row.items.positions)
-        if index not in rejected and any(each.first <= position <= each.last for each in untold)
+        if index not in rejected and any(each.first <= position <= each.last for each in unacked)
     ]

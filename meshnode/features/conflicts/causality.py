@@ -57,7 +57,7 @@ class Concurrency:
             return Relation.UNKNOWN
         site, hlc = theirs[SITE_OF_RANK], hlc_of_rank(theirs)
         number = self._context.sites.find(self._tx, site)
-        ranges = [] if number is None or not self._is_told(entry, site) else self._of_peer(number)
+        ranges = [] if number is None or not self._receives_table(entry, site) else self._of_peer(number)
         by = acked_by(ranges, position)
         if by is not None and hlc > by:
             return Relation.SEQUENTIAL
@@ -66,7 +66,9 @@ class Concurrency:
         # A reissued event is dated before acks that really preceded it (profile §16).
         reissued = any(hlc.physical <= void.issued.physical for void in self._context.membership.voids.get(site, ()))
         first = None if reissued else first_acked(ranges, position)
-        concurrent = not self._is_out(position, None if first is None else number) and (first is None or hlc <= first)
+        concurrent = not self._may_be_sent(position, None if first is None else number) and (
+            first is None or hlc <= first
+        )
         return Relation.CONCURRENT if concurrent else Relation.UNKNOWN
 
     def position(self, rank: Rank) -> int | None:
@@ -81,10 +83,10 @@ class Concurrency:
     def held_elsewhere(self, hlc: Hlc) -> None:
         """Record that a peer has our events up to `hlc`. If this copy never sent them, they left before a restore."""
         position = event_log.position_up_to(self._tx, self._context.sites.number(self._tx, self._context.site), hlc)
-        if position is not None and not self._is_out(position, None):
+        if position is not None and not self._may_be_sent(position, None):
             bundles.mark_exported(self._tx, position)
 
-    def _is_told(self, entry: TableEntry, site: bytes) -> bool:
+    def _receives_table(self, entry: TableEntry, site: bytes) -> bool:
         """Return whether all our writes to the table go to the site. Otherwise its acks may span skipped events."""
         if site not in self._scopes:
             try:
@@ -107,8 +109,8 @@ class Concurrency:
         end = self._repeated[site]
         return end is not None and hlc_of_rank(rank) <= end
 
-    def _is_out(self, position: int, but: int | None) -> bool:
-        """Return whether the event may have been sent to any peer other than site number `but`.
+    def _may_be_sent(self, position: int, excluded: int | None) -> bool:
+        """Return whether the event may have been sent to any peer other than site number `excluded`.
 
         Any peer, including that one, may have read a bundle. Events written before a restore was detected count as sent
         too, because the record of their frames may be lost.
@@ -119,7 +121,9 @@ class Concurrency:
         if position <= self._bundled_to:
             return True
         for (number, _path), (passed, ahead) in self._sent.items():
-            if number != but and (position <= passed or position in ahead or was_sent(self._of_peer(number), position)):
+            if number != excluded and (
+                position <= passed or position in ahead or was_sent(self._of_peer(number), position)
+            ):
                 return True
         return False
 

@@ -247,7 +247,7 @@ def _conflict(row: Sequence[Any]) -> Conflict:
 
 def _side(rank: Rank, packed: bytes | None) -> Side:
     if type(rank) is not bytes or len(rank) != RANK_BYTES:
-        raise ValueError("it names no event")
+        raise ValueError("invalid event rank")
     if packed is None:
         return Side(rank, None, kept=False)
     value: Any = cbor.decode_untrusted(packed)

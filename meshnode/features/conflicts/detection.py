@@ -49,13 +49,13 @@ class ConflictDetector:
         evidence = Concurrency(self._context, self._tx)
         for entry, key_bytes, before, applied in self._rows:
             try:
-                self._look(evidence, entry, key_bytes, before, applied)
+                self._examine(evidence, entry, key_bytes, before, applied)
             except (CorruptStateError, EnvelopeError) as error:  # must not block the events
                 self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
             self._trim()
 
-    def _look(
+    def _examine(
         self, evidence: Concurrency, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied
     ) -> None:
         assert entry.no is not None
@@ -63,31 +63,31 @@ class ConflictDetector:
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
         row = RowConflicts(self._context, self._tx, entry, before, known, evidence, local=self._local)
         for rank, columns in applied:
-            row.meet(rank, columns)
+            row.add_event(rank, columns)
         self._keep(entry, key_bytes, row)
 
     def _keep(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
         assert entry.no is not None
         for found in row.found:
             number = self._context.sites.number(self._tx, found.theirs.site)
-            if self._is_beyond(number, found):
+            if self._is_over_limit(number, found):
                 continue
             if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
                 self._agreed += found.agreed
                 self._recorded[number] = self._recorded.get(number, 0) + 1
                 self._context.contested(self._tx).add((entry.no, hash(key_bytes)))
-        for site in row.beyond:
+        for site in row.overflow:
             self._drop(self._context.sites.number(self._tx, site))
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 
-    def _is_beyond(self, number: int, found: DetectedConflict) -> bool:
+    def _is_over_limit(self, number: int, found: DetectedConflict) -> bool:
         """Return whether the batch has reached its limit. A member could otherwise create unlimited conflicts."""
         if found.agreed:
             return self._agreed >= AGREED_PER_BATCH
         if self._recorded.get(number, 0) < CONFLICTS_PER_SITE:
             return False
-        if found.over is None:
+        if found.closed_reason is None:
             self._drop(number)
         return True
 
@@ -98,7 +98,7 @@ class ConflictDetector:
         self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
     ) -> Conflict:
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
-        status = Status.AGREED if found.agreed else Status.OPEN if found.over is None else Status.RESOLVED
+        status = Status.AGREED if found.agreed else Status.OPEN if found.closed_reason is None else Status.RESOLVED
         return Conflict(
             conflict_id(entry.schema, entry.name, key_bytes, found.column, *pair),
             table_no,
@@ -110,8 +110,8 @@ class ConflictDetector:
             number,
             certain=found.relation is Relation.CONCURRENT,
             status=status,
-            reason=found.over or "",
-            watched=found.over is None,
+            reason=found.closed_reason or "",
+            watched=found.closed_reason is None,
             recorded_ms=self._context.env.wall_ms(),
         )
 
@@ -119,7 +119,7 @@ class ConflictDetector:
         gone = conflict_store.trim(self._tx, list(self._recorded))
         for number in gone.keys() | self._dropped.keys():
             count = gone.get(number, 0) + self._dropped.get(number, 0)
-            sample = f"conflicts with this site are more than are kept: {count} were dropped that nobody had looked at"
+            sample = f"too many conflicts with this device: dropped {count} unresolved from the list"
             self._context.record_notice(
                 self._tx, "conflicts-dropped", self._context.sites.site_of(self._tx, number), sample
             )

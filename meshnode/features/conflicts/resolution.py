@@ -41,7 +41,7 @@ def resolve(context: Context, conflict_id: bytes, site: bytes) -> Resolved:
         side = _side_of(conflict, site)
         preferred = lookup_side(tx, context.sites, side, conflict.column)
         if not preferred.kept:
-            raise UsageError(f"what {short_text(site)} wrote is not in the log any more: write what you want to have")
+            raise UsageError(f"the value from {short_text(site)} is no longer in the log: write the row directly")
         change = _change(context, tx, conflict, preferred)
         events = [] if change is None else write_changes(context, tx, [change])
         conflict_store.resolve(tx, conflict.id, f"what {short_text(site)} wrote was preferred here")
@@ -63,7 +63,7 @@ def _unfinished(tx: Tx, conflict_id: bytes) -> Conflict:
     if found is None:
         raise NotFoundError(f"no conflict has the id {conflict_id.hex()}: `meshnode conflicts --all` lists them")
     if not found.watched:
-        raise UsageError(f"conflict {conflict_id.hex()} is over ({found.status.value}): {found.reason}")
+        raise UsageError(f"conflict {conflict_id.hex()} is already closed ({found.status.value}): {found.reason}")
     return found
 
 

@@ -46,7 +46,7 @@ class DetectedConflict:
     theirs: Side
     relation: Relation
     agreed: bool = False  # both sides wrote the same value
-    over: str | None = None  # the reason, if it was closed within the batch
+    closed_reason: str | None = None  # the reason, if it was closed within the batch
 
 
 @dataclass(frozen=True, slots=True)
@@ -76,7 +76,7 @@ class RowConflicts:
     ) -> None:
         self.found: list[DetectedConflict] = []
         self.ended: list[tuple[Conflict, str]] = []
-        self.beyond: list[bytes] = []  # the remote site of each conflict over the limit
+        self.overflow: list[bytes] = []  # the remote site of each conflict over the limit
         self._context = context
         self._tx = tx
         self._entry = entry
@@ -89,13 +89,13 @@ class RowConflicts:
             ours = lookup_side(tx, context.sites, each.ours, each.column)
             self._watch(_Pair(each.column, ours, each.position, each.theirs, each))
 
-    def meet(self, rank: Rank, columns: Columns | None) -> None:
+    def add_event(self, rank: Rank, columns: Columns | None) -> None:
         """Check the next event against the row, then fold it in."""
         open_before = self._touched(columns)
         if rank[SITE_OF_RANK] != self._own:
-            self._meet_ours(rank, columns)
+            self._detect(rank, columns)
         for pair in open_before:
-            self._go_on(pair, rank, columns)
+            self._update(pair, rank, columns)
         if columns is None:
             self._fold.delete(rank)
         else:
@@ -103,11 +103,11 @@ class RowConflicts:
 
     # --- New conflicts
 
-    def _meet_ours(self, rank: Rank, columns: Columns | None) -> None:
+    def _detect(self, rank: Rank, columns: Columns | None) -> None:
         state = self._fold.state
         own = {name: won for name, won in state.columns.items() if won[SITE_OF_RANK] == self._own}
         if columns is None:
-            self._meet_delete(own, rank)
+            self._detect_delete(own, rank)
             return
         ours = {name: won for name, won in own.items() if name in columns}
         tombstone = state.tombstone
@@ -118,7 +118,7 @@ class RowConflicts:
         if ours:
             self._compare_columns(ours, rank, columns)
 
-    def _meet_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
+    def _detect_delete(self, own: Mapping[str, Rank], rank: Rank) -> None:
         """Compare a remote delete with our newest write to the row."""
         upsert = self._fold.state.upsert
         ranks = [*own.values(), *([upsert] if upsert is not None and upsert[SITE_OF_RANK] == self._own else [])]
@@ -127,22 +127,22 @@ class RowConflicts:
 
     def _compare_rows(self, won: Rank, own: Mapping[str, Rank], theirs: Side) -> None:
         """Detect a conflict between a write and a delete, unless our events are no longer in the log."""
-        relation, position = self._stands(won, theirs.rank)
+        relation, position = self._relation(won, theirs.rank)
         values = lookup_values(self._tx, self._context.sites, own) if relation is not None else {}
         if relation is not None and position is not None and len(values) == len(own):
             ours = Side(won, None if theirs.is_write else values)
-            self._find(DetectedConflict(None, ours, position, theirs, relation))
+            self._record(DetectedConflict(None, ours, position, theirs, relation))
 
     def _compare_columns(self, ours: Mapping[str, Rank], rank: Rank, columns: Columns) -> None:
-        stands = {won: self._stands(won, rank) for won in set(ours.values())}
-        asked = {name: won for name, won in ours.items() if None not in stands[won]}
-        for name, value in lookup_values(self._tx, self._context.sites, asked).items():
-            relation, position = stands[asked[name]]
+        relations = {won: self._relation(won, rank) for won in set(ours.values())}
+        candidates = {name: won for name, won in ours.items() if None not in relations[won]}
+        for name, value in lookup_values(self._tx, self._context.sites, candidates).items():
+            relation, position = relations[candidates[name]]
             if relation is not None and position is not None:
-                mine, theirs = Side(asked[name], value), Side(rank, columns[name])
-                self._find(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
+                mine, theirs = Side(candidates[name], value), Side(rank, columns[name])
+                self._record(DetectedConflict(name, mine, position, theirs, relation, same_value(value, theirs.value)))
 
-    def _stands(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
+    def _relation(self, won: Rank, rank: Rank) -> tuple[Relation | None, int | None]:
         """Return the causal relation and our event's log position, or (None, None) if they cannot conflict."""
         relation = self._evidence.relation(self._entry, won, rank)
         if relation is None or relation is Relation.SEQUENTIAL:
@@ -151,7 +151,7 @@ class RowConflicts:
 
     # --- Watched conflicts
 
-    def _go_on(self, pair: _Pair, rank: Rank, columns: Columns | None) -> None:
+    def _update(self, pair: _Pair, rank: Rank, columns: Columns | None) -> None:
         """Close or replace a watched conflict if this event supersedes it."""
         site = rank[SITE_OF_RANK]
         if site == self._own:
@@ -180,7 +180,7 @@ class RowConflicts:
                 return
             ours, column = replace(ours, value=_one(column, ours.value)), None
         agreed = ours.kept and same_value(ours.value, value)
-        self._find(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
+        self._record(DetectedConflict(column, ours, pair.position, Side(rank, value), relation, agreed))
         self._end(pair, AGREED if agreed else CONTINUED)
 
     def _write_after_delete(self, pair: _Pair, rank: Rank, columns: Columns, relation: Relation) -> None:
@@ -188,7 +188,7 @@ class RowConflicts:
         written = pair.ours.value if isinstance(pair.ours.value, dict) else {}
         for name in written.keys() & columns.keys():
             mine, theirs = Side(pair.ours.rank, written[name]), Side(rank, columns[name])
-            self._find(
+            self._record(
                 DetectedConflict(name, mine, pair.position, theirs, relation, same_value(mine.value, theirs.value))
             )
         if pair.ours.kept and written.keys() <= columns.keys():
@@ -201,12 +201,12 @@ class RowConflicts:
         names = list(self._pairs) if columns is None else [None, *columns]
         return [pair for name in names for pair in self._pairs.get(name, ())]
 
-    def _find(self, found: DetectedConflict) -> None:
+    def _record(self, found: DetectedConflict) -> None:
         known = self._pairs.get(found.column, ())
         if any((each.ours.rank, each.theirs.rank) == (found.ours.rank, found.theirs.rank) for each in known):
             return
         if len(self.found) >= CONFLICTS_PER_SITE:
-            self.beyond.append(found.theirs.site)
+            self.overflow.append(found.theirs.site)
             return
         self.found.append(found)
         self._watch(_Pair(found.column, found.ours, found.position, found.theirs, found))
@@ -221,7 +221,7 @@ class RowConflicts:
         elif pair.stored.agreed or reason is CONTINUED:  # never stored, and already superseded
             self.found.remove(pair.stored)
         else:
-            pair.stored.over = reason
+            pair.stored.closed_reason = reason
 
 
 def _one(column: str, value: WrittenValue) -> WrittenValue:

@@ -46,7 +46,7 @@ def test_past_the_bound_the_oldest_ids_are_forgotten() -> None:
 
 def test_slots_are_news_once_and_only_if_the_peer_does_not_hear_of_them() -> None:
     known = PeerCache()
-    assert known.news({OWN: 1, PEER: 5, THIRD: 7}, OWN, {PEER}) == {OWN: 1, THIRD: 7}
-    assert known.news({OWN: 2, PEER: 6, THIRD: 7}, OWN, {PEER}) == {OWN: 2}
-    assert known.news({OWN: 3, PEER: 6, THIRD: 8}, OWN, {PEER, THIRD}) == {OWN: 3}
-    assert known.news({OWN: 4, PEER: 6, THIRD: 8}, OWN, set()) == {OWN: 4, PEER: 6, THIRD: 8}
+    assert known.frontier_delta({OWN: 1, PEER: 5, THIRD: 7}, OWN, {PEER}) == {OWN: 1, THIRD: 7}
+    assert known.frontier_delta({OWN: 2, PEER: 6, THIRD: 7}, OWN, {PEER}) == {OWN: 2}
+    assert known.frontier_delta({OWN: 3, PEER: 6, THIRD: 8}, OWN, {PEER, THIRD}) == {OWN: 3}
+    assert known.frontier_delta({OWN: 4, PEER: 6, THIRD: 8}, OWN, set()) == {OWN: 4, PEER: 6, THIRD: 8}

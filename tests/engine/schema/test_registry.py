@@ -77,7 +77,7 @@ def test_names_that_no_event_could_have(name: str, tmp_path: Path) -> None:
     "declared", ["TEXT); DROP TABLE x; --", "TEXT DEFAULT (1)", "'", "TEXT,x", "TEXT UNIQUE", "TEXT not null"]
 )
 def test_types_are_type_names(declared: str, tmp_path: Path) -> None:
-    with pytest.raises(RegistrationError, match="no SQLite type"):
+    with pytest.raises(RegistrationError, match="not a SQLite type"):
         Bench(tmp_path).engine.register_table(TableSpec("main", "t", {"id": "TEXT"}, {"a": declared}))
 
 

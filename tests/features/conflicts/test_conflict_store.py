@@ -99,7 +99,7 @@ def test_what_is_preferred_and_is_not_kept_anywhere_is_refused(bench: Bench) -> 
     while sweep.step():
         pass
     (conflict,) = ledger(bench)
-    with pytest.raises(UsageError, match="not in the log any more"):
+    with pytest.raises(UsageError, match="no longer in the log"):
         resolve(bench.engine.context, conflict.id, conflict.ours.site)
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
     assert (found.count, found.differences) == (0, [])
@@ -194,7 +194,7 @@ def test_one_member_cannot_push_out_what_is_open_with_another(bench: Bench, monk
     assert kept == [(site_key(3).site, Status.OPEN)] * 2 + [(site_key(2).site, Status.OPEN)] * 3
     notice = bench.notices()["conflicts-dropped"]
     assert (notice.site, notice.count) == (site_key(2).site, 1)
-    assert "3 were dropped" in notice.sample
+    assert "dropped 3 " in notice.sample
     acknowledge(bench.engine.context, ledger(bench)[3].id)
     write(bench, 9, {"a": 0})
     bench.deliver([bench.event(2, 2001, {"id": 9}, {"a": 2})])

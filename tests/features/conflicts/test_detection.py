@@ -211,7 +211,7 @@ def test_preferring_what_shows_already_writes_nothing(pair: tuple[Node, Node]) -
     with pytest.raises(UsageError, match="has no value in this conflict"):
         resolve(left.context, conflict.id, bytes(16))
     assert resolve(left.context, conflict.id, right.site).event is None
-    with pytest.raises(UsageError, match="is over"):
+    with pytest.raises(UsageError, match="already closed"):
         resolve(left.context, conflict.id, right.site)
     with pytest.raises(NotFoundError, match="no conflict has the id"):
         resolve(left.context, bytes(16), right.site)
