@@ -88,7 +88,7 @@ def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> N
     ):
         with pytest.raises(MembershipError, match=says) as refused:
             device.run(attempt)
-        assert str(refused.value).startswith("nothing was signed")
+        assert str(refused.value).startswith("membership not changed")
     device.run(lambda tx: issue_retirement(context, tx, THIRD.site))
     for signer in (None, FOUNDER):
         with pytest.raises(MembershipError, match="joins as a new one"):

@@ -51,7 +51,7 @@ def node(tmp_path: Path) -> Iterator[BlockingNode]:
         ({"id": "a"}, {"n": [1]}, "column 'n': an array is no column value: write it as text"),
         ({"id": "a"}, {"n": 2**63}, "column 'n': .* does not fit a signed 64-bit integer"),
         ({"id": "a"}, {"m": 1}, "table 't' has no column 'm'"),
-        ({}, {"n": 1}, "nothing is no key of table 't': it has exactly the key columns id TEXT"),
+        ({}, {"n": 1}, "table 't': expected exactly the key columns id TEXT"),
     ],
 )
 def test_a_value_that_cannot_be_kept_is_told_with_its_column(
@@ -165,7 +165,7 @@ async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_mad
     await refused(StoreError, "it is no file", home, database=tmp_path)
     assert not (home / "config.toml").exists()
     async with Node.open(home, database=tmp_path / "app.db", **alone()):
-        await refused(StoreError, "belongs to a node: open the home of", tmp_path / "m", database=tmp_path / "app.db")
+        await refused(StoreError, "belongs to a node: open that node", tmp_path / "m", database=tmp_path / "app.db")
 
 
 async def test_a_home_that_is_no_folder(tmp_path: Path) -> None:

@@ -128,8 +128,8 @@ async def test_many_writers_at_once_lose_nothing(home: Path) -> None:
     ("arguments", "says"),
     [
         (["table", "add", "sqlite_x", "--key", "id:TEXT"], "reserved"),
-        (["table", "add", "t", "--key", "id:TEXT); DROP"], "no SQLite type"),
-        (["table", "add", "t", "--key", "id:TEXT", "--column", "ID:TEXT"], "letter case"),
+        (["table", "add", "t", "--key", "id:TEXT); DROP"], "not a SQLite type"),
+        (["table", "add", "t", "--key", "id:TEXT", "--column", "ID:TEXT"], "same name"),
         (["table", "add", "t", "--key", "id:INTEGER"], ""),
         (["table", "add", "nowhere"], "nowhere"),
     ],

@@ -207,7 +207,7 @@ async def test_the_rows_of_whom_a_stolen_device_let_in_survive_its_retirement(tm
         recovery = str(tmp_path / "recovery")
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
         await agree(a, b)
-        with pytest.raises(MembershipError, match=r"'b'.*would be out too"):
+        with pytest.raises(MembershipError, match=r"also remove .*'b'"):
             await b.retire("a", at_ms=1, recovery=recovery)
         assert (await b.get(TABLE, {"id": "b"})) is not None, "nothing was taken back"
         await b.vouch("b", recovery=recovery)
@@ -247,7 +247,7 @@ async def test_a_device_that_nobody_lets_in_any_more_is_told_so(tmp_path: Path) 
 async def test_a_retired_device_signs_nothing_with_the_recovery_key_that_nobody_hears(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         await b.leave()
-        with pytest.raises(MembershipError, match="nobody would hear of it"):
+        with pytest.raises(MembershipError, match="cannot publish"):
             await b.set_role("a", "member", recovery=str(tmp_path / "recovery"))
         assert next(view.role for view in await a.members()) == "authority"
 
@@ -261,7 +261,7 @@ async def test_who_was_let_in_after_the_theft_is_out_until_somebody_else_vouches
         theft = wall_ms()
         await join(tmp_path / "d", (await b.invite()).invite, name="d")
         await agree(a, b, c)
-        with pytest.raises(MembershipError, match=r"'d' \(.*would be out too"):
+        with pytest.raises(MembershipError, match=r"also remove .*'d' \("):
             await a.retire("b", at_ms=theft)
         assert [view.name for view in await a.members()] == ["a", "b", "c", "d"], "nothing was signed"
         retired = await a.retire("b", at_ms=theft, alone=False)
