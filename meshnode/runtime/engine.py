@@ -5,13 +5,14 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from meshnode.codec import cbor
+from meshnode.engine.adoption import capture
 from meshnode.engine.apply import withheld_retry
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
-from meshnode.engine.core.context import Context, LoadMembership
+from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.group_commit import commit_group
-from meshnode.engine.core.manifest_writer import ManifestKeeper
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.core.writer_state import LoadMembership
 from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
@@ -19,7 +20,6 @@ from meshnode.engine.schema import registry, schema_changes
 from meshnode.engine.schema.existing_rows import adopt_rows
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import REPAIR_ADVICE, StoreError
-from meshnode.features.adoption import capture
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, site_id_of
@@ -81,11 +81,8 @@ class Engine:
 
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
-        context = Context(database, env, key, load)
-        context.settle = lambda tx, keys: capture.sign_pending_rows(context, tx, keys)
-        context.on_schema_change = lambda tx: _handle_schema_change(context, tx)
-        if key is not None and env.manifests is not None:
-            context.after_commit = ManifestKeeper(context, key, env.manifests).committed
+        hooks = Hooks(_handle_schema_change, capture.sign_pending_rows, keep_manifest=True)
+        context = Context(database, env, key, load, hooks)
         context.transact(lambda tx: _begin(context, tx))
         return cls(context)
 
@@ -97,7 +94,6 @@ class Engine:
     def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
         """Verify the signatures of untrusted events. Thread-safe."""
         snapshot = self.context.snapshot
-        assert snapshot is not None
         return verify_untrusted(
             events, mesh_id=snapshot.mesh_id, keyring=snapshot.membership, generation=snapshot.generation
         )
@@ -144,7 +140,7 @@ class Engine:
         more = context.transact(
             lambda tx: capture.step(context, tx) or purge.step(context, tx) or schema_changes.step(context, tx)
         )
-        if more or not context.untried:
+        if more or not context.pending.untried_rows:
             return more
         return context.transact(lambda tx: withheld_retry.step(context, tx))
 

@@ -10,6 +10,7 @@ from meshnode.engine.apply.batch_state import Signer, Target
 from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.validation import APPLIED, EventValidator
 from meshnode.engine.apply.watermark_tracker import WatermarkTracker
+from meshnode.engine.conflicts.detection import ConflictDetector
 from meshnode.engine.core.completeness import StreamCompleteness
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import (
@@ -18,7 +19,6 @@ from meshnode.engine.core.signature_verification import (
     VerifiedEvent,
     verify_untrusted,
 )
-from meshnode.features.conflicts.detection import ConflictDetector
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Hlc, beyond_skew, observe_all
@@ -92,7 +92,7 @@ class Batch:
             else:
                 results += self._validate_group([each.event for each in run if isinstance(each, VerifiedEvent)])
         self._write()
-        self._context.judging.update(results)
+        self._context.outcomes.uncommitted_verdicts.update(results)
         return results
 
     def _keys(self, checked: Sequence[VerificationResult]) -> dict[int, list[bytes]]:
@@ -175,7 +175,8 @@ class Batch:
     def _append(self, events: Sequence[Event], signer: Signer, target: Target, state: int) -> None:
         table_no = self._context.tables.number(self._tx, target.entry)
         self._log += [
-            event_log.row(self._context.allocate_position(), signer.no, table_no, state, event) for event in events
+            event_log.row(self._context.counters.allocate_position(), signer.no, table_no, state, event)
+            for event in events
         ]
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:

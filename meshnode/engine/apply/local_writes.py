@@ -11,7 +11,6 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.commit import Batch
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
-from meshnode.engine.schema.registry import require_table
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
@@ -20,6 +19,7 @@ from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 
@@ -71,6 +71,16 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
             shown = key_text(cbor.decode_untrusted(row.key_bytes))
             raise UsageError(f"table {entry.text!r} does not allow row {shown}: {row.reason}")
     return events
+
+
+def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
+    """Return a registered table. Raises NotFoundError if it is unregistered or unusable."""
+    entry = context.tables.entry(tx, schema, name)
+    destination = context.destination(tx, entry)
+    if destination is None:
+        state = "cannot be used: see `meshnode notices`" if entry.registered else "is not registered: add it first"
+        raise NotFoundError(f"table {entry.text!r} {state}")
+    return entry, destination
 
 
 def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:

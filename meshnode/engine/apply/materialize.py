@@ -10,9 +10,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Any, Final, TypeAlias
 
 from meshnode.codec import cbor
+from meshnode.engine.conflicts.detection import ConflictDetector
+from meshnode.engine.conflicts.row_detection import Applied
 from meshnode.engine.core.context import Context
-from meshnode.features.conflicts.detection import ConflictDetector
-from meshnode.features.conflicts.row_detection import Applied
 from meshnode.limits import BATCH_EVENTS, SCHEMA_DRIFT_MS
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event, Scalar
@@ -138,7 +138,7 @@ class Materializer:
     def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
         context = self._context
         if not self._captured:
-            TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.barred).write(writes)
+            TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
         row_states.save(
             self._tx, [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
         )
@@ -222,7 +222,7 @@ class Materializer:
                 old = {name: value for name, value in old.items() if name in values or name in cleared}
         physical, logical, site = split_clock(newest)
         change = RowChange(op, write.key_bytes, values, cleared, site, physical, logical, partial, old=old)
-        self._changes.append(changes.row(self._context.allocate_change(), destination.no, change))
+        self._changes.append(changes.row(self._context.counters.allocate_change(), destination.no, change))
 
     def _note_withheld(self, entry: TableEntry, write: RowWrite) -> None:
         self.withheld.append((entry, write))

@@ -18,10 +18,10 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event
 from meshnode.model.hlc import ZERO, Hlc, Rank, hlc_of_rank
 from meshnode.model.membership import Membership
-from meshnode.store.log import event_log
+from meshnode.store.log import event_log, gaps, pending_evictions
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import row_states
+from meshnode.store.tables import row_states, shapes
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.rebuild_buffer import RebuildBuffer
 
@@ -161,9 +161,19 @@ class Rebuild:
 
 def abandon(context: Context, tx: Tx) -> None:
     """Discard all rebuilds in progress, because events that they have read are being removed."""
-    context.work.clear()
+    context.pending.jobs.clear()
     for name in ("whole", "chosen", "named"):
         RebuildBuffer(name).drop(tx)
+
+
+def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
+    """Set the table's horizon to zero, and schedule the retained events below it to be applied again."""
+    number = context.tables.number(tx, entry)
+    gaps.note_former_horizon(tx, number, entry.horizon)
+    context.tables.set_horizon(tx, entry, ZERO)
+    pending_evictions.finish(tx, number)
+    shapes.refold_later(tx, number, context.next_position)
+    context.pending.schema_update = True
 
 
 def frozen_state(state: RowState, horizon: Hlc, membership: Membership) -> RowState:

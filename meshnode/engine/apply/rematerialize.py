@@ -127,7 +127,7 @@ class Rematerializer:
                 found.append((each, writes[-1], shown))
             elif each.after != each.before:  # still NULL in the table, but no longer counted as cleared
                 found.append((each, RowWrite(each.key_bytes, each.key, self._fold(each, {})), shown))
-        sites, barred = self._context.sites, self._context.barred
+        sites, barred = self._context.sites, self._context.pending.barred
         TableWriter(self._tx, self._context.env.sqlite, self._table, sites, barred).write(writes)
         self._save(updates, {write.key_bytes: write.reason for write in writes})
         noted = [row for each, write, shown in found if (row := self._change(each, write, shown)) is not None]
@@ -241,7 +241,7 @@ class Rematerializer:
             changed = change.values or change.cleared or change.unmaterialized
             if existed and shown is not None and not changed:
                 return None  # only a default in an unwritten column changed, which readers are not shown
-        return changes.row(self._context.allocate_change(), self._table.no, change)
+        return changes.row(self._context.counters.allocate_change(), self._table.no, change)
 
     def _operation(self, each: RowUpdate, write: RowWrite) -> str:
         if write.reason is not None and each.after.exists:

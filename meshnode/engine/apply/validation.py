@@ -63,7 +63,7 @@ class EventValidator:
                 own=site == self._context.site,
                 streams=site == self._author,
                 retired=self._membership.retired(site) is not None,
-                newest=self._context.newest(self._tx, number),
+                newest=self._context.newest.get(self._tx, number),
                 untracked=watermarks.load(self._tx, number, watermarks.UNTRACKED),
             )
         return signer
@@ -127,7 +127,7 @@ class EventValidator:
         """Cache each signer's highest clock for later batches."""
         for signer in self._signers.values():
             if signer.newest is not None and signer.pending:
-                self._context.saw(signer.no, signer.newest)
+                self._context.newest.observe(signer.no, signer.newest)
 
     def record_own_returned(self) -> None:
         """Record own events that a peer returned: what this node had seen when writing them is no longer known."""

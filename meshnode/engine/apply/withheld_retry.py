@@ -30,5 +30,5 @@ def step(context: Context, tx: Tx) -> bool:
             materializer.retry(entry, destination, keys)
             materializer.write(context.env.wall_ms())
             return True
-    context.untried = False
+    context.pending.untried_rows = False
     return False

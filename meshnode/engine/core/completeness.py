@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from dataclasses import dataclass
 
-from meshnode.engine.core.backfill_requests import covers
+from meshnode.engine.core.missed_events import covers
 from meshnode.store.delivery import inbound
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx

@@ -1,27 +1,34 @@
-"""What every job on the writer thread shares: numbers, counters, the clock, the membership; one transaction at a time.
+"""The transactions and shared state of the jobs on the writer thread.
 
-Everything cached here is a copy of what is stored. A transaction that fails takes its copies with it: they are dropped
-and loaded again before the next one, so memory never claims what the disk does not hold (profile §8, NEOTH).
+The state mirrors the database. It is reloaded after a failed transaction, so that memory never gets ahead of the disk
+(profile §8, NEOTH).
 """
 
 from __future__ import annotations
 
-from collections import Counter, deque
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
-from typing import TYPE_CHECKING, TypeVar
+from typing import TypeVar, cast
 
 from meshnode.engine.core.environment import Environment
-from meshnode.engine.delivery.batch_cache import BatchCache
-from meshnode.engine.delivery.peer_cache import PeerCache
-from meshnode.features.conflicts import conflict_store
+from meshnode.engine.core.manifest_writer import ManifestKeeper
+from meshnode.engine.core.writer_state import (
+    Cache,
+    Counters,
+    LoadMembership,
+    MembershipState,
+    NewestClocks,
+    Outcomes,
+    PendingWork,
+    SchemaState,
+    Snapshot,
+)
 from meshnode.model.hlc import Hlc
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
-from meshnode.model.verdict import ValidationResult
 from meshnode.store.delivery import policies
-from meshnode.store.log import clock_bounds, event_log, notices, pending_purges
+from meshnode.store.log import event_log, notices, pending_purges
 from meshnode.store.log.notices import Notice, NoticeBuffer
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
@@ -29,105 +36,88 @@ from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
 from meshnode.store.tables import capture_triggers
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
+from meshnode.store.tables.manifest import Manifest
 from meshnode.store.tables.table_writer import TransactionLostError
 
-if TYPE_CHECKING:
-    from meshnode.engine.delivery.backfill import Coverage
-
 T = TypeVar("T")
-
-LoadMembership = Callable[[Tx, bytes], Membership]
-"""The record walk over what is stored, given the founder's public key (profile §9)."""
-
-_SURFACED_KEPT = 1024  # notices that wait in memory to be handed on; stored they are all the same
-_ROLLBACKS_PER_JOB = 8  # rows that may undo a whole job by their trigger before their table is left out of it
+C = TypeVar("C", bound=Cache)
 
 
 @dataclass(frozen=True, slots=True)
-class Snapshot:
-    """Membership and its generation, read as one by any thread."""
+class Hooks:
+    """The steps that higher layers add to transactions. The defaults add none, as a salvage requires."""
 
-    mesh_id: bytes
-    membership: Membership
-    generation: int
+    on_schema_change: Callable[[Context, Tx], None] = lambda _context, _tx: None
+    sign_pending: Callable[[Context, Tx, Mapping[int, Collection[bytes]]], None] = lambda _context, _tx, _keys: None
+    keep_manifest: bool = False
 
 
 class Context:
-    """The writer's view of the node. Used on the writer thread only; `snapshot` may be read from any."""
+    """The writer's view of the node. Other threads may read `snapshot` and `last_change`."""
 
-    def __init__(self, db: Database, env: Environment, key: SiteKey | None, load_membership: LoadMembership) -> None:
+    def __init__(
+        self,
+        db: Database,
+        env: Environment,
+        key: SiteKey | None,
+        load_membership: LoadMembership,
+        hooks: Hooks | None = None,
+    ) -> None:
         self.db = db
         self.env = env
         self.key = key
-        self.barred: Counter[tuple[int, bytes | None]] = Counter()
-        self.surfaced: deque[Notice] = deque(maxlen=_SURFACED_KEPT)
-        self.judged: Counter[ValidationResult] = Counter()  # events since somebody took the numbers
-        self.judging: Counter[ValidationResult] = Counter()  # those of the open transaction
-        self.snapshot: Snapshot | None = None
-        self.untried = False  # rows wait because others of their table undid their job too often
-        self.behind_schema = False  # rows are still to be brought up to a changed schema
-        self.work: dict[str, object] = {}  # what is done in several transactions, as far as it is; a failed one ends it
-        self.on_schema_change: Callable[[Tx], None] = lambda _tx: None
-        self.settle: Callable[[Tx, Mapping[int, Collection[bytes]]], None] = lambda _tx, _keys: None
-        self.silent: Callable[[], bool] = lambda: False  # whether nothing may be authored for the time being
-        self.shared = BatchCache()
-        self.coverages: dict[tuple[str, str], Coverage] = {}  # by (schema, table), what backfills walk through
+        self.counters = Counters()
+        self.newest = NewestClocks()
+        self.schema = SchemaState()
+        self.pending = PendingWork()
+        self.outcomes = Outcomes()
         self.commits = 0
-        self.after_commit: Callable[[Tx], None] = lambda _tx: None
-        self.before_commit: Callable[[], None] | None = None  # does further jobs in the next transaction
-        self._joined: Tx | None = None  # that transaction, while it does
-        self._load_membership = load_membership
+        self.last_change = 0  # the last committed sequence number of the change feed
+        self._members = MembershipState(load_membership)
+        self._caches: dict[type[Cache], Cache] = {}
+        self._hooks = hooks or Hooks()
+        self._manifest: ManifestKeeper | None = None
+        self._join: Callable[[], None] | None = None
+        self._joined: Tx | None = None  # the host transaction, while joined jobs run
         self._stale = True
-        self._membership_saved = False
-        self._kept_membership: Membership | None = None  # the one that is on disk
         self._restartable = False
-        self.last_change = 0  # of the change sequence, as it is on disk; any thread may read it
-        self._schema_changed = True
-        self._followed_version = -1  # of the schema that was last looked at in a transaction that committed
-        self._saved: tuple[Hlc, int, int] | None = None
-        with self.transaction():
+        with self.transaction():  # loads the state
             pass
+        if self._hooks.keep_manifest and key is not None and env.manifests is not None:
+            empty = Manifest(mesh_id=self.mesh_id, founder=self.founder)
+            self._manifest = ManifestKeeper(db, env.sqlite, key, env.manifests, empty, self.clock.physical)
 
-    # --- transactions
+    # --- Transactions
 
     @contextmanager
     def transaction(self) -> Iterator[Tx]:
-        """One durable batch. StoreError where the database fails; every cache is loaded again after any failure."""
+        """Run one durable transaction. Raises StoreError if the database fails."""
         if self._joined is not None:
             yield self._joined
             return
         try:
             with self.db.transaction() as tx:
-                if self._stale:
-                    self._load(tx)
-                tx.adopted = self.db.shared = bool(self.adopted)
-                self._notice_schema_change(tx)
+                self._begin(tx)
                 yield tx
-                self._let_join(tx)
-                surfaced = self._save(tx)
-                if tx.log_touched:
-                    self.shared.clear()
+                self._run_joined(tx)
+                stored_notices = self._save(tx)
             self.commits += 1
-            self.last_change = self.next_change - 1
-            self._membership_saved, self._kept_membership = True, self.membership
-            if not self._schema_changed:
-                self._followed_version = self.schema_version
-            self.surfaced.extend(surfaced)
-            self.judged.update(self.judging)
-            self.judging.clear()
+            self.last_change = self.counters.next_change - 1
+            self._members.commit()
+            self.schema.commit()
+            self.outcomes.commit(stored_notices)
         except BaseException:
             self._stale = True
-            self.shared.clear()
-            self.judging.clear()
-            if not self._membership_saved and self._kept_membership is not None:
-                self.set_membership(self._kept_membership)  # whoever reads it meanwhile takes nobody for a member
+            self.outcomes.uncommitted_verdicts.clear()
+            self._members.rollback()
             raise
-        self.after_commit(tx)
+        if self._manifest is not None:
+            self._manifest.committed(tx, self.clock.physical, self.schema.version)
 
     def transact(self, work: Callable[[Tx], T]) -> T:
-        """Run `work` in one transaction, again if a trigger of the application undid all of it by RAISE(ROLLBACK).
+        """Run `work` in a transaction, retrying if an application trigger aborts it with RAISE(ROLLBACK).
 
-        The row at fault is then withheld. Whoever commits events uses this rather than `transaction`.
+        The retry withholds the offending row. Code that commits events must use this instead of `transaction`.
         """
         if self._joined is not None:
             return work(self._joined)
@@ -138,35 +128,43 @@ class Context:
                     with self.transaction() as tx:
                         return work(tx)
                 except TransactionLostError as lost:
-                    too_many = self.barred.total() >= _ROLLBACKS_PER_JOB
-                    self.untried = self.untried or too_many
-                    self.barred[(lost.table_no, None if too_many else lost.row)] += 1
+                    self.pending.bar(lost)
         finally:
             self._restartable = False
-            if not self.is_rewriting:  # what is done in several transactions begins again, and comes to that row again
-                self.barred.clear()
+            if not self.pending.is_rewriting:  # a rewrite restarts after a rollback, and would hit the same row again
+                self.pending.barred.clear()
 
-    def _let_join(self, tx: Tx) -> None:
-        """Group commit (engine/core/group_commit.py), unless a job would find things otherwise than in its own
-        transaction.
-        """
-        join, self.before_commit = self.before_commit, None
-        if join is None or self._schema_changed or self.barred:
-            return
+    def run_sharing_commit(self, first: Callable[[], T], join: Callable[[], None]) -> T:
+        """Call `first`, and if it is safe call `join` inside its transaction, just before the commit."""
+        self._join = join
+        try:
+            return first()
+        finally:
+            self._join = None
+
+    def _run_joined(self, tx: Tx) -> None:
+        join, self._join = self._join, None
+        if join is None or self.schema.changed or self.pending.barred:
+            return  # a joined job must see the same state as it would in its own transaction
         self._joined = tx
         try:
             join()
         finally:
             self._joined = None
 
-    def drop_coverages(self, tx: Tx) -> None:
-        """What was brought together for backfills may be ahead of what is stored: it is made again."""
-        for coverage in self.coverages.values():
-            coverage.drop(tx)
-        self.coverages.clear()
+    def _begin(self, tx: Tx) -> None:
+        if self._stale:
+            self._load(tx)
+        tx.adopted = self.db.shared = bool(self.adopted)
+        self.schema.check(tx)
+        if self.schema.changed and self._restartable:  # the handler writes rows, so it needs a job that can be retried
+            self.schema.changed = False
+            self._hooks.on_schema_change(self, tx)
 
     def _load(self, tx: Tx) -> None:
-        self.drop_coverages(tx)
+        for cache in self._caches.values():
+            cache.discard(tx)
+        self._caches.clear()
         self.mesh_id = meta.read_bytes(tx, meta.MESH_ID)
         self.founder = meta.read_bytes(tx, meta.FOUNDER)
         self.site = meta.read_bytes(tx, meta.SITE)
@@ -174,126 +172,100 @@ class Context:
         self.sites = SiteNumbers()
         self.tables = TableNumbers()
         self.notices = NoticeBuffer()
-        self._known: dict[tuple[int, str], PeerCache] = {}
-        self._newest: dict[int, Hlc] = {}
-        self._destinations: dict[int, ReplicatedTable | None] = {}
-        self._contested: set[tuple[int, int]] | None = None
-        self.schema_version = self._followed_version  # what a failed transaction looked at is looked at again
-        self.work.clear()
+        self.newest.clear()
+        self.schema.reset()
+        self.pending.jobs.clear()
         self.adopted = capture_triggers.adopted(tx)
-        self.taking_back = bool(
-            pending_purges.pending(tx)
-        )  # events that are no longer acceptable are still to be taken out
-        self.next_position = meta.read_counter(tx, meta.NEXT_POSITION)
-        self.next_change = meta.read_counter(tx, meta.NEXT_CHANGE)
-        self.stride = meta.read_stride(tx)
+        self.pending.purge = bool(pending_purges.pending(tx))
+        self.counters.load_sequences(tx)
         self.policy = policies.read(tx)
         self.policy_generation = policies.generation(tx)
-        saved = meta.read_clock(tx)
-        # A snapshot of the clock may be older than the log beside it: start above both (SSP/1 §13.5).
-        self.clock = event_log.newest_of_all(tx, above=saved, from_position=meta.read_counter(tx, meta.REWOUND_AT))
-        self._saved = (saved, self.next_position, self.next_change)
-        if not self._membership_saved:  # else the failed transaction did not touch it
-            self.set_membership(self._load_membership(tx, self.founder))
+        self.counters.load_clock(tx)
+        if self._members.dirty:
+            self.set_membership(self._members.load(tx, self.founder))
         self._stale = False
 
     def _save(self, tx: Tx) -> list[Notice]:
-        """The clock, the counters and the notices go into the transaction that used them."""
-        clock, position, change = now = (self.clock, self.next_position, self.next_change)
-        before = self._saved
         now_ms = self.env.wall_ms()
-        surfaced = self.notices.flush(tx, now_ms)
-        if before is None or before[0] != clock:
-            meta.write_clock(tx, clock)
-        if before is not None and before[0] < clock:
-            clock_bounds.note_advance(tx, before[0], clock, now_ms, lambda limit: self.newest_known(tx, limit))
-        if before is None or before[1] != position:
-            meta.write(tx, meta.NEXT_POSITION, position)
-        if before is None or before[2] != change:
-            meta.write(tx, meta.NEXT_CHANGE, change)
-        self._saved = now
-        return surfaced
+        stored_notices = self.notices.flush(tx, now_ms)
+        self.counters.save(tx, now_ms, lambda limit: self.newest_known(tx, limit))
+        if tx.log_touched:
+            for cache in self._caches.values():
+                cache.log_changed()
+        return stored_notices
 
-    def _notice_schema_change(self, tx: Tx) -> None:
-        """Destinations are looked at again whenever anything changed the schema (profile §5).
+    def cache(self, kind: type[C]) -> C:
+        """Return the cache of this type, which is created on first use and dropped after a rollback."""
+        if kind not in self._caches:
+            self._caches[kind] = kind()
+        return cast("C", self._caches[kind])
 
-        What follows from it writes rows, so it waits for a job that can be done again.
-        """
-        version = tx.execute("PRAGMA schema_version").fetchone()[0]
-        if version != self.schema_version:
-            self.schema_version = version
-            self._destinations.clear()
-            self._schema_changed = True
-        if self._schema_changed and self._restartable:
-            self._schema_changed = False
-            self.on_schema_change(tx)
+    def record_notice(self, tx: Tx, kind: str, site: bytes | None, sample: str, *, table: str = "") -> None:
+        """Record a notice, to be stored with this transaction (profile §6)."""
+        self.notices.add(kind, site or b"", table, sample)
+
+    # --- Membership
 
     @property
-    def is_behind(self) -> bool:
-        """Whether rows wait for further transactions."""
-        return self.is_rewriting or self.untried
-
-    @property
-    def is_rewriting(self) -> bool:
-        """Whether they wait to follow the schema or the membership."""
-        return self.behind_schema or self.taking_back
-
-    def has_unsigned(self, tx: Tx) -> bool:
-        """Whether something that was written to adopted tables by SQL may still have to be signed."""
-        looking = any(place is not None for place in self.adopted.values())
-        return looking or (bool(self.adopted) and capture_triggers.any_pending(tx))
-
-    # --- membership
+    def snapshot(self) -> Snapshot:
+        """The current membership with its generation."""
+        assert self._members.current is not None
+        return self._members.current
 
     @property
     def membership(self) -> Membership:
-        """Who belongs to the mesh now."""
-        assert self.snapshot is not None
+        """The current membership."""
         return self.snapshot.membership
 
     @property
     def generation(self) -> int:
-        """The number of the membership; it grows with every change."""
-        assert self.snapshot is not None
+        """A number that increases with every membership change."""
         return self.snapshot.generation
 
     def set_membership(self, membership: Membership) -> None:
-        """Replace the snapshot; what was verified under an older generation is verified again at commit."""
-        self._membership_saved = False
-        self.snapshot = Snapshot(self.mesh_id, membership, 1 if self.snapshot is None else self.snapshot.generation + 1)
+        """Replace the membership. Events verified under an older generation are verified again at commit."""
+        self._members.set(self.mesh_id, membership)
 
-    # --- names, counters, notices
+    # --- Tables
 
     def destination(self, tx: Tx, entry: TableEntry) -> ReplicatedTable | None:
-        """The SQL table behind a registered name, None where it is missing or cannot be one any more."""
+        """Return a registered table's definition, or None if the table is missing or cannot be replicated."""
         if entry.no is None or not entry.registered:
             return None
-        if entry.no not in self._destinations:
+        if entry.no not in self.schema.definitions:
             opened = open_replicated_table(tx, entry)
             if isinstance(opened, str):
                 self.record_notice(tx, "table-unusable", None, opened, table=entry.text)
-                self._destinations[entry.no] = None
+                self.schema.definitions[entry.no] = None
             else:
                 notices.end(tx, "table-unusable", table=entry.text)
-                self._destinations[entry.no] = opened
-        return self._destinations[entry.no]
+                self.schema.definitions[entry.no] = opened
+        return self.schema.definitions[entry.no]
 
-    def invalidate_tables(self) -> None:
-        """Look at every destination again before its next use."""
-        self._destinations.clear()
+    def has_unsigned(self, tx: Tx) -> bool:
+        """Return whether adopted tables may contain SQL writes that are not yet signed."""
+        scanning = any(place is not None for place in self.adopted.values())
+        return scanning or (bool(self.adopted) and capture_triggers.any_pending(tx))
 
-    def newest(self, tx: Tx, site_no: int) -> Hlc | None:
-        """The highest clock of a site in the log: anything above it is new without a look."""
-        if site_no not in self._newest:
-            found = event_log.newest(tx, site_no)
-            if found is None:
-                return None
-            self._newest[site_no] = found
-        return self._newest[site_no]
+    def settle(self, tx: Tx, keys: Mapping[int, Collection[bytes]]) -> None:
+        """Sign any captured writes to these rows, given by table number, before an event can overwrite them."""
+        self._hooks.sign_pending(self, tx, keys)
 
-    def forget_newest(self) -> None:
-        """Drop the cache of `newest` after events were removed."""
-        self._newest.clear()
+    # --- Log position and clock
+
+    @property
+    def next_position(self) -> int:
+        """The log position that the next event will get."""
+        return self.counters.next_position
+
+    @property
+    def clock(self) -> Hlc:
+        """The current HLC."""
+        return self.counters.clock
+
+    @clock.setter
+    def clock(self, hlc: Hlc) -> None:
+        self.counters.clock = hlc
 
     def newest_known(self, tx: Tx, limit: Hlc) -> Hlc:
         """Return the highest clock up to `limit` of any event, vouch or role."""
@@ -302,59 +274,9 @@ class Context:
 
     def next_hlc(self, now_ms: int) -> Hlc:
         """Return the reading that the next local event would get."""
-        return self.membership.skip_voids(self.site, self.stride.tick(self.clock, now_ms))
+        return self.membership.skip_voids(self.site, self.counters.stride.tick(self.clock, now_ms))
 
     def tick(self, now_ms: int) -> Hlc:
         """Advance the clock and return its reading."""
         self.clock = self.next_hlc(now_ms)
         return self.clock
-
-    def saw(self, site_no: int, hlc: Hlc) -> None:
-        """Note an event that this transaction appends to the log."""
-        before = self._newest.get(site_no)
-        if before is None or hlc > before:
-            self._newest[site_no] = hlc
-
-    def contested(self, tx: Tx) -> set[tuple[int, int]]:
-        """Rows that may have a conflict which is not over: the table, and Python's hash of the key bytes."""
-        if self._contested is None:
-            self._contested = {(table_no, hash(key)) for table_no, key in conflict_store.watched_rows(tx)}
-        return self._contested
-
-    def known(self, stream: tuple[int, str]) -> PeerCache:
-        """What is remembered of the peer of a stream beside what is stored."""
-        known = self._known.get(stream)
-        if known is None:
-            known = self._known[stream] = PeerCache()
-        return known
-
-    def clear_peer_cache(self, stream: tuple[int, str]) -> None:
-        """The peer may be another one by now, or the stream begins anew."""
-        self._known.pop(stream, None)
-
-    def allocate_position(self) -> int:
-        """The next position of the log; never given out again (profile §1)."""
-        position = self.next_position
-        self.next_position = position + 1
-        return position
-
-    def allocate_change(self) -> int:
-        """The next number of the change sequence."""
-        change = self.next_change
-        self.next_change = change + 1
-        return change
-
-    def record_notice(self, tx: Tx, kind: str, site: bytes | None, sample: str, *, table: str = "") -> None:
-        """Note a condition; it is stored with this transaction (profile §6)."""
-        self.notices.add(kind, site or b"", table, sample)
-
-    def drain_notices(self) -> list[Notice]:
-        """What was surfaced since the last call, for the log and the application."""
-        surfaced = list(self.surfaced)
-        self.surfaced.clear()
-        return surfaced
-
-    def drain_verdict_counts(self) -> Counter[ValidationResult]:
-        """How many events came to which verdict since the last call."""
-        judged, self.judged = self.judged, Counter()
-        return judged

@@ -27,3 +27,5 @@ class Environment:
     """Called before each statement or named point, so that a test can inject a failure."""
     manifests: ManifestStore | None = None
     """Where the state needed to rebuild a lost database is kept."""
+    writes_paused: Callable[[], bool] = lambda: False
+    """Returns whether signing captured writes must wait, as it must while a restored node fetches its history."""

@@ -31,9 +31,8 @@ def commit_group(context: Context, first: Job, waiting: Iterable[Job]) -> None:
             except Exception as error:
                 raise _JoinedJobError from error
 
-    commits, context.before_commit = context.commits, join
-    answer = first.attempt()
-    context.before_commit = None
+    commits = context.commits
+    answer = context.run_sharing_commit(first.attempt, join)
     if joined and context.commits == commits:
         for job in (first, *joined):
             job.run()

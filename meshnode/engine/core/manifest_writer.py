@@ -2,16 +2,16 @@
 
 from __future__ import annotations
 
+from types import ModuleType
 from typing import TYPE_CHECKING, Final, Protocol
 
 from msgspec.structs import replace
 
 from meshnode.errors import MeshError
-from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.tables.manifest import Manifest, read_manifest
 
 if TYPE_CHECKING:
-    from meshnode.engine.core.context import Context
     from meshnode.model.site import SiteKey
 
 CLOCK_LEASE_MS: Final = 5000  # the manifest is rewritten once the clock has advanced this far
@@ -33,29 +33,30 @@ class ManifestStore(Protocol):
 class ManifestKeeper:
     """Runs after each commit, before its result reaches a caller or a peer."""
 
-    def __init__(self, context: Context, key: SiteKey, store: ManifestStore) -> None:
-        self._context, self._key, self._store = context, key, store
-        self._saved = store.load(key) or Manifest(mesh_id=context.mesh_id, founder=context.founder)
+    def __init__(
+        self, db: Database, sqlite: ModuleType, key: SiteKey, store: ManifestStore, empty: Manifest, clock_ms: int
+    ) -> None:
+        self._db, self._sqlite, self._key, self._store = db, sqlite, key, store
+        self._saved = store.load(key) or empty
         self._limit_ms = self._saved.clock_limit_ms
-        self._clock_ms = context.clock.physical
+        self._clock_ms = clock_ms
         self._schema_version: int | None = None
 
-    def committed(self, tx: Tx) -> None:
+    def committed(self, tx: Tx, clock_ms: int, schema_version: int) -> None:
         """Update the manifest if the transaction changed anything in it."""
-        context = self._context
-        before_ms, self._clock_ms = self._clock_ms, context.clock.physical
+        before_ms, self._clock_ms = self._clock_ms, clock_ms
         expired = not before_ms <= self._clock_ms < self._limit_ms  # a deliberate rewind lowers the limit too
         if expired:
             self._limit_ms = self._clock_ms + CLOCK_LEASE_MS
-        if expired or tx.manifest_touched or self._schema_version != context.schema_version:
-            self._schema_version = context.schema_version
+        if expired or tx.manifest_touched or self._schema_version != schema_version:
+            self._schema_version = schema_version
             try:
                 self._update()
-            except (MeshError, context.env.sqlite.Error, TypeError, OverflowError) as error:
+            except (MeshError, self._sqlite.Error, TypeError, OverflowError) as error:
                 self._store.warn(error)  # the commit stands, so it must not be reported as failed
 
     def _update(self) -> None:
-        with self._context.db.snapshot() as tx:
+        with self._db.snapshot() as tx:
             current = read_manifest(tx)
         # A damaged database must not overwrite the state needed to repair it.
         manifest = replace(

@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
@@ -104,6 +105,19 @@ class Coverage:
         self._gathered.drop(tx)
 
 
+class Coverages(Cache):
+    """The indexes in use, by schema and table."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[tuple[str, str], Coverage] = {}
+
+    def discard(self, tx: Tx) -> None:
+        """Drop the indexes, which may be ahead of the database after a rollback."""
+        for coverage in self.by_name.values():
+            coverage.drop(tx)
+        self.by_name.clear()
+
+
 class _Cursor:
     """One backfill's position in the index. It is replaced if the backfill restarts."""
 
@@ -153,9 +167,10 @@ def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: 
 def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
     """Queue the covering sets of the next rows. Return the new cursor, or None at the end."""
     name = (backfill.wanted.schema, backfill.wanted.name)
-    coverage = context.coverages.get(name)
+    coverages = context.cache(Coverages).by_name
+    coverage = coverages.get(name)
     if coverage is None:
-        coverage = context.coverages[name] = Coverage(context)
+        coverage = coverages[name] = Coverage(context)
     cursor = coverage.cursor(backfill)
     if coverage.scanned < backfill.last:
         coverage.gather(tx, tables, backfill.last)
@@ -168,7 +183,7 @@ def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables:
         cursor.stored = _pack(cursor.place)
         return cursor.stored
     if coverage.release(backfill):
-        del context.coverages[name]
+        del coverages[name]
         coverage.drop(tx)
     return None
 

@@ -9,6 +9,7 @@ from __future__ import annotations
 from dataclasses import dataclass, field
 from typing import Final, NamedTuple
 
+from meshnode.engine.core.writer_state import Cache
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.store.delivery import offers
 from meshnode.store.delivery.offers import Offer
@@ -46,12 +47,12 @@ class BatchContent:
 
 
 @dataclass(slots=True)
-class BatchCache:
+class BatchCache(Cache):
     """The most recent batches, oldest first. Used on the writer thread only."""
 
     _contents: dict[Place, BatchContent] = field(default_factory=dict)
 
-    def clear(self) -> None:
+    def log_changed(self) -> None:
         """Drop all cached batches."""
         self._contents.clear()
 
@@ -62,7 +63,7 @@ class BatchCache:
         version = tx.execute("PRAGMA data_version").fetchone()[0]
         place = Place(position, 0 if author_no is not None else peer_no, author_no, allowed.text, most, version)
         if tx.log_touched:
-            self.clear()
+            self.log_changed()
         content = self._contents.get(place)
         if content is not None and (content.last == last or not content.offer.exhausted):
             return content

@@ -16,6 +16,7 @@ from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
 from meshnode.engine.delivery.offer_reply import wanted_indexes
 from meshnode.engine.delivery.outbox import stream_of
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted, own_newest
 from meshnode.engine.members.membership import add_records
 from meshnode.model.hlc import ZERO
@@ -171,7 +172,7 @@ def _commit_batches(work: _Work, frames: Sequence[ReceivedFrame], *, author_stre
         whole=read_completeness(work.tx, work.stream),
     )
     if context.next_position > first:
-        context.known(work.stream.key).holds.add(first, context.next_position - 1)
+        context.cache(PeerCaches)[work.stream.key].holds.add(first, context.next_position - 1)
         relay_positions.record(work.tx, first, stream_of=work.stream.no)
     judgements = iter(judged)
     clock: dict[bytes, int] = {}

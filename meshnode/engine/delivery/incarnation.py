@@ -7,9 +7,9 @@ identity; it keeps its rows and log, and relays the old site's undelivered event
 from __future__ import annotations
 
 from collections.abc import Sequence
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING
 
-from meshnode.engine.core.backfill_requests import request_site
+from meshnode.engine.core.missed_events import RESUMED, request_site
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
 from meshnode.engine.members.membership import add_records
 from meshnode.engine.members.transitions import OWN_RETIREMENT
@@ -22,8 +22,6 @@ from meshnode.store.sqlite.database import Tx
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
-
-RESUMED: Final = "resumed"  # meta key: new peers are also asked for this site's events
 
 
 def record_duplicate_identity(context: Context) -> None:
@@ -45,12 +43,6 @@ def resume(context: Context, incarnation: bytes) -> int:
         for peer in sorted(peers):
             request_site(context, tx, context.sites.number(tx, peer), context.site)
         return len(peers)
-
-
-def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
-    """After `identity resume`, ask a new peer for the events that another copy of this site may have written."""
-    if not met and meta.read(tx, RESUMED) is not None:
-        request_site(context, tx, peer_no, context.site)
 
 
 def switch_site(context: Context, key: SiteKey, inviter: bytes, records: Sequence[bytes], incarnation: bytes) -> None:

@@ -15,6 +15,7 @@ from typing import NamedTuple
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.peer_filter import TableFilter
 from meshnode.limits import OFFER_EVENTS
 from meshnode.store.delivery import offers
@@ -45,7 +46,7 @@ class OfferPlanner:
         self._context = context
         self._tx = tx
         self._stream = stream
-        self._known = context.known(stream.key)
+        self._known = context.cache(PeerCaches)[stream.key]
         self._known.holds.forget_up_to(cursor)
         if cursor < self._known.cursor:  # the last advance was not stored, because frames were in flight
             self._known.rescan(cursor)
@@ -148,7 +149,7 @@ class OfferPlanner:
     def _comes_from_others(self, position: int, linked: frozenset[int]) -> bool:
         """Return whether a site connected to the peer is known to have the event, and so will offer it."""
         path = self._stream.path
-        return any(position in self._context.known((number, path)).holds for number in linked)
+        return any(position in self._context.cache(PeerCaches)[(number, path)].holds for number in linked)
 
     def _linked_numbers(self) -> frozenset[int] | None:
         if self._linked is None:

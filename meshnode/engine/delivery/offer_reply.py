@@ -7,6 +7,7 @@ because that peer may never deliver.
 from __future__ import annotations
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite.database import Tx
@@ -16,7 +17,7 @@ from meshnode.wire.offer_encoding import unpack
 
 def wanted_indexes(context: Context, tx: Tx, stream: Stream, offer: Offer) -> tuple[int, ...]:
     """Return the indexes of the wanted events, and remember that the peer has the events it offered."""
-    known = context.known(stream.key)
+    known = context.cache(PeerCaches)[stream.key]
     indexes: list[int] = []
     for index, (site, hlc, short_id) in enumerate(unpack(offer.events)):
         site_no = context.sites.find(tx, site)

@@ -9,20 +9,21 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 from dataclasses import replace
 from math import inf
-from typing import Final, NamedTuple
+from typing import Final
 
+from meshnode.engine.conflicts.ack_tracking import record_acks
+from meshnode.engine.conflicts.confirmation import confirm_possible
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import restart_answers, stream_progress
+from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.live_events import LiveCursor
-from meshnode.engine.delivery.peer_cache import PeerCache
+from meshnode.engine.delivery.peer_cache import PeerCache, PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.delivery.staging import FrameStager
 from meshnode.errors import CorruptStateError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
-from meshnode.features.conflicts.ack_tracking import record_acks
-from meshnode.features.conflicts.confirmation import confirm_possible
 from meshnode.limits import BATCH_EVENTS, REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
-from meshnode.store.delivery import ack_history, backfills, bundles, inbound, outbound_stream, resend_queue
+from meshnode.store.delivery import ack_history, backfills, inbound, outbound_stream, resend_queue
 from meshnode.store.delivery.backfills import BackfillSelector
 from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
 from meshnode.store.log import history_requests
@@ -123,8 +124,8 @@ def _fill(
         with tx.savepoint("meshnode_staging"):
             return staging.fill(max(room - len(frames) + live, 0), ahead), None
     except CorruptStateError as error:
-        context.drop_coverages(tx)
-        context.clear_peer_cache(stream.key)
+        context.cache(Coverages).discard(tx)
+        context.cache(PeerCaches).forget(stream.key)
         return False, error
 
 
@@ -170,7 +171,7 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        passed, staged = _passed(tx, stream)
+        passed, staged = stream_progress(tx, stream)
         # A staged `answered` still counts, because it is queued again if its frame is discarded.
         unanswered = {*resend_queue.answers(tx, stream), *(each.items.request_id for each in staged)} - {b""}
         if request.id in unanswered:
@@ -183,49 +184,13 @@ def queue_answer(context: Context, peer: bytes, path: str, request: Request, *, 
         others = last if offers else passed.others
         backfills.add(tx, stream, wanted, passed=passed.own, passed_others=others, last=last)
         if request.site is None:
-            ack_history.start_epoch(tx, stream, last, forget=True)
+            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks may span events that it lacks
         resend_queue.add_answer(tx, stream, request.id)
         return True
 
 
-def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
-    """Resend a table's covering set on every stream that may have skipped it. Return whether there was one."""
-    last, begun = context.next_position - 1, bundles.reset_all(tx, context.env.wall_ms())
-    for stream in outbound_stream.streams(tx):
-        if stream.path == BUNDLE_PATH:
-            continue
-        try:
-            passed, _ = _passed(tx, stream)
-        except CorruptStateError:
-            passed = _Passed(last, last)  # assume the worst; some events may be sent twice
-        if any(passed):
-            wanted = BackfillSelector(schema, table, covering=True)
-            backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
-            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
-            begun = True
-    return begun
-
-
-class _Passed(NamedTuple):
-    """How far a stream has read the log, including frames in flight, for own and for relayed events."""
-
-    own: int
-    others: int
-
-
-def _passed(tx: Tx, stream: Stream) -> tuple[_Passed, list[StagedRow]]:
-    """Return how far a stream has read the log, and its staged frames."""
-    outbound = outbound_stream.read_outbound(tx, stream)
-    if outbound is None:
-        return _Passed(0, 0), []
-    staged = outbound_stream.read_staged(tx, stream, outbound)
-    cursor = staged[-1].cursor_after if staged else outbound.cursor
-    offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
-    return _Passed(cursor, cursor if offered is None else offered), staged
-
-
 def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | None, at: str) -> Outbound:
-    context.clear_peer_cache(stream.key)
+    context.cache(PeerCaches).forget(stream.key)
     outbound = Outbound(context.env.random_bytes(EPOCH_BYTES))
     if before is None:
         return outbound
@@ -234,23 +199,13 @@ def _next_epoch(context: Context, tx: Tx, stream: Stream, before: Outbound | Non
     for each in staged:
         resend_queue.restore(tx, stream, each.items)
     if at == GENESIS:
-        _rewind(context, tx, stream, before)
+        restart_answers(context, tx, stream, before)
     sent_to = max(before.cursor, *(each.cursor_after for each in staged), *_live_positions(staged), 0)
     if staged or at == GENESIS:
         ack_history.start_epoch(tx, stream, sent_to, forget=at == GENESIS)
     outbound_stream.remove_staged(tx, stream)
     outbound_stream.remember_epoch(tx, stream, before.epoch, staged[-1].no if staged else before.settled_no)
     return _start(outbound, before, at, context.env.wall_ms(), staged)
-
-
-def _rewind(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
-    """Restart the pending answers at genesis. The peer may have lost them, and a replay omits its own events."""
-    resend_queue.rewind(tx, stream)
-    backfills.rewind(tx, stream)
-    settled = before.settled_no or before.replaces
-    if settled and resend_queue.answers(tx, stream, 1) and context.newest(tx, stream.no) is not None:
-        its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
-        backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
 
 
 def _live_positions(staged: Sequence[StagedRow]) -> list[int]:
@@ -284,7 +239,7 @@ def _settle(
         resend_queue.add(tx, stream, resend_queue.kind_of(row.items), _chosen(row, ack.rejected), waiting=True)
         resend_queue.add(tx, stream, resend_queue.EVENT, _chosen(row, ack.wanted), waiting=False)
         if row.items.kind == outbound_stream.EVENTS_RESENT:
-            _note_taken(context.known(stream.key), row, ack)
+            _note_taken(context.cache(PeerCaches)[stream.key], row, ack)
     if not matched:
         return outbound
     acked = record_acks(context, tx, stream, outbound, matched, idle=matched[-1][0] is staged[-1])

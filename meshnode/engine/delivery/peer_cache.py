@@ -7,8 +7,10 @@ declines events that it has.
 from __future__ import annotations
 
 from bisect import bisect_left
+from collections import defaultdict
 from collections.abc import Collection, Mapping
 
+from meshnode.engine.core.writer_state import Cache
 from meshnode.limits import KNOWN_IDS, KNOWN_RANGES
 
 
@@ -91,3 +93,17 @@ class PeerCache:
         }
         self._slots.update(counters)
         return counters
+
+
+class PeerCaches(Cache):
+    """The `PeerCache` of each stream, by site number and path."""
+
+    def __init__(self) -> None:
+        self._peers: defaultdict[tuple[int, str], PeerCache] = defaultdict(PeerCache)
+
+    def __getitem__(self, stream: tuple[int, str]) -> PeerCache:
+        return self._peers[stream]
+
+    def forget(self, stream: tuple[int, str]) -> None:
+        """Drop a stream's cache, because the stream restarts or the peer may have been restored."""
+        self._peers.pop(stream, None)

@@ -10,9 +10,9 @@ from collections.abc import Collection, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from meshnode.engine.core.backfill_requests import cancel_table_request, request_tables_again
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import reopen, resend_table
+from meshnode.engine.core.missed_events import cancel_table_request, request_tables_again, resend_table
+from meshnode.engine.delivery.outbox import reopen
 from meshnode.errors import CorruptStateError, NotFoundError
 from meshnode.model.policy import Policy, TableClass
 from meshnode.model.scope import added_patterns

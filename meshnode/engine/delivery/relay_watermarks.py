@@ -58,7 +58,7 @@ def own_ahead_untrusted(context: Context, tx: Tx, claims: Sequence[WatermarkEntr
 def own_newest(context: Context, tx: Tx) -> Hlc:
     """Return the clock of this site's newest event, according to the log and the watermarks."""
     number = context.sites.number(tx, context.site)
-    return max([context.newest(tx, number) or ZERO, *(group.reached for group in watermarks.of_site(tx, number))])
+    return max([context.newest.get(tx, number) or ZERO, *(group.reached for group in watermarks.of_site(tx, number))])
 
 
 def _group(context: Context, tx: Tx, claim: WatermarkEntry, scope: Scope) -> Group | None:

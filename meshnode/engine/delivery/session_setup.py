@@ -2,24 +2,29 @@
 
 from __future__ import annotations
 
-from meshnode.engine.core.backfill_requests import request_everything, request_site
+from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.incarnation import request_if_resumed
+from meshnode.engine.core.missed_events import (
+    request_everything,
+    request_if_resumed,
+    request_site,
+    resend_skipped_records,
+)
 from meshnode.engine.delivery.outbox import reopen, stream_of
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import own_newest
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
-from meshnode.features.conflicts.causality import Concurrency
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.scope import Scope
-from meshnode.store.delivery import bundles, frontier, inbound, outbound_stream, peers, resend_queue
+from meshnode.store.delivery import bundles, frontier, inbound, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
-from meshnode.store.log import event_log, notices, records
+from meshnode.store.log import event_log, notices
 from meshnode.store.log.watermarks import all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import FEATURE_VOID, Hello
-from meshnode.wire.stream_state import PATH, LinkState, OutboundStream
+from meshnode.wire.stream_state import LinkState, OutboundStream
 
 MAX_HLC_SITES = 1024  # sites listed in our hello, newest first; keeps the frame well below its size limit
 _LINKS = "links"  # meta key: the connection counter
@@ -33,7 +38,7 @@ def open_link(context: Context, peer: bytes, path: str) -> LinkState:
     """
     with context.transaction() as tx:
         stream = stream_of(context, tx, peer, path)
-        context.clear_peer_cache(stream.key)
+        context.cache(PeerCaches).forget(stream.key)
         link = meta.read_counter(tx, _LINKS)
         meta.write(tx, _LINKS, link + 1)
         admitted = frontier.admit(tx, context.site, peer)
@@ -67,8 +72,7 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
     if context.membership.void_ids and FEATURE_VOID in hello.features:
-        skipped = records.positions(tx, context.membership.unsendable(row.last_seen_ms, knows_voids=False))
-        resend_queue.add(tx, stream_of(context, tx, hello.site, PATH), resend_queue.RECORD, skipped, waiting=False)
+        resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:
         Concurrency(context, tx).held_elsewhere(hello.max_hlc.get(context.site, ZERO))
     except CorruptStateError as error:  # unreadable conflict evidence must not close the connection

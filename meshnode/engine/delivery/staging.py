@@ -11,9 +11,10 @@ from dataclasses import replace
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import backfill
-from meshnode.engine.delivery.batch_cache import BatchContent, uncached_batch
+from meshnode.engine.delivery.batch_cache import BatchCache, BatchContent, uncached_batch
 from meshnode.engine.delivery.live_events import LiveCursor, pending_live_positions
 from meshnode.engine.delivery.offer_planner import OfferPlanner
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.limits import BATCH_EVENTS, LIVE_BACKLOG, LIVE_EVENTS
 from meshnode.store.delivery import frontier, offers, outbound_stream, resend_queue
@@ -226,7 +227,7 @@ class FrameStager:
 
     def _new_events(self) -> bool:
         last = self._context.next_position - 1
-        content = self._context.shared.events_after(
+        content = self._context.cache(BatchCache).events_after(
             self._tx, self.cursor, self._stream.no, self._allowed, last, self._batch, self._carries_only
         )
         offer = content.offer
@@ -291,7 +292,9 @@ class FrameStager:
         clock = frontier.tick(self._slots, self._context.site)
         if self.offer_cursor is not None:
             connected = {self._stream.peer, *(self._linked or ())}
-            clock = self._context.known(self._stream.key).frontier_delta(clock, self._context.site, connected)
+            clock = self._context.cache(PeerCaches)[self._stream.key].frontier_delta(
+                clock, self._context.site, connected
+            )
         if kind == outbound_stream.LIVE:
             frame = encode_frame(Live(epoch=self._epoch, no=self._no + 1, clock=clock, events=offer.data))
         else:

@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.members.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR
 from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
@@ -37,6 +36,8 @@ from meshnode.store.sqlite.database import Tx
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
+CLOCK_AHEAD: Final = "clock-ahead"  # notice: a peer confirmed the time, but recovery needs the user's decision
+HOW_TO_REPAIR: Final = "If the system clock is right, run `meshnode clock --repair`"
 MAX_NAMED: Final = 5  # devices listed in one error message
 
 
@@ -122,7 +123,7 @@ def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
     """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
-    issued = membership.skip_voids(signer, context.stride.tick(last, context.env.wall_ms()))
+    issued = membership.skip_voids(signer, context.counters.stride.tick(last, context.env.wall_ms()))
     context.clock = issued  # saved with this transaction
     return issued
 

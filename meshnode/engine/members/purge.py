@@ -16,9 +16,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.engine.apply.rebuild import Rebuild, abandon
+from meshnode.engine.conflicts.confirmation import withdraw_purged
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
-from meshnode.features.conflicts.confirmation import withdraw_purged
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import pluralize
@@ -49,7 +49,7 @@ def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
     """Start purging these sites' revoked events. A short purge finishes in this transaction."""
     abandon(context, tx)
     pending_purges.start(tx, sites)
-    context.taking_back = True
+    context.pending.purge = True
     for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
             return
@@ -61,15 +61,15 @@ def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
 
 def step(context: Context, tx: Tx) -> bool:
     """Run one bounded step of the pending purge. Return whether more may remain."""
-    if not context.taking_back:
+    if not context.pending.purge:
         return False
-    work = context.work.get(_WORK)
+    work = context.pending.jobs.get(_WORK)
     if not isinstance(work, _Purge):
-        work = context.work[_WORK] = _Purge(context)
+        work = context.pending.jobs[_WORK] = _Purge(context)
     if work.step(tx):
         return True
-    del context.work[_WORK]
-    context.taking_back = False
+    del context.pending.jobs[_WORK]
+    context.pending.purge = False
     return False
 
 
@@ -108,7 +108,7 @@ class _Purge:
                 span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
                 if found := history_requests.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
                     _remove(tx, number, found)  # not counted: their author reissued them
-                    self._context.forget_newest()
+                    self._context.newest.clear()
                     return True
             member = self._context.membership.by_site.get(site)
             for outside in history_requests.complement(member.spans() if member else []):

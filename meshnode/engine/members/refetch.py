@@ -10,9 +10,9 @@ from __future__ import annotations
 
 from typing import Final
 
+from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import resend_table
-from meshnode.features.retention import eviction
+from meshnode.engine.core.missed_events import request_table_history, resend_table
 from meshnode.model.formatting import clock_text, pluralize
 from meshnode.model.hlc import ZERO
 from meshnode.store.log import gaps
@@ -42,7 +42,7 @@ def rehydrate_partial_tables(context: Context) -> bool:
     No event below a horizon may feed a row (SSP/1 §13.4), so fetching the history helps only without the horizon.
     """
     with context.transaction() as tx:
-        if context.taking_back:
+        if context.pending.purge:
             return False
         due = gaps.pop_rehydrations_due(tx)
         partial = []
@@ -50,13 +50,13 @@ def rehydrate_partial_tables(context: Context) -> bool:
             if entry.no in due and entry.horizon != ZERO:
                 cause = f"events before {clock_text(entry.horizon)} were evicted; that horizon is now dropped"
                 partial.append((entry, cause))
-                eviction.drop_horizon(context, tx, entry)
+                drop_horizon(context, tx, entry)
         _request(context, tx, partial)
         return True
 
 
 def _request(context: Context, tx: Tx, tables: list[tuple[TableEntry, str]]) -> None:
-    asked = eviction.request_table_history(context, tx, *(entry for entry, _ in tables))
+    asked = request_table_history(context, tx, *(entry for entry, _ in tables))
     action = f"Requested the history from {pluralize(asked, 'peer')}" if asked else "There is no peer to ask"
     for entry, cause in tables:
         text = (

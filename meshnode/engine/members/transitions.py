@@ -2,23 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Final
 
-from meshnode import limits
 from meshnode.codec.cose_key import public_to_cose
-from meshnode.engine.core.backfill_requests import site_request, table_request
+from meshnode.engine.core.missed_events import request_accepted_sites
 from meshnode.engine.members import purge
 from meshnode.engine.members.reissue import reissue_voided
 from meshnode.model.authorization import RETIRED_HERE
 from meshnode.model.member import acceptable_beyond
 from meshnode.model.membership import Membership
-from meshnode.model.scope import WILDCARD
-from meshnode.store.log import history_requests, watermarks
 from meshnode.store.log import records as rows
+from meshnode.store.log import watermarks
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import Request, encode_frame
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
@@ -29,7 +25,7 @@ OWN_RETIREMENT: Final = "own-retirement"  # a notice kind
 def apply_membership_change(context: Context, tx: Tx, before: Membership, after: Membership) -> None:
     """Update the keyring, request newly acceptable events, reissue voided ones and purge revoked ones."""
     _write_keyring(tx, after)
-    _request_history(context, tx, _gained(before, after))
+    request_accepted_sites(context, tx, _gained(before, after))
     for site in after.by_site:
         if _has_more_voids(after, before, site):
             watermarks.retract(tx, context.sites.number(tx, site), partial(after.is_void, site))
@@ -64,22 +60,3 @@ def _write_keyring(tx: Tx, after: Membership) -> None:
     for site, member in after.by_site.items():
         if site in stored and stored[site] != member.name:
             rows.rename(tx, site, member.name)
-
-
-def _request_history(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
-    """Ask every peer whose stream we hold a part of: only there can something have been dropped before.
-
-    A peer that never sent us anything starts at genesis anyway.
-    """
-    if not sites:
-        return
-    for peer_no in history_requests.peers_that_sent(tx):
-        for request in _requests(context, sites):
-            history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
-
-
-def _requests(context: Context, sites: Sequence[bytes]) -> Iterable[Request]:
-    """One per site; for more sites than one peer need remember, one for everything."""
-    if len(sites) > limits.REQUESTS_PER_PEER // 2:
-        return [table_request(context, WILDCARD, WILDCARD, covering=False)]
-    return [site_request(context, site) for site in sites]

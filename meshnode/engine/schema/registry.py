@@ -11,7 +11,7 @@ from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
 from meshnode.engine.schema import schema_changes
-from meshnode.errors import NotFoundError, RegistrationError
+from meshnode.errors import RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
@@ -71,7 +71,7 @@ def register(
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     if spec.table_class is not None:
         set_class(context, tx, entry, spec.table_class, linked=linked)
-    context.invalidate_tables()
+    context.schema.definitions.clear()
     ready = context.destination(tx, entry)
     assert ready is not None
     if not was_registered:
@@ -101,16 +101,6 @@ def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         materializer.write(context.env.wall_ms())
 
 
-def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
-    """Return a registered table. Raises NotFoundError if it is unregistered or unusable."""
-    entry = context.tables.entry(tx, schema, name)
-    destination = context.destination(tx, entry)
-    if destination is None:
-        state = "cannot be used: see `meshnode notices`" if entry.registered else "is not registered: add it first"
-        raise NotFoundError(f"table {entry.text!r} {state}")
-    return entry, destination
-
-
 def _release(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
     position, released = 0, False
     while batch := event_log.read_table_after(tx, destination.no, event_log.HELD, position, BATCH_EVENTS):
@@ -131,7 +121,7 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)
         materializer.write(context.env.wall_ms())
     if released:
-        context.work.clear()  # restart any rebuild, since it skipped these events while they were held
+        context.pending.jobs.clear()  # restart any rebuild, since it skipped these events while they were held
         held.release_table(tx, destination.no)
         watermarks.advance_table(tx, destination.no)
 

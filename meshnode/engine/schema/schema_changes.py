@@ -17,7 +17,7 @@ from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.apply.rebuild import BYTES_PER_STEP, POSITIONS_PER_STEP, Rebuild, frozen_state, key_values
 from meshnode.engine.apply.rematerialize import Rematerializer, RowUpdate
 from meshnode.engine.core.context import Context
-from meshnode.engine.delivery.outbox import resend_table
+from meshnode.engine.core.missed_events import resend_table
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import clock_text, key_text
@@ -48,7 +48,7 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
     if same is not None:
         catalog.write_seen(tx, now)
     if context.has_unsigned(tx):  # sign captured writes first, or the update would revert them
-        context.behind_schema = True
+        context.pending.schema_update = True
         return
     for _ in range(1 if context.adopted else STEPS_AT_ONCE):  # the application is waiting for the write lock
         if not step(context, tx):
@@ -67,7 +67,7 @@ def reregister_table(context: Context, tx: Tx, entry: TableEntry, destination: R
     """Schedule a comparison if the table was registered before, because it may have changed in between."""
     if shapes.read(tx, destination.no)[0] is not None:
         _compare(context, tx, entry, destination, changed=True)
-        context.behind_schema = True
+        context.pending.schema_update = True
 
 
 def step(context: Context, tx: Tx) -> bool:
@@ -83,9 +83,9 @@ def step(context: Context, tx: Tx) -> bool:
         else:
             following = _step_log(context, tx, entry, destination, progress)
         shapes.write_progress(tx, destination.no, following)
-        context.behind_schema = True
+        context.pending.schema_update = True
         return True
-    context.behind_schema = False
+    context.pending.schema_update = False
     return False
 
 
@@ -123,12 +123,12 @@ def _step_whole(
 ) -> Progress:
     """Run one step of a full rebuild, which resumes from `progress.after` after a restart."""
     done = progress.after or b""
-    rebuild = context.work.get(_WHOLE)
+    rebuild = context.pending.jobs.get(_WHOLE)
     if not (isinstance(rebuild, Rebuild) and rebuild.after == done and rebuild.fits(entry, destination)):
-        rebuild = context.work[_WHOLE] = Rebuild(context, tx, entry, destination, after=done)
+        rebuild = context.pending.jobs[_WHOLE] = Rebuild(context, tx, entry, destination, after=done)
     if rebuild.step(tx):
         return progress._replace(after=rebuild.after)
-    del context.work[_WHOLE]
+    del context.pending.jobs[_WHOLE]
     return progress._replace(after=b"", whole=False)
 
 

@@ -7,14 +7,15 @@ from dataclasses import replace
 from itertools import chain
 
 from meshnode.codec.digest import blake3_256
+from meshnode.engine.adoption import capture
+from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
-from meshnode.engine.members.authority import own_key
-from meshnode.engine.members.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR, FutureData
+from meshnode.engine.members.authority import CLOCK_AHEAD, HOW_TO_REPAIR, own_key
 from meshnode.engine.members.membership import add_records
 from meshnode.errors import MembershipError, UsageError
-from meshnode.features.adoption import capture
-from meshnode.features.retention import eviction
+from meshnode.features.clock.future_data import FutureData
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
 from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize, time_text
@@ -91,8 +92,8 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
     watermarks.retract(tx, context.sites.number(tx, context.site), lambda hlc: hlc > limit)
     for entry in context.tables.registered(tx):
         if entry.horizon > limit:
-            eviction.drop_horizon(context, tx, entry)
-            eviction.request_table_history(context, tx, entry)
+            drop_horizon(context, tx, entry)
+            request_table_history(context, tx, entry)
     for stream in outbound_stream.streams(tx, "meshnode_staged"):
         reopen(context, tx, stream)  # staged frames may carry the originals
 

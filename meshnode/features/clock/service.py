@@ -5,7 +5,8 @@ from __future__ import annotations
 from typing import TYPE_CHECKING
 
 from meshnode.api.views.clock import ClockRepair, ClockStatus
-from meshnode.engine.members.clock_state import HOW_TO_REPAIR, FutureData
+from meshnode.engine.members.authority import HOW_TO_REPAIR
+from meshnode.features.clock.future_data import FutureData
 from meshnode.limits import EARLIEST_PLAUSIBLE_MS, SKEW_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.membership import Membership

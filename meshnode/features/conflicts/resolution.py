@@ -12,10 +12,10 @@ from typing import Any
 
 from meshnode.codec import cbor
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, Status, same_value
 from meshnode.model.event import Event, Scalar

@@ -85,7 +85,7 @@ def test_rows_that_share_a_job_with_many_that_roll_it_back_are_shown_without_wha
     assert bench.sql("SELECT id, a FROM t ORDER BY id") == [
         (number, number) for number in range(100) if number % 9 != 7
     ]
-    assert not bench.engine.context.is_behind
+    assert not bench.engine.context.pending.any
     assert differences(bench) == []
 
 

@@ -93,8 +93,8 @@ def test_a_resurrection_below_the_horizon_is_partial(tmp_path: Path) -> None:
 def test_what_was_surfaced_is_handed_on_once(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.deliver([bench.event(2, 1, {}, {})])
-    assert [notice.kind for notice in bench.engine.context.drain_notices()] == ["empty-key"]
-    assert bench.engine.context.drain_notices() == []
+    assert [notice.kind for notice in bench.engine.context.outcomes.drain_notices()] == ["empty-key"]
+    assert bench.engine.context.outcomes.drain_notices() == []
     bench.deliver([bench.event(2, 2, None, {})])
     assert bench.notices()["empty-key"].count == 2
 

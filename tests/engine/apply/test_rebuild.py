@@ -7,8 +7,8 @@ from pathlib import Path
 
 from support.engines import PLAIN, Bench
 
+from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.apply.rebuild import Choice, Rebuild
-from meshnode.engine.schema.registry import require_table
 from meshnode.model.hlc import Hlc
 
 

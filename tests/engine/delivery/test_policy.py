@@ -12,6 +12,7 @@ from support.pair import MESH_ID, NOTES, Node, Stopped, Wire, mesh, settle
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.signature_verification import verify_untrusted
 from meshnode.engine.delivery import backfill, outbox
+from meshnode.engine.delivery.backfill import Coverages
 from meshnode.engine.delivery.peer_filter import PeerFilter
 from meshnode.engine.delivery.session_setup import open_link
 from meshnode.errors import NotFoundError
@@ -393,7 +394,7 @@ def test_opting_in_serves_every_peer_that_was_passed_and_no_other(tmp_path: Path
         link(first, peer)
         assert peer.rows() == {"n": "4"}
     assert [count(peer, "log") for peer in (second, third, fourth)] == [1, 1, 5]
-    assert first.context.coverages == {}
+    assert first.context.cache(Coverages).by_name == {}
 
 
 def test_a_request_is_answered_a_bounded_step_at_a_time(

@@ -367,7 +367,7 @@ def test_events_that_no_longer_stand_are_taken_back_and_surfaced_with_their_coun
             tx.execute(
                 "INSERT INTO meshnode_log (position, site_no, physical, logical, id_prefix, table_no, state, event)"
                 " VALUES (?, ?, ?, ?, 0, 1, ?, x'')",
-                (device.context.allocate_position(), number, to_sql(physical), 0, event_log.UNRESOLVED),
+                (device.context.counters.allocate_position(), number, to_sql(physical), 0, event_log.UNRESOLVED),
             )
 
     device.run(fill)

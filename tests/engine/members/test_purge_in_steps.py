@@ -157,7 +157,7 @@ def test_it_is_told_while_it_lasts_and_surfaced_once_with_the_whole_count(bench:
 def test_what_is_short_is_done_at_once_and_never_told_as_lasting(bench: Bench) -> None:
     judge_anew(bench, RETIRED)
     assert not bench.engine.follow_schema()
-    assert not bench.engine.context.is_behind
+    assert not bench.engine.context.pending.any
     assert TAKING_BACK not in bench.notices()
     assert state(bench) == state(never_wrote(bench, written(bench)))
 
@@ -444,7 +444,7 @@ def test_after_a_kill_rows_that_were_recomputed_are_not_recomputed_again(
         assert progress.after >= reached
         if progress.after > reached:
             reached = progress.after
-            bench.engine.context.work.clear()  # what a kill takes
+            bench.engine.context.pending.jobs.clear()  # what a kill takes
     else:
         raise AssertionError("it never came to the rows")
     assert reached > b""

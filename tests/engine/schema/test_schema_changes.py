@@ -15,7 +15,7 @@ from hypothesis import strategies as st
 from support.engines import PLAIN, Bench
 from support.records import site_key
 
-from meshnode.engine.core.context import Context
+from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.schema import registry
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import NotFoundError
@@ -325,9 +325,9 @@ def test_stopped_between_any_two_statements(statements: list[str], tmp_path: Pat
             bench.engine.close()  # what was not committed is gone
             bench.fault = lambda _point: None
             assert bench.sql("PRAGMA integrity_check") == [("ok",)]
-            bench.engine = Engine(Context(bench._database(), bench._env(), bench.key, lambda _tx, _f: bench.membership))
-            context = bench.engine.context
-            context.on_schema_change = lambda tx, context=context: registry.refresh(context, tx)
+            hooks = Hooks(on_schema_change=registry.refresh)
+            context = Context(bench._database(), bench._env(), bench.key, lambda _tx, _f: bench.membership, hooks)
+            bench.engine = Engine(context)
             bench.fault = fault
     assert stops > 20
     _same(bench, _fresh(bench, create))

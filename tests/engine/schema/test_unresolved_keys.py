@@ -6,6 +6,8 @@ from pathlib import Path
 
 from support.pair import Node, Wire, mesh
 
+from meshnode.engine.core.context import Context, Hooks
+from meshnode.engine.members.membership import load_membership
 from meshnode.engine.schema import schema_changes
 from meshnode.engine.schema.registry import TableSpec, register
 
@@ -23,7 +25,8 @@ def follow_schema(node: Node) -> None:
 
 def test_what_names_a_row_once_its_table_has_the_right_key_reaches_those_behind(tmp_path: Path) -> None:
     author, relay, last = mesh(tmp_path, 3, tables=False)
-    relay.context.on_schema_change = lambda tx: schema_changes.detect_schema_changes(relay.context, tx)
+    hooks = Hooks(on_schema_change=schema_changes.detect_schema_changes)
+    relay.context = Context(relay.context.db, relay.context.env, relay.key, load_membership, hooks)
     for node in (author, last):
         add_notes(node, "id")
     author.write("n", "x")

@@ -11,10 +11,10 @@ from support.mesh_context import START_MS
 from support.records import site_key
 
 from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.conflicts import conflict_store, detection
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.members.transitions import apply_membership_change
 from meshnode.errors import UsageError
-from meshnode.features.conflicts import conflict_store, detection
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.features.conflicts.resolution import acknowledge, resolve
 from meshnode.features.integrity.check import check_store
 from meshnode.features.retention.erasure import forget

@@ -10,10 +10,10 @@ from support.pair import NOTES, Node, Wire, mesh, settle
 from support.records import site_key, vouch
 
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.delivery import incarnation
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.features.conflicts.resolution import acknowledge, resolve
 from meshnode.features.integrity.check_conflicts import check_conflicts
 from meshnode.features.integrity.findings import Findings

@@ -13,8 +13,8 @@ from random import Random
 import pytest
 from support.pair import Node, Wire, mesh, settle
 
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from meshnode.model.hlc import Rank

@@ -5,11 +5,11 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
 from meshnode.errors import CorruptStateError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.causality import Concurrency
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.model.ack_ranges import AckRange
 from meshnode.model.conflict import Relation, Status
 from meshnode.model.hlc import hlc_of_rank

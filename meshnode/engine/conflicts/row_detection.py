@@ -14,9 +14,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import Final, TypeAlias
 
+from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.engine.core.context import Context
-from meshnode.features.conflicts.causality import Concurrency
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.limits import CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Side, WrittenValue, same_value

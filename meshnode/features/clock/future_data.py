@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 from functools import cached_property
-from typing import Final
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import stored_records
@@ -19,9 +18,6 @@ from meshnode.store.log import records as record_rows
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
-
-CLOCK_AHEAD: Final = "clock-ahead"  # notice: a peer confirmed the time, but recovery needs the user's decision
-HOW_TO_REPAIR: Final = "If the system clock is right, run `meshnode clock --repair`"
 
 
 class FutureData:

@@ -6,12 +6,13 @@ rows with a local write or a watched conflict are examined. `row_detection` has 
 
 from __future__ import annotations
 
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.errors import CorruptStateError, EnvelopeError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.causality import Concurrency
-from meshnode.features.conflicts.conflict_store import Conflict
-from meshnode.features.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.limits import AGREED_PER_BATCH, CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Status, conflict_id
@@ -19,6 +20,17 @@ from meshnode.model.hlc import Rank
 from meshnode.model.policy import TableClass
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
+
+
+class _WatchedRows(Cache):
+    def __init__(self) -> None:
+        self._rows: set[tuple[int, int]] | None = None
+
+    def rows(self, tx: Tx) -> set[tuple[int, int]]:
+        """Return the table number and key hash of each row that may have a watched conflict."""
+        if self._rows is None:
+            self._rows = {(table_no, hash(key)) for table_no, key in conflict_store.watched_rows(tx)}
+        return self._rows
 
 
 class ConflictDetector:
@@ -29,6 +41,7 @@ class ConflictDetector:
         self._tx = tx
         self._local = local  # whether the batch was written on this device
         self._own = context.site
+        self._watched = context.cache(_WatchedRows)
         self._rows: list[tuple[TableEntry, bytes, RowState, Applied]] = []
         self._recorded: dict[int, int] = {}  # by the number of the other site
         self._dropped: dict[int, int] = {}
@@ -37,7 +50,7 @@ class ConflictDetector:
     def may_conflict(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
         """Return whether a row needs examining, given its state before the batch."""
         mine = not self._local and _has(before, self._own)
-        return mine or (table_no, hash(key_bytes)) in self._context.contested(self._tx)
+        return mine or (table_no, hash(key_bytes)) in self._watched.rows(self._tx)
 
     def add(self, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied) -> None:
         """Queue a row with its previous state and its events in arrival order."""
@@ -59,7 +72,7 @@ class ConflictDetector:
         self, evidence: Concurrency, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied
     ) -> None:
         assert entry.no is not None
-        contested = (entry.no, hash(key_bytes)) in self._context.contested(self._tx)
+        contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
         row = RowConflicts(self._context, self._tx, entry, before, known, evidence, local=self._local)
         for rank, columns in applied:
@@ -75,7 +88,7 @@ class ConflictDetector:
             if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
                 self._agreed += found.agreed
                 self._recorded[number] = self._recorded.get(number, 0) + 1
-                self._context.contested(self._tx).add((entry.no, hash(key_bytes)))
+                self._watched.rows(self._tx).add((entry.no, hash(key_bytes)))
         for site in row.overflow:
             self._drop(self._context.sites.number(self._tx, site))
         for conflict, reason in row.ended:

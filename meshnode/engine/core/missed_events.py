@@ -1,0 +1,237 @@
+"""Recover events that a stream has passed without delivering them (profile §8.6).
+
+The side that knows of the gap acts. A receiver stores a request, which is repeated until it is answered. A sender
+resends without being asked. Either way, the events go through the sender's resend queue.
+
+| When                                           | Trigger                  | Recovers                                 |
+|------------------------------------------------|--------------------------|------------------------------------------|
+| A restore is detected, or the identity resumed | `request_site`           | This site's own events                   |
+| A new peer appears after a resume              | `request_if_resumed`     | The same, from that peer                 |
+| A peer has frames that this copy never sent    | `request_everything`     | Relayed events that it believes we have  |
+| A bundle was skipped, or a repair lost data    | `request_history`        | The peer's whole log                     |
+| More of a site's events become acceptable      | `request_accepted_sites` | Events that were dropped as unauthorized |
+| The scope or policy accepts more               | `request_tables_again`   | A covering set of the added tables       |
+| A horizon is dropped, a row is unforgotten, or | `request_table_history`  | The table's full history                 |
+| a purge needs superseded events                |                          |                                          |
+| The user asks for a sync                       | `request_covering`       | A covering set of one or all tables      |
+| The policy shares more, keys start to resolve, | `resend_table`           | A covering set, for every peer           |
+| or a purge invalidates a sent covering set     |                          |                                          |
+| A peer with feature `void` connects            | `resend_skipped_records` | Records that older versions cannot take  |
+| A stream rewinds during an answer              | `restart_answers`        | The part of the answer already sent      |
+
+The protocol's own exchanges handle the remaining cases:
+
+| When                                           | Handled by               | Recovers                                 |
+|------------------------------------------------|--------------------------|------------------------------------------|
+| A nak, or a reconnect with frames in flight    | `outbox.resend`          | The staged frames                        |
+| An ack rejects events or wants offered ones    | `outbox.advance`         | Those events                             |
+| A peer's hello does not match our stream       | `outbox.open_epoch`      | The log from genesis, except its events  |
+| A peer's events came by relay or bundle        | `OfferPlanner`           | Those events, in case it lost them       |
+| A comparison finds differences                 | `features.reconcile`     | Exactly the missing events               |
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Sequence
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+from msgspec.structs import replace
+
+from meshnode.errors import CorruptStateError
+from meshnode.features.bundles.bundle_format import BUNDLE_PATH
+from meshnode.limits import REQUESTS_PER_PEER
+from meshnode.model.scope import WILDCARD
+from meshnode.store.delivery import ack_history, backfills, bundles, outbound_stream, resend_queue
+from meshnode.store.delivery.backfills import BackfillSelector
+from meshnode.store.delivery.inbound import read_request
+from meshnode.store.delivery.outbound_stream import Outbound, StagedRow, Stream
+from meshnode.store.log import history_requests, records, watermarks
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.wire.frames import REQUEST_ID_BYTES, WHAT_SITE, WHAT_TABLE, Request, encode_frame
+from meshnode.wire.stream_state import PATH
+
+if TYPE_CHECKING:  # read-only commands must not load the engine
+    from meshnode.engine.core.context import Context
+
+RESUMED: Final = "resumed"  # meta key: new peers are also asked for this site's events
+
+
+# --- Requests: this node may lack events
+
+
+def request_site(context: Context, tx: Tx, peer_no: int, site: bytes) -> None:
+    """Request a site's events from one peer, unless that request is already pending."""
+    _request_once(tx, peer_no, _site_request(context, site))
+
+
+def request_if_resumed(context: Context, tx: Tx, peer_no: int, *, met: bool) -> None:
+    """After `identity resume`, ask a new peer for the events that another copy of this site may have written."""
+    if not met and meta.read(tx, RESUMED) is not None:
+        request_site(context, tx, peer_no, context.site)
+
+
+def request_everything(context: Context, tx: Tx, peer_no: int) -> None:
+    """Request a peer's whole log after a restore, when only relayed events can be missing from its stream."""
+    _request_once(tx, peer_no, _table_request(context, WILDCARD, WILDCARD, covering=False), restored=True)
+
+
+def request_history(context: Context, tx: Tx, peer_no: int) -> None:
+    """Request a peer's whole log when any event may be missing, including the peer's own."""
+    _request_once(tx, peer_no, _table_request(context, WILDCARD, WILDCARD, covering=False))
+
+
+def request_accepted_sites(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
+    """Request newly acceptable sites from every peer that has sent data. Too many become one wildcard request."""
+    if not sites:
+        return
+    for peer_no in history_requests.peers_that_sent(tx):
+        if len(sites) > REQUESTS_PER_PEER // 2:
+            requests = [_table_request(context, WILDCARD, WILDCARD, covering=False)]
+        else:
+            requests = [_site_request(context, site) for site in sites]
+        for request in requests:
+            history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+
+
+def request_tables_again(context: Context, tx: Tx, tables: Sequence[tuple[str, str]], *, covering: bool) -> int:
+    """Request tables from every unretired peer that has ever sent data. Return the number of peers asked.
+
+    Other peers start from genesis anyway. An earlier request for the same table is replaced, because part of its answer
+    may have been dropped here. Too many tables become one wildcard request.
+
+    With `covering`, only the events that the current rows depend on are requested. Previously rejected events may not
+    be among them, so watermarks stop waiting for those.
+    """
+    senders = history_requests.peers_that_sent(tx) if tables else []
+    peers = [no for no in senders if context.membership.retired(context.sites.site_of(tx, no)) is None]
+    if len(tables) > REQUESTS_PER_PEER // 2:
+        tables = [(WILDCARD, WILDCARD)]
+    for schema, table in tables:
+        cancel_table_request(tx, schema, table)
+        if covering:
+            watermarks.reset_groups(tx, schema, table)
+        for peer_no in peers:
+            request = _table_request(context, schema, table, covering=covering)
+            history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+    return len(peers)
+
+
+def request_table_history(context: Context, tx: Tx, *entries: TableEntry) -> int:
+    """Request the full history of the tables that the policy accepts. Return the number of peers asked."""
+    taken = [each for each in entries if context.policy.takes(each.schema, each.name, each.table_class)]
+    return request_tables_again(context, tx, [(each.schema, each.name) for each in taken], covering=False)
+
+
+def request_covering(context: Context, tx: Tx, peer_no: int, schema: str, table: str) -> Request:
+    """Request a covering set from one peer, replacing an earlier one. A request for the full history stays."""
+    for request_id, number, earlier in _table_requests(tx, schema, table):
+        if number == peer_no and earlier.covering:
+            history_requests.remove_request(tx, request_id)
+    request = _table_request(context, schema, table, covering=True)
+    history_requests.add_request(tx, request.id, peer_no, encode_frame(request))
+    return request
+
+
+def cancel_table_request(tx: Tx, schema: str, table: str) -> None:
+    """Withdraw all requests for exactly this table."""
+    for request_id, _, _ in _table_requests(tx, schema, table):
+        history_requests.remove_request(tx, request_id)
+
+
+def covers(request: Request | None, site: bytes, schema: str, table: str) -> bool:
+    """Return whether a request includes this group. An unreadable request (None) includes all groups."""
+    if request is None:
+        return True
+    if request.what == WHAT_SITE:
+        return request.site == site
+    return request.schema in (WILDCARD, schema) and request.table in (WILDCARD, table)
+
+
+def _table_request(context: Context, schema: str, table: str, *, covering: bool) -> Request:
+    return Request(
+        id=context.env.random_bytes(REQUEST_ID_BYTES),
+        what=WHAT_TABLE,
+        schema=schema,
+        table=table,
+        covering=covering or None,
+    )
+
+
+def _site_request(context: Context, site: bytes) -> Request:
+    return Request(id=context.env.random_bytes(REQUEST_ID_BYTES), what=WHAT_SITE, site=site)
+
+
+def _request_once(tx: Tx, peer_no: int, wanted: Request, *, restored: bool = False) -> None:
+    """Store a request. If an equal one is pending, reuse it and widen what it marks as incomplete."""
+    for request_id, number, body in history_requests.requests(tx):
+        request = read_request(body) if number == peer_no else None
+        if request is not None and replace(request, id=wanted.id) == wanted:
+            if not restored:
+                history_requests.mark_peer_incomplete(tx, request_id)
+            return
+    history_requests.add_request(tx, wanted.id, peer_no, encode_frame(wanted), restored=restored)
+
+
+def _table_requests(tx: Tx, schema: str, table: str) -> Iterator[tuple[bytes, int, Request]]:
+    for request_id, peer_no, body in history_requests.requests(tx):
+        request = read_request(body)
+        if request is not None and (request.what, request.schema, request.table) == (WHAT_TABLE, schema, table):
+            yield request_id, peer_no, request
+
+
+# --- Resends: a peer may lack events
+
+
+def resend_table(context: Context, tx: Tx, schema: str, table: str) -> bool:
+    """Resend a table's covering set on every stream that may have skipped it. Return whether there was one."""
+    last, begun = context.next_position - 1, bundles.reset_all(tx, context.env.wall_ms())
+    for stream in outbound_stream.streams(tx):
+        if stream.path == BUNDLE_PATH:
+            continue
+        try:
+            passed, _ = stream_progress(tx, stream)
+        except CorruptStateError:
+            passed = StreamProgress(last, last)  # assume the worst; some events may be sent twice
+        if any(passed):
+            wanted = BackfillSelector(schema, table, covering=True)
+            backfills.add(tx, stream, wanted, passed=passed.own, passed_others=passed.others, last=last)
+            ack_history.start_epoch(tx, stream, last, forget=True)  # earlier acks did not cover these events
+            begun = True
+    return begun
+
+
+def resend_skipped_records(context: Context, tx: Tx, peer: bytes, now_ms: int) -> None:
+    """Queue the records that earlier connections may have skipped because the peer lacked feature `void`."""
+    skipped = records.positions(tx, context.membership.unsendable(now_ms, knows_voids=False))
+    stream = Stream(peer, context.sites.number(tx, peer), PATH)
+    resend_queue.add(tx, stream, resend_queue.RECORD, skipped, waiting=False)
+
+
+def restart_answers(context: Context, tx: Tx, stream: Stream, before: Outbound) -> None:
+    """Restart the pending answers at genesis. The peer may have lost them, and a replay omits its own events."""
+    resend_queue.rewind(tx, stream)
+    backfills.rewind(tx, stream)
+    settled = before.settled_no or before.replaces
+    if settled and resend_queue.answers(tx, stream, 1) and context.newest.get(tx, stream.no) is not None:
+        its_own = BackfillSelector(WILDCARD, WILDCARD, stream.peer, own=True)
+        backfills.add(tx, stream, its_own, passed=0, passed_others=0, last=context.next_position - 1)
+
+
+class StreamProgress(NamedTuple):
+    """How far a stream has read the log, including frames in flight, for own and for relayed events."""
+
+    own: int
+    others: int
+
+
+def stream_progress(tx: Tx, stream: Stream) -> tuple[StreamProgress, list[StagedRow]]:
+    """Return how far a stream has read the log, and its staged frames."""
+    outbound = outbound_stream.read_outbound(tx, stream)
+    if outbound is None:
+        return StreamProgress(0, 0), []
+    staged = outbound_stream.read_staged(tx, stream, outbound)
+    cursor = staged[-1].cursor_after if staged else outbound.cursor
+    offered = staged[-1].offer_cursor_after if staged else outbound.offer_cursor
+    return StreamProgress(cursor, cursor if offered is None else offered), staged
