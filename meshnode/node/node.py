@@ -188,7 +188,9 @@ class Node(EmbeddedOperations, ReloadOperations, LocalNode):
             await self._found()
         key = self._ready() if self.home.passphrase.may_ask else await run_in_thread_shielded(self._ready)
         config = await self._begin(self._wanted.settings_of(self.home))
-        self._storage = await asyncio.to_thread(lambda: Storage.open(database_of(self.home, key), key))
+        self._storage = await asyncio.to_thread(
+            lambda: Storage.open(database_of(self.home, key), key, self._recovering)
+        )
         engine = self.storage.engine
         if self._wanted.invite:
             check_same_mesh(self._wanted.invite, engine.context.mesh_id)
@@ -205,7 +207,6 @@ class Node(EmbeddedOperations, ReloadOperations, LocalNode):
         self._started_ms = wall_ms()
         if online:
             await self._connect()
-        engine.context.silent = self._recovering
         self._chores = [
             asyncio.create_task(run_maintenance(self.storage), name="meshnode-house"),
             asyncio.create_task(follow_purges(self.storage, self._ask, self._log_grew), name="meshnode-purges"),

@@ -9,6 +9,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator, Sequence
 from concurrent.futures import Executor, Future, ThreadPoolExecutor
 from contextlib import closing, suppress
+from dataclasses import replace
 from typing import TYPE_CHECKING, TypeVar
 
 from meshnode.engine.core.environment import Environment
@@ -76,7 +77,9 @@ class Storage:
         self._writer: Writer | None = Writer(writer_executor(), self._together) if engine is not None else None
 
     @classmethod
-    def open(cls, file: DatabaseFile, key: SiteKey | None) -> Storage:
+    def open(
+        cls, file: DatabaseFile, key: SiteKey | None, writes_paused: Callable[[], bool] = lambda: False
+    ) -> Storage:
         """The database of a node; without a site key it is only read. StoreError where it cannot be used."""
         if not file.path.exists():
             raise StoreError(
@@ -97,7 +100,8 @@ class Storage:
         meter = Meter(time.monotonic)
         database = file.writer(meter.timing)
         try:
-            return cls(file, Engine.open(database, environment(file), key), meter)
+            env = replace(environment(file), writes_paused=writes_paused)
+            return cls(file, Engine.open(database, env, key), meter)
         except BaseException:
             database.close()
             raise
@@ -189,7 +193,7 @@ class Storage:
         result = job(engine)
         self._measure(engine, source, self.meter.now() - begun)
         self.ahead.serve(context.db, context.last_change - last_change)
-        surfaced = context.drain_notices()
+        surfaced = context.outcomes.drain_notices()
         self.meter.surfaced(surfaced)
         return result, surfaced
 
@@ -217,7 +221,7 @@ class Storage:
         self.changed.ring()
 
     def _measure(self, engine: Engine, lane: bytes | None, seconds: float) -> None:
-        judged = engine.context.drain_verdict_counts()
+        judged = engine.context.outcomes.drain_verdict_counts()
         self.meter.judged(judged, seconds)
         if judged:
             name = "own" if lane is OWN else short_text(lane)
@@ -239,8 +243,8 @@ class Storage:
 
         `version` is the number of the schema that a reader saw: the writer looks by itself only when it has work.
         """
-        noticed = version is not None and version != engine.context.schema_version
-        if self._following or not (noticed or engine.context.is_behind):
+        noticed = version is not None and version != engine.context.schema.version
+        if self._following or not (noticed or engine.context.pending.any):
             return
         self._following = True
         loop = asyncio.get_running_loop()

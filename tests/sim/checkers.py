@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, Final, NamedTuple
 from support.store_jobs import Job
 
 from meshnode.codec.cose import split_untrusted
-from meshnode.engine.core.backfill_requests import covers
+from meshnode.engine.core.missed_events import covers
 from meshnode.errors import EnvelopeError
 from meshnode.features.integrity.check import check_store
 from meshnode.limits import NOTICE_ROWS, REQUESTS_PER_PEER, STORED_ACK_WINDOWS, WINDOW_FRAMES

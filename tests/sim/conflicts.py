@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 
 from support.store_jobs import Job
 
-from meshnode.features.conflicts import conflict_store
+from meshnode.engine.conflicts import conflict_store
 from meshnode.model.conflict import Status
 from meshnode.model.event import Event
 from sim.books import Held, name_of

@@ -11,10 +11,10 @@ from unittest.mock import patch
 import msgspec
 
 from meshnode.codec.framing import frame
+from meshnode.engine.conflicts.causality import Concurrency
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery import inbox
 from meshnode.engine.delivery.staging import FrameStager
-from meshnode.features.conflicts.causality import Concurrency
 from meshnode.merge.rows import RowFold
 from meshnode.model.event import Scalar
 from meshnode.model.hlc import CLOCK_BYTES, ZERO, Rank

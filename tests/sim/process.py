@@ -302,12 +302,12 @@ class Process:
 
     def _follow_schema(self) -> None:
         """Bring rows up to a changed schema, one step between the other jobs."""
-        if self.alive and self.context.is_behind and not self._following:
-            self._following, purging = True, self.context.taking_back
+        if self.alive and self.context.pending.any and not self._following:
+            self._following, purging = True, self.context.pending.purge
 
             def followed(_: Any) -> None:
                 self._following = False
-                if purging and not self.context.taking_back:
+                if purging and not self.context.pending.purge:
                     self.took_in()  # the end of a purge may request and resend history
 
             self.submit("follow schema", self.engine.follow_schema, followed, lambda _: followed(None))

@@ -12,11 +12,10 @@ from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field
 
 from meshnode.engine.apply.commit import commit_events
-from meshnode.engine.core.backfill_requests import request_history, request_site
 from meshnode.engine.core.completeness import read_completeness
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_history, request_if_resumed, request_site
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
-from meshnode.engine.delivery.incarnation import request_if_resumed
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.relay_watermarks import apply_relay_watermarks_untrusted, own_ahead_untrusted
 from meshnode.engine.delivery.watermark_reports import save_peer_watermarks_untrusted

@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from dataclasses import dataclass, replace
 from typing import Final
 
-from meshnode.engine.core.backfill_requests import request_site
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_site
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.errors import CorruptStateError
 from meshnode.features.bundles.bundle_format import BUNDLE_PATH

@@ -9,9 +9,9 @@ from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import parse_table
 from meshnode.api.views.conflicts import ConflictView, SideView
 from meshnode.codec import cbor
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, same_value

@@ -5,10 +5,10 @@ from __future__ import annotations
 from typing import Final
 
 from meshnode.api.views.conflicts import ConflictReceipt
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.conflict_queries import ConflictQueries, visible_side
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.features.conflicts.resolution import acknowledge, resolve
 from meshnode.model.conflict import ID_BYTES, Status
 from meshnode.model.formatting import quoted

@@ -5,9 +5,9 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from meshnode.codec import cbor
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.conflict_store import Conflict
 from meshnode.errors import CodecError, CorruptStateError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.conflict_store import Conflict
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.conflict import Side, conflict_id
 from meshnode.model.formatting import key_text

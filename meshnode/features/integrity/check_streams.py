@@ -6,7 +6,8 @@ from collections.abc import Callable
 from contextlib import suppress
 from typing import TYPE_CHECKING
 
-from meshnode.engine.core.backfill_requests import request_history
+from meshnode.engine.core.missed_events import request_history
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.features.integrity.check_state import RECEIVING, SENDING, UNREADABLE, mistyped
 from meshnode.features.integrity.findings import Findings
 from meshnode.model.site import short_text
@@ -56,7 +57,7 @@ def reset_streams(context: Context, tx: Tx) -> None:
 def _discard(context: Context, tx: Tx, stream: Stream, tables: tuple[str, ...]) -> None:
     for name in tables:
         tx.execute(f"DELETE FROM meshnode_{name} WHERE site_no = ? AND path = ?", stream.key)  # noqa: S608
-    context.clear_peer_cache(stream.key)
+    context.cache(PeerCaches).forget(stream.key)
     notices.end(tx, "unreadable-state", stream.peer)
 
 

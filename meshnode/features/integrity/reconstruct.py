@@ -10,12 +10,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
+from meshnode.engine.adoption.unsigned_changes import key_of
 from meshnode.engine.apply.commit import Batch
 from meshnode.engine.apply.rematerialize import Rematerializer, Shown
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import CorruptStateError, MeshError
-from meshnode.features.adoption.unsigned_changes import key_of
 from meshnode.merge.rows import RowState
 from meshnode.model.event import Event, KeyValue, author_event
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock

@@ -13,8 +13,8 @@ from typing import Final
 
 from meshnode.engine.apply.rebuild import Rebuild, abandon, partial_state
 from meshnode.engine.apply.rematerialize import Rematerializer
-from meshnode.engine.core.backfill_requests import request_history
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_history
 from meshnode.errors import BusyError, CorruptStateError
 from meshnode.features.integrity.check_streams import reset_streams
 from meshnode.features.integrity.findings import Repairable
@@ -44,7 +44,7 @@ class RepairJob:
 
     def step(self) -> bool:
         """One transaction; whether there is more to do. BusyError while rows follow the schema or the membership."""
-        if self._context.is_rewriting:
+        if self._context.pending.is_rewriting:
             raise BusyError("rows still follow a changed schema or membership: check again when that is done")
         if not self._log_done:
             self._context.transact(self._mend_log)
@@ -74,7 +74,7 @@ class RepairJob:
             event_counts.recount(tx)
         if found.metered or found.damaged or found.mislabelled:
             held.recount(tx)
-        context.next_position = max(context.next_position, found.last + 1)
+        context.counters.next_position = max(context.next_position, found.last + 1)
         meta.write(tx, meta.NEXT_POSITION, context.next_position)
         meta.write_clock(tx, context.clock)
         if found.streams:
@@ -91,13 +91,13 @@ class RepairJob:
         destination = context.destination(tx, entry)
         if destination is None:
             return False  # it is said why
-        work = context.work.get(_WORK)
+        work = context.pending.jobs.get(_WORK)
         if not (isinstance(work, _RowMend) and work.fits(entry, destination)):
             readable = [key for key in sorted(keys) if _is_readable(tx, entry, table_no, key)]
-            work = context.work[_WORK] = _RowMend(context, tx, entry, destination, keys=readable)
+            work = context.pending.jobs[_WORK] = _RowMend(context, tx, entry, destination, keys=readable)
         more = work.step(tx)
         if not more:
-            del context.work[_WORK]
+            del context.pending.jobs[_WORK]
         return more
 
 

@@ -14,8 +14,8 @@ from typing import Any, Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.environment import Environment
+from meshnode.engine.core.missed_events import RESUMED
 from meshnode.engine.core.publish_guard import DUPLICATE_IDENTITY
-from meshnode.engine.delivery.incarnation import RESUMED
 from meshnode.engine.members.membership import add_records, load_membership
 from meshnode.errors import StoreError
 from meshnode.features.adoption import table_transfer
@@ -159,7 +159,7 @@ class Rebuilder:
         reasons = {row.get("why") for row in self._source.rows(tx, "meshnode_removed")}
         for why in (removed_ranges.EVICTED, removed_ranges.COMPACTED, removed_ranges.FORGOTTEN):
             if why in reasons:
-                removed_ranges.record(tx, [context.allocate_position()], why)
+                removed_ranges.record(tx, [context.counters.allocate_position()], why)
         known = {entry.text for entry in context.tables.known(tx)}
         self._describe_log(LogSalvage(context, tx, self._source, self._progress).run())
         context.notices = NoticeBuffer()  # the replay only repeats old notices

@@ -5,10 +5,10 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from dataclasses import dataclass
 
+from meshnode.engine.adoption.unsigned_changes import key_of
 from meshnode.engine.apply.rematerialize import Rematerializer
 from meshnode.engine.core.context import Context
 from meshnode.errors import EnvelopeError
-from meshnode.features.adoption.unsigned_changes import key_of
 from meshnode.features.integrity.check_state import UNREADABLE
 from meshnode.features.integrity.reconstruct import Row, ranks_of, reconstruct, replay
 from meshnode.features.integrity.salvage_reader import Salvage

@@ -6,7 +6,7 @@ from collections.abc import Sequence
 
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.core.backfill_requests import covers
+from meshnode.engine.core.missed_events import covers
 from meshnode.errors import CodecError, EnvelopeError
 from meshnode.features.reconcile.scan_queries import ComparedRow, ComparedTable, encode_clocks
 from meshnode.features.reconcile.scanner import ItemLocation, RowClassifier, open_table

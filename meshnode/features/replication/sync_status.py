@@ -18,9 +18,9 @@ from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery import frontier, outbound_stream, peers
 from meshnode.store.delivery.backfills import BackfillSelector
-from meshnode.store.log import history_requests, notices
+from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import WHAT_SITE, Request, encode_frame
+from meshnode.wire.frames import WHAT_SITE, Request
 from meshnode.wire.stream_state import PATH
 
 if TYPE_CHECKING:  # of no use to who only reads
@@ -85,7 +85,7 @@ def request_from_members(
     context: Context, members: Sequence[Member], table: tuple[str, str] | None, linked: frozenset[bytes]
 ) -> list[AskedView]:
     """Ask these members for a table, or for everything: durable until each has answered."""
-    from meshnode.engine.core.backfill_requests import cancel_peer_request, table_request  # of no use to who only reads
+    from meshnode.engine.core.missed_events import request_covering
 
     schema, name = table or (WILDCARD, WILDCARD)
     asked = []
@@ -97,9 +97,7 @@ def request_from_members(
             raise UsageError(f"table {entry.text!r} does not come in here: its class or the scope keeps it out")
         for member in members:
             number = context.sites.number(tx, member.site)
-            cancel_peer_request(tx, number, schema, name)
-            request = table_request(context, schema, name, covering=True)
-            history_requests.add_request(tx, request.id, number, encode_frame(request))
+            request = request_covering(context, tx, number, schema, name)
             asked.append(_asked(member, request, member.site in linked))
     return asked
 

@@ -18,14 +18,14 @@ from contextlib import suppress
 from typing import Any, Final
 
 from meshnode.codec import cbor
+from meshnode.engine.apply.local_writes import require_table
 from meshnode.engine.apply.rebuild import abandon
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
-from meshnode.engine.schema.registry import require_table
 from meshnode.errors import NotFoundError, StoreError, UsageError
-from meshnode.features.conflicts import conflict_store
 from meshnode.features.retention import erasure_store
-from meshnode.features.retention.eviction import request_table_history
 from meshnode.features.retention.vacuum import vacuum
 from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import KeyValue
@@ -114,7 +114,7 @@ def _forget(context: Context, tx: Tx, schema: str, name: str, key: Mapping[str, 
     if shown:
         # Who follows the changes learns that a row of the table is gone, and has to look which.
         gone = RowChange(changes.FORGET, cbor.encode({}), {}, [], context.site, *context.clock)
-        changes.append(tx, [changes.row(context.allocate_change(), destination.no, gone)])
+        changes.append(tx, [changes.row(context.counters.allocate_change(), destination.no, gone)])
     erasure_store.blank_notices(tx, entry.text, _shown_as(key))
     erasure_store.record_erasure(tx, erasure_store.REWRITE)
     return events
@@ -161,7 +161,7 @@ def _take_out(
     fold = RowFold(RowState())
     fold.tombstone_moved = True
     write = RowWrite(key_bytes, tuple([key[column.name] for column in destination.key]), fold)
-    TableWriter(tx, context.env.sqlite, destination, context.sites, context.barred).write([write])
+    TableWriter(tx, context.env.sqlite, destination, context.sites, context.pending.barred).write([write])
     if write.reason is not None:
         raise UsageError(f"table {entry.text!r} does not let the row go: {write.reason}")
     row_states.remove(tx, destination.no, [key_bytes])

@@ -18,17 +18,16 @@ events back, to no effect.
 
 from __future__ import annotations
 
-from meshnode.engine.core.backfill_requests import request_tables_again
+from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.missed_events import request_table_history
 from meshnode.errors import NotFoundError, UsageError
-from meshnode.features.retention import pending_evictions
 from meshnode.features.retention.sweep import Row, Sweep
 from meshnode.model.event import Event
-from meshnode.model.hlc import ZERO, Hlc
-from meshnode.store.log import gaps, removed_ranges
+from meshnode.model.hlc import Hlc
+from meshnode.store.log import pending_evictions, removed_ranges
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
-from meshnode.store.tables import shapes
 
 
 def evict(
@@ -84,22 +83,6 @@ def rehydrate(context: Context, schema: str, name: str) -> int:
         entry = _registered(context, tx, schema, name)
         drop_horizon(context, tx, entry)
         return request_table_history(context, tx, entry)
-
-
-def drop_horizon(context: Context, tx: Tx, entry: TableEntry) -> None:
-    """Set the table's horizon to zero, and schedule the retained events below it to be applied again."""
-    number = context.tables.number(tx, entry)
-    gaps.note_former_horizon(tx, number, entry.horizon)
-    context.tables.set_horizon(tx, entry, ZERO)
-    pending_evictions.finish(tx, number)
-    shapes.refold_later(tx, number, context.next_position)
-    context.behind_schema = True
-
-
-def request_table_history(context: Context, tx: Tx, *entries: TableEntry) -> int:
-    """Request the full history of the tables that the policy accepts. Return the number of peers asked."""
-    taken = [each for each in entries if context.policy.takes(each.schema, each.name, each.table_class)]
-    return request_tables_again(context, tx, [(each.schema, each.name) for each in taken], covering=False)
 
 
 def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep:

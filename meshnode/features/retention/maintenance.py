@@ -66,7 +66,7 @@ async def follow_purges(storage: Storage, ask: Callable[[], Awaitable[None]], of
     context, followed = storage.engine.context, 0
     while True:
         changed, generation = storage.changed.listen(), context.generation
-        if generation != followed and not context.taking_back:
+        if generation != followed and not context.pending.purge:
             try:
                 if await storage.write(lambda engine: refetch.rehydrate_partial_tables(engine.context)):
                     await ask()

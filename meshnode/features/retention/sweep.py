@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
@@ -126,7 +127,7 @@ class Sweep:
         replay_bounds.record_removed(tx, self._context.site, [clocks[position] for position in gone])
         for stream in outbound_stream.streams(tx) if gone else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
-            self._context.clear_peer_cache(stream.key)
+            self._context.cache(PeerCaches).forget(stream.key)
         return len(places) == BATCH_EVENTS, len(gone), sum(chosen[position] for position in gone)
 
 

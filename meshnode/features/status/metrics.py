@@ -16,8 +16,8 @@ from typing import TYPE_CHECKING, Final, TypeAlias
 
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.metrics import COUNTER, GAUGE, MetricView, histogram, labelled, single
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.delivery.stream_status import oldest_unacknowledged_ms
-from meshnode.features.conflicts import conflict_store
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, offered_to, peer_views
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.counters import Labels

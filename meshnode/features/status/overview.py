@@ -6,9 +6,9 @@ from typing import Final
 
 from meshnode import __version__
 from meshnode.api.views.common import ConflictCounts, Status
+from meshnode.engine.conflicts import conflict_store
 from meshnode.engine.core.publish_guard import may_publish
 from meshnode.features.clock.service import clock_warning
-from meshnode.features.conflicts import conflict_store
 from meshnode.features.members.roster import membership_warnings
 from meshnode.features.pairing import invite_management, invite_store
 from meshnode.features.replication.lag import GROUPS_SHOWN

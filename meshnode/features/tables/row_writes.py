@@ -9,9 +9,8 @@ from typing import Any, Final, TypeAlias
 
 from meshnode.api.views.common import Receipt
 from meshnode.codec import cbor
-from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.apply.local_writes import LocalChange, require_table, write_changes
 from meshnode.engine.core.context import Context
-from meshnode.engine.schema.registry import require_table
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.where import EVERY_ROW, Condition, matching_keys
 from meshnode.model.event import Event, Scalar
@@ -78,7 +77,7 @@ def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event])
         events=len(events),
         hlc=(clock.physical, clock.logical),
         event_ids=[event.event_id.hex() for event in events],
-        seq=context.next_change - 1,
+        seq=context.counters.next_change - 1,
     )
 
 

@@ -10,7 +10,7 @@ from support.mesh_context import START_MS
 from support.pair import NOTES, Node, Stopped, Wire, mesh
 from support.records import founding, retirement, role, site_key, vouch
 
-from meshnode.engine.core.backfill_requests import request_everything
+from meshnode.engine.core.missed_events import request_everything
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.bundles.peer_cursors import start_for
 from meshnode.features.retention import eviction

@@ -211,7 +211,7 @@ async def test_cached_sums_follow_removals_from_the_log(devices):
 
     def skip_to_next_chunk(engine):
         with engine.context.transaction():
-            engine.context.next_position += 1 << event_counts.CHUNK_BITS
+            engine.context.counters.next_position += 1 << event_counts.CHUNK_BITS
 
     await write(a, 1, 2)
     await a.storage.write(skip_to_next_chunk)

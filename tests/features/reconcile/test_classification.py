@@ -13,7 +13,7 @@ from support.mesh_context import TestTime
 from support.records import site_key
 
 from meshnode.codec import cbor
-from meshnode.engine.core.backfill_requests import request_site
+from meshnode.engine.core.missed_events import request_site
 from meshnode.engine.delivery.outbox import stream_of
 from meshnode.engine.delivery.policy import apply_policy, classify
 from meshnode.engine.schema.registry import TableSpec

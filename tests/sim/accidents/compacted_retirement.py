@@ -56,7 +56,7 @@ ACCIDENT = Accident(
     checkers=(PurgesAreNoticed,),
     faults={
         "history is not requested": PlantedFault(
-            patch=lambda: patch.object(refetch.eviction, "request_table_history", return_value=0),
+            patch=lambda: patch.object(refetch, "request_table_history", return_value=0),
             checker="Convergence",
             seed=19,
         ),

@@ -62,7 +62,7 @@ def test_what_is_undone_is_not_counted(tmp_path: Path) -> None:
     bench.fault = lambda _point: None
     bench.deliver([bench.event(2, 3, {"id": 1}, {"a": 3})])
     assert_counted(bench)
-    assert bench.engine.context.drain_verdict_counts().total() == 2
+    assert bench.engine.context.outcomes.drain_verdict_counts().total() == 2
 
 
 @pytest.mark.parametrize("seed", range(4))

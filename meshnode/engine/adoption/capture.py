@@ -17,10 +17,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.codec import cbor
+from meshnode.engine.adoption.unsigned_changes import UnsignedChanges, key_of
 from meshnode.engine.apply.local_writes import UNSIGNED, LocalChange, author_captured
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema.existing_rows import read_page
-from meshnode.features.adoption.unsigned_changes import UnsignedChanges, key_of
 from meshnode.store.log import held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -59,7 +59,7 @@ def restore_triggers(context: Context, tx: Tx) -> None:
 
 def step(context: Context, tx: Tx) -> bool:
     """One bounded step of signing; whether there may be more."""
-    if not context.adopted or context.silent():
+    if not context.adopted or context.env.writes_paused():
         return False
     return drain(context, tx) == ROWS_A_STEP or look(context, tx)
 
@@ -162,7 +162,7 @@ def sign_pending_rows(context: Context, tx: Tx, keys: Mapping[int, Collection[by
     Nothing has to be found in the notes for it, however many there are: of a watched table a row that says something
     else than its clocks was written here.
     """
-    if not context.has_unsigned(tx) or context.silent() or not _may_write(context):
+    if not context.has_unsigned(tx) or context.env.writes_paused() or not _may_write(context):
         return
     pending = capture_triggers.any_pending(tx)
     changes: list[LocalChange] = []

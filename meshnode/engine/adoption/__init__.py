@@ -1,0 +1,1 @@
+"""Signing the plain SQL writes that are captured from adopted tables."""
