@@ -1,4 +1,4 @@
-"""Rows that the application's triggers, functions or values break, or whose events are gone; each failed before."""
+"""Regression tests for rows broken by the application's triggers, functions or values, or by missing events."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ def judge(bench: Bench, cutoffs: dict[int, int]) -> None:
     bench.membership = following
 
 
-def test_standing_that_returns_while_events_are_taken_back_leaves_no_row_on_an_event_that_is_gone(
+def test_membership_restored_during_a_purge_leaves_no_row_based_on_a_removed_event(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
@@ -70,7 +70,7 @@ def test_standing_that_returns_while_events_are_taken_back_leaves_no_row_on_an_e
     assert differences(bench) == []
 
 
-def test_rows_that_share_a_job_with_many_that_roll_it_back_are_shown_without_what_was_taken_back(
+def test_rows_skipped_after_many_rollbacks_lose_their_revoked_values(
     tmp_path: Path,
 ) -> None:
     bench = Bench(tmp_path)
@@ -89,9 +89,7 @@ def test_rows_that_share_a_job_with_many_that_roll_it_back_are_shown_without_wha
     assert differences(bench) == []
 
 
-def test_rows_that_cannot_even_be_taken_out_of_sql_say_so_and_are_tried_a_bounded_number_of_times(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_undeletable_rows_are_reported_and_retries_are_bounded(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(3, number, {"id": number}, {"a": number}) for number in range(60)], author_stream=False)
@@ -120,7 +118,7 @@ def test_rows_that_cannot_even_be_taken_out_of_sql_say_so_and_are_tried_a_bounde
     assert differences(bench) == []
 
 
-def test_text_that_is_not_utf8_keeps_no_member_from_being_retired_and_is_read_as_bytes(tmp_path: Path) -> None:
+def test_invalid_utf8_does_not_block_a_retirement_and_is_read_as_bytes(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.sql("CREATE TRIGGER g AFTER INSERT ON t BEGIN UPDATE t SET c = new.a || '!' WHERE id = new.id; END")
@@ -149,7 +147,7 @@ def test_rows_whose_text_is_not_utf8_are_not_adopted_as_other_rows(tmp_path: Pat
 @pytest.mark.parametrize(
     "default", ["(mine())", "(CAST(x'ff' AS TEXT))", "(abs(-9223372036854775808))", "(json('not json'))"]
 )
-def test_a_default_that_cannot_be_told_here_is_no_columns_value(default: str, tmp_path: Path) -> None:
+def test_a_default_that_cannot_be_evaluated_matches_no_value(default: str, tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1}), bench.event(2, 9, {"id": 2}, {"a": 2})])
@@ -169,7 +167,7 @@ def test_a_default_that_cannot_be_told_here_is_no_columns_value(default: str, tm
 
 
 @pytest.mark.parametrize("index", ["(mine(a))", "(a COLLATE mine)"])
-def test_an_index_that_only_the_application_can_read_is_told_by_the_check(index: str, tmp_path: Path) -> None:
+def test_check_reports_an_index_that_only_the_application_can_read(index: str, tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1})])

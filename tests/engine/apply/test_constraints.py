@@ -1,4 +1,4 @@
-"""profile §5: what the application's own table does not allow is withheld; nothing an event says makes apply raise."""
+"""Rows that violate a table's constraints are withheld, and no event makes apply raise (profile §5)."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_not_null_withholds_until_filled(tmp_path: Path) -> None:
     assert "withheld" not in bench.notices(), "no row is withheld any more"
 
 
-def test_explicit_null_takes_a_shown_row_out_again(tmp_path: Path) -> None:
+def test_explicit_null_withholds_a_visible_row(tmp_path: Path) -> None:
     bench = _bench(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, a TEXT NOT NULL, b)")
     bench.deliver([bench.event(2, 1, {"id": "x"}, {"a": "ok", "b": 1})])
     bench.deliver([bench.event(2, 2, {"id": "x"}, {"a": None})])
@@ -60,7 +60,7 @@ def test_withheld_row_deleted_and_resurrected(tmp_path: Path) -> None:
     assert "resurrected" in bench.notices()
 
 
-def test_check_constraint_costs_one_row_in_a_batch(tmp_path: Path) -> None:
+def test_check_constraint_withholds_only_the_violating_row(tmp_path: Path) -> None:
     bench = _bench(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, a CHECK (a < 10))")
     events = [bench.event(2, number, {"id": f"{number:02}"}, {"a": number}) for number in range(20)]
     assert bench.deliver(events) == ["applied"] * 20
@@ -75,7 +75,7 @@ def test_check_constraint_costs_one_row_in_a_batch(tmp_path: Path) -> None:
     assert len(_sql(bench)) == 20
 
 
-def test_constraints_with_their_own_conflict_clause_do_not_decide(tmp_path: Path) -> None:
+def test_on_conflict_clauses_are_overridden(tmp_path: Path) -> None:
     bench = _bench(
         tmp_path,
         "CREATE TABLE t (id TEXT PRIMARY KEY ON CONFLICT ROLLBACK NOT NULL ON CONFLICT IGNORE, "
@@ -113,7 +113,7 @@ def test_strict_types_are_unknown_columns(tmp_path: Path) -> None:
     assert bench.get({"id": "k"})["i"] in (1, 7)
 
 
-def test_generated_hidden_and_rowid_names_are_no_columns(tmp_path: Path) -> None:
+def test_generated_hidden_and_rowid_columns_are_ignored(tmp_path: Path) -> None:
     bench = _bench(tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, a, g AS (a || '!') STORED, v AS (a))")
     columns = {"a": "x", "g": "no", "v": "no", "rowid": 7, "oid": 8, "_rowid_": 9, "A": "no", "id": "no", "": None}
     del columns[""]
@@ -125,7 +125,7 @@ def test_generated_hidden_and_rowid_names_are_no_columns(tmp_path: Path) -> None
 
 @pytest.mark.parametrize("action", ["ABORT, 'no'", "FAIL, 'no'", "ROLLBACK, 'no'", "IGNORE"])
 @pytest.mark.parametrize("when", ["BEFORE INSERT", "AFTER INSERT", "BEFORE UPDATE", "AFTER UPDATE"])
-def test_raising_triggers_cost_one_row(action: str, when: str, tmp_path: Path) -> None:
+def test_raising_triggers_withhold_only_one_row(action: str, when: str, tmp_path: Path) -> None:
     bench = _bench(
         tmp_path,
         "CREATE TABLE t (id TEXT PRIMARY KEY, a)",
@@ -171,7 +171,7 @@ def test_trigger_that_keeps_deleted_rows(tmp_path: Path) -> None:
     assert [row[0] for row in _sql(bench)] == ["y"]  # the schema changed, so it was tried again
 
 
-def test_broken_trigger_withholds_and_mending_brings_back(tmp_path: Path) -> None:
+def test_broken_trigger_withholds_rows_until_it_is_fixed(tmp_path: Path) -> None:
     bench = _bench(
         tmp_path,
         "CREATE TABLE t (id TEXT PRIMARY KEY, a)",

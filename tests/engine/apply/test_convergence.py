@@ -1,4 +1,4 @@
-"""SSP/1 §13.5 through the whole door: any order, batches and repeats give one digest and one SQL table."""
+"""Any order, batching and repetition of events yields the same digest and table (SSP/1 §13.5)."""
 
 from __future__ import annotations
 

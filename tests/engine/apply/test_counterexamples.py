@@ -1,4 +1,4 @@
-"""What the runs against the reference model found, shrunk and named; each failed before."""
+"""Regression tests minimized from failures against the reference model."""
 
 from __future__ import annotations
 
@@ -69,7 +69,7 @@ def retire(bench: Bench, gone: int) -> None:
         "(b NUMERIC DEFAULT 'd', id TEXT NOT NULL PRIMARY KEY) WITHOUT ROWID",
     ],
 )
-def test_sound_rows_whose_key_is_not_declared_first_are_not_taken_for_damaged(declared: str, tmp_path: Path) -> None:
+def test_rows_whose_key_is_not_the_first_column_are_not_reported_as_damaged(declared: str, tmp_path: Path) -> None:
     """SQLite 3.40's integrity_check looks at the wrong column of such a table."""
     bench = registered(tmp_path, f"CREATE TABLE t {declared}")
     bench.deliver([bench.event(2, 1, {"id": key}, {"b": 1}) for key in (1, "x", "2")])
@@ -85,7 +85,7 @@ def test_sound_rows_whose_key_is_not_declared_first_are_not_taken_for_damaged(de
         ("b BLOB", "b TEXT", 12, "NUMERIC value in t.b"),
     ],
 )
-def test_values_that_a_column_cannot_hold_are_told(
+def test_values_that_a_column_cannot_hold_are_reported(
     before: str, after: str, value: str | int | None, told: str, tmp_path: Path
 ) -> None:
     bench = registered(tmp_path, f"CREATE TABLE t (id TEXT PRIMARY KEY NOT NULL, {before})")
@@ -99,7 +99,7 @@ def test_values_that_a_column_cannot_hold_are_told(
     assert told in differences(bench)
 
 
-def test_dropping_the_horizon_brings_back_what_is_still_in_the_log(tmp_path: Path) -> None:
+def test_dropping_the_horizon_reapplies_retained_events(tmp_path: Path) -> None:
     """A row and a column that were lost below it: peers offer duplicates only, so nobody else brings them back."""
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a)")
     events = [bench.event(2, 1, {"id": 1}, {"a": 1, "b": 2}), bench.event(3, 2, {"id": 2}, None)]
@@ -116,7 +116,7 @@ def test_dropping_the_horizon_brings_back_what_is_still_in_the_log(tmp_path: Pat
     assert differences(bench) == []
 
 
-def test_dropping_the_horizon_loses_nothing_whose_events_were_evicted(tmp_path: Path) -> None:
+def test_dropping_the_horizon_keeps_values_whose_events_were_evicted(tmp_path: Path) -> None:
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a)")
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1}), bench.event(2, 2, {"id": 2}, None)])
     sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 10, 0), everything=True)
@@ -131,7 +131,7 @@ def test_dropping_the_horizon_loses_nothing_whose_events_were_evicted(tmp_path: 
     assert bench.get({"id": 2}) is None  # its tombstone is still there
 
 
-def test_a_row_refused_as_it_stood_is_shown_after_the_same_jobs_write_to_it(tmp_path: Path) -> None:
+def test_a_withheld_row_is_shown_after_a_valid_write_in_the_same_job(tmp_path: Path) -> None:
     """A RAISE(ROLLBACK) for another row makes the job begin again, and with it the retry of what is withheld."""
     body = "WHEN new.b IS NULL BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
     bench = registered(
@@ -154,7 +154,7 @@ def test_a_row_refused_as_it_stood_is_shown_after_the_same_jobs_write_to_it(tmp_
         ("(id TEXT NOT NULL PRIMARY KEY) STRICT", "(id TEXT NOT NULL PRIMARY KEY)", b"x"),
     ],
 )
-def test_a_key_that_takes_more_values_under_the_same_type_is_another_key(
+def test_a_key_that_accepts_more_values_under_the_same_type_is_a_key_change(
     before: str, after: str, key: str | bytes, tmp_path: Path
 ) -> None:
     bench = Bench(tmp_path)
@@ -169,7 +169,7 @@ def test_a_key_that_takes_more_values_under_the_same_type_is_another_key(
     assert differences(bench) == []
 
 
-def test_a_value_that_equals_the_default_gives_way_to_it_when_it_is_taken_back(tmp_path: Path) -> None:
+def test_a_purged_value_that_equals_the_default_reverts_to_the_default(tmp_path: Path) -> None:
     """1.0 IS 1, and an untyped column holds either."""
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a NOT NULL DEFAULT 1)")
     bench.deliver([bench.event(2, 1, {"id": 1}, {}), bench.event(3, 2, {"id": 1}, {"a": 1.0})])
@@ -180,7 +180,7 @@ def test_a_value_that_equals_the_default_gives_way_to_it_when_it_is_taken_back(t
 
 
 @pytest.mark.parametrize("value", ["1", 1.0])
-def test_a_column_added_anew_shows_the_value_and_not_the_default_that_is_like_it(
+def test_a_readded_column_shows_the_written_value_instead_of_a_similar_default(
     value: str | float, tmp_path: Path
 ) -> None:
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a DEFAULT 1)")
@@ -189,7 +189,7 @@ def test_a_column_added_anew_shows_the_value_and_not_the_default_that_is_like_it
     assert bench.sql("SELECT typeof(a) FROM t") == [("text" if value == "1" else "real",)]
 
 
-def test_a_take_back_ends_where_a_trigger_rolls_its_rows_back(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_purge_finishes_despite_a_rollback_trigger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """It has many transactions, and each RAISE(ROLLBACK) makes it begin again: the row is known by then."""
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 1)
     body = "WHEN new.b IS NULL BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
@@ -212,7 +212,7 @@ def test_a_take_back_ends_where_a_trigger_rolls_its_rows_back(tmp_path: Path, mo
     assert differences(bench) == []
 
 
-def test_what_was_held_is_in_a_rebuild_that_had_read_past_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_running_rebuild_includes_released_held_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The table was dropped, a site retired meanwhile, and its rows are rebuilt in steps once the table is there."""
     monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 2)  # one looks at the rows, the other reads the log
     monkeypatch.setattr(rebuild, "BATCH_EVENTS", 2)
@@ -236,9 +236,7 @@ def test_what_was_held_is_in_a_rebuild_that_had_read_past_it(tmp_path: Path, mon
     assert differences(bench) == []
 
 
-def test_a_withheld_row_is_not_shown_under_a_key_that_does_not_take_it(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_a_withheld_row_stays_hidden_if_the_new_key_rejects_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """The table is made again with another key, and withheld rows are tried before every row was looked at."""
     monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 1)
     monkeypatch.setattr(schema_changes, "BATCH_EVENTS", 2)

@@ -1,7 +1,4 @@
-"""The writer stopped before every single SQL statement: what is on disk is one whole state, and going on ends equal.
-
-Once by an error inside the living process, once as the files lay when the power went at that moment (profile §8).
-"""
+"""An error or a power loss before any SQL statement leaves a consistent state that can be resumed (profile §8)."""
 
 from __future__ import annotations
 
@@ -249,7 +246,7 @@ class Image:
     membership: Membership
 
 
-def test_power_that_goes_before_any_statement_leaves_a_whole_state(tmp_path: Path) -> None:
+def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Path) -> None:
     """Database and WAL are copied before each statement; each copy opens, is clean, and ends like the others.
 
     It goes on with the step that was under way; every tenth does everything again, which changes nothing.

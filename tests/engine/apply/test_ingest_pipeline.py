@@ -1,4 +1,4 @@
-"""The two steps of the door: what is verified early is judged by what holds at commit; what is odd is surfaced."""
+"""Events verified early are validated against the state at commit, and anomalies produce notices."""
 
 from __future__ import annotations
 
@@ -40,7 +40,7 @@ def test_commit_verifies_again_under_a_newer_keyring(tmp_path: Path) -> None:
     assert bench.get({"id": 1}) == {"a": 2}
 
 
-def test_forgeries_are_put_down_to_who_delivered_them(tmp_path: Path) -> None:
+def test_forgeries_are_attributed_to_the_sender(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     event = bytearray(bench.event(3, 1, {"id": 1}, {}).data)
     event[-1] ^= 1
@@ -49,7 +49,7 @@ def test_forgeries_are_put_down_to_who_delivered_them(tmp_path: Path) -> None:
     assert bench.sql("SELECT count(*) FROM meshnode_watermarks") == [(0,)]
 
 
-def test_a_late_event_of_a_retired_site_is_kept_and_surfaced(tmp_path: Path) -> None:
+def test_a_late_event_of_a_retired_site_is_kept_and_reported(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     cutoff = Hlc(TestTime().now_ms + 5, 0)
     bench.engine.context.set_membership(members(_keys(1, 2), {}, {site_key(2).site: cutoff}))
@@ -58,7 +58,7 @@ def test_a_late_event_of_a_retired_site_is_kept_and_surfaced(tmp_path: Path) -> 
     assert bench.notices()["late-below-cutoff"].count == 1
 
 
-def test_the_clock_observes_what_is_kept_or_below_the_horizon(tmp_path: Path) -> None:
+def test_the_clock_observes_kept_and_below_horizon_events(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.set_horizon("main", "t", Hlc(TestTime().now_ms + 20_000, 0))
     before = bench.engine.context.clock
@@ -90,7 +90,7 @@ def test_a_resurrection_below_the_horizon_is_partial(tmp_path: Path) -> None:
     assert bench.get({"id": 1}) == {"a": None, "b": 1, "c": None}
 
 
-def test_what_was_surfaced_is_handed_on_once(tmp_path: Path) -> None:
+def test_notices_are_drained_once(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.deliver([bench.event(2, 1, {}, {})])
     assert [notice.kind for notice in bench.engine.context.outcomes.drain_notices()] == ["empty-key"]
@@ -99,7 +99,7 @@ def test_what_was_surfaced_is_handed_on_once(tmp_path: Path) -> None:
     assert bench.notices()["empty-key"].count == 2
 
 
-def test_a_failed_transaction_takes_its_membership_with_it(tmp_path: Path) -> None:
+def test_a_rollback_reverts_the_membership(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     context = bench.engine.context
     before = context.generation

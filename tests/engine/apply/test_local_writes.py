@@ -1,4 +1,4 @@
-"""Local writes: one door, one transaction, signed, stamped above everything seen, and told apart from mistakes."""
+"""Local writes are validated, signed, atomic, and timestamped after every event seen."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ def test_a_batch_is_ordered_signed_and_readable(tmp_path: Path) -> None:
         (_put({"id": 1}, None), NotFoundError, "no row"),
     ],
 )
-def test_mistakes_are_named_and_nothing_is_written(
+def test_invalid_writes_raise_and_change_nothing(
     change: LocalChange, error: type[MeshError], message: str, tmp_path: Path
 ) -> None:
     bench = _bench(tmp_path)
@@ -81,7 +81,7 @@ def test_strict_column_and_affinity_of_keys(tmp_path: Path) -> None:
         bench.engine.write([_put({"id": 5}, {"n": 1})])
 
 
-def test_a_device_that_may_not_write_is_told(tmp_path: Path) -> None:
+def test_writing_without_permission_raises(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.membership = members([site_key(1).public_key], {site_key(1).site: "reader"})
     bench.engine.context.set_membership(bench.membership)
@@ -101,7 +101,7 @@ def test_the_clock_survives_restart_and_a_wall_clock_that_steps_back(tmp_path: P
     assert "clock-behind" in bench.notices()
 
 
-def test_a_stale_clock_beside_a_newer_log_starts_above_both(tmp_path: Path) -> None:
+def test_the_clock_starts_above_both_the_stored_clock_and_the_log(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.deliver([bench.event(2, 90_000, {"id": 1}, {"a": 1})])
     bench.engine.close()
@@ -110,7 +110,7 @@ def test_a_stale_clock_beside_a_newer_log_starts_above_both(tmp_path: Path) -> N
     assert bench.engine.write([_put({"id": 1}, {"a": 2})])[0].hlc > Hlc(bench.time.now_ms + 90_000, 0)
 
 
-def test_what_was_seen_is_below_the_next_write(tmp_path: Path) -> None:
+def test_a_write_is_later_than_every_event_seen(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     ahead = bench.event(2, (bench.time.now_ms + 1000, 2**64 - 1), {"id": 1}, {"a": 1})
     assert bench.deliver([ahead]) == ["applied"]
@@ -120,7 +120,7 @@ def test_what_was_seen_is_below_the_next_write(tmp_path: Path) -> None:
     assert bench.get({"id": 1}) == {"a": 2}
 
 
-def test_a_failing_transaction_takes_its_memory_with_it(tmp_path: Path) -> None:
+def test_a_rollback_resets_the_cached_state(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.write([_put({"id": 1}, {"a": 1})])
     clock = bench.engine.context.clock
@@ -154,7 +154,7 @@ class _StopAt:
         self._left -= 1
 
 
-def test_every_statement_may_fail_and_nothing_is_half_done(tmp_path: Path) -> None:
+def test_a_write_is_atomic_when_any_statement_fails(tmp_path: Path) -> None:
     """The fault hook stops a delivery at each of its statements; afterwards the same delivery succeeds."""
     bench = _bench(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1})])
@@ -187,7 +187,7 @@ def test_positions_are_never_used_again(tmp_path: Path) -> None:
     assert bench.sql("SELECT position FROM meshnode_log") == [(4,)]
 
 
-def test_changes_tell_what_happened_in_order(tmp_path: Path) -> None:
+def test_the_change_feed_lists_writes_in_order(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.write([_put({"id": 1}, {"a": 1, "b": 1})])
     bench.engine.write([_put({"id": 1}, {"a": 2})])
@@ -220,7 +220,7 @@ def test_another_nodes_database_is_refused(tmp_path: Path) -> None:
         bench.reopen()
 
 
-def test_digest_is_spelled_as_documented(tmp_path: Path) -> None:
+def test_digest_format_matches_the_documentation(tmp_path: Path) -> None:
     import cbor2
     from blake3 import blake3
 

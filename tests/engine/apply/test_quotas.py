@@ -1,4 +1,4 @@
-"""profile §6, §12: what a member can make this node store is bounded, inclusive, and what is over is offered again."""
+"""Storage quotas per member are inclusive, and events over quota are resent (profile §6, §12)."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ def test_watermark_waits_for_rejected_events(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("first_peer", [2, 3], ids=["claimed", "relayed and not claimed yet"])
-def test_a_repeat_that_a_clock_set_back_rejects_opens_nothing(tmp_path: Path, first_peer: int) -> None:
+def test_a_duplicate_rejected_after_a_clock_step_does_not_block_the_watermark(tmp_path: Path, first_peer: int) -> None:
     """Nobody need offer again what is here: whoever repeats it could hold the group back for ever."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
@@ -73,7 +73,7 @@ def test_a_repeat_that_a_clock_set_back_rejects_opens_nothing(tmp_path: Path, fi
     assert _watermark(bench, 2) == later.hlc
 
 
-def test_a_repeat_of_what_was_claimed_opens_nothing_though_it_was_taken_out(tmp_path: Path) -> None:
+def test_a_duplicate_of_a_compacted_event_does_not_block_the_watermark(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     first, delete = bench.event(2, 5, {"id": 1}, {}), bench.event(2, 6, {"id": 1}, None)
@@ -179,7 +179,7 @@ def test_changes_are_trimmed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
     assert kept == list(range(kept[0], 41))
 
 
-def test_one_clock_used_again_and_again(tmp_path: Path) -> None:
+def test_repeated_reuse_of_one_hlc(tmp_path: Path) -> None:
     """Each of them is found by its own id, so a hostile member's repeats stay cheap."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)

@@ -1,4 +1,4 @@
-"""SSP/1 §13.4, profile §5: rows recomputed from the retained log, and what the horizon keeps out of it."""
+"""Rebuilding rows from the retained log, with and without a horizon (SSP/1 §13.4, profile §5)."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def _filled(folder: Path) -> Bench:
     return bench
 
 
-def test_rebuilding_what_is_right_changes_nothing(tmp_path: Path) -> None:
+def test_rebuilding_correct_rows_changes_nothing(tmp_path: Path) -> None:
     bench = _filled(tmp_path)
     before = bench.digest(), len(bench.changes()), bench.sql("SELECT * FROM meshnode_rows")
     assert rebuild(bench) == 0
@@ -40,7 +40,7 @@ def test_rebuilding_what_is_right_changes_nothing(tmp_path: Path) -> None:
     assert (bench.digest(), len(bench.changes()), bench.sql("SELECT * FROM meshnode_rows")) == before
 
 
-def test_lost_rows_and_lost_clocks_come_back(tmp_path: Path) -> None:
+def test_lost_rows_and_clocks_are_restored(tmp_path: Path) -> None:
     bench = _filled(tmp_path)
     before = bench.digest(), bench.sql("SELECT * FROM t ORDER BY id"), bench.sql("SELECT * FROM meshnode_rows")
     bench.sql("DELETE FROM t WHERE id % 2")
@@ -51,7 +51,7 @@ def test_lost_rows_and_lost_clocks_come_back(tmp_path: Path) -> None:
     assert after == before
 
 
-def test_events_that_left_the_log_leave_the_rows(tmp_path: Path) -> None:
+def test_removed_events_no_longer_affect_rows(tmp_path: Path) -> None:
     bench = _filled(tmp_path)
     number = bench.sql("SELECT DISTINCT site_no FROM meshnode_log ORDER BY position DESC LIMIT 1")[0][0]
     kept = [data for (data,) in bench.sql("SELECT event FROM meshnode_log WHERE site_no <> ?", number)]
@@ -65,7 +65,7 @@ def test_events_that_left_the_log_leave_the_rows(tmp_path: Path) -> None:
     assert bench.sql("SELECT key, state FROM meshnode_rows") == fresh.sql("SELECT key, state FROM meshnode_rows")
 
 
-def test_below_the_horizon_stays_as_given_and_feeds_nothing(tmp_path: Path) -> None:
+def test_cells_below_the_horizon_are_kept_and_their_events_ignored(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     start = bench.time.now_ms

@@ -195,5 +195,5 @@ def test_state_is_a_function_of_the_event_set(plan: Plan) -> None:
 
 @cases(600)
 @given(plans(migrating=True))
-def test_and_of_the_schema_as_it_is_at_the_end(plan: Plan) -> None:
+def test_state_is_a_function_of_the_event_set_and_the_final_schema(plan: Plan) -> None:
     hold(plan)

@@ -1,7 +1,4 @@
-"""profile §4 to §6: every event of the shared vectors gets its verdict, and what it should leave behind.
-
-Below them a test of the name of each verdict of profile §6 and of each row of the table of SSP/1 §13.6.
-"""
+"""Verdicts and side effects for the shared vectors, each verdict of profile §6 and each case of SSP/1 §13.6."""
 
 from __future__ import annotations
 
@@ -244,7 +241,7 @@ def test_verdict(verdict: str, tmp_path: Path) -> None:
     assert bench.notices().keys() - notices.keys() == ({line.surfaced} if line.surfaced else set())
 
 
-def test_every_verdict_has_its_line() -> None:
+def test_every_verdict_has_a_test_case() -> None:
     reasons = {value for name, value in vars(reasons_of).items() if name.isupper() and isinstance(value, str)}
     alone = {"applied", "duplicate", "below-horizon", "held"}
     assert {each.partition(":")[2] for each in LINES} - {""} == reasons

@@ -1,4 +1,4 @@
-"""Group commit: jobs that wait share one transaction, are answered after it, and never fail for each other."""
+"""Group commit: queued jobs share a transaction, complete after it commits, and fail independently."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ def kept(bench: Bench) -> list[int]:
     return keys
 
 
-def test_one_commit_serves_all_and_nobody_is_answered_before_it(bench: Bench) -> None:
+def test_jobs_share_one_commit_and_complete_after_it(bench: Bench) -> None:
     jobs = [put(bench, key) for key in range(3)]
     answered: list[bool] = []
     bench.fault = lambda point: answered.extend(job.future.done() for job in jobs if point == "COMMIT")
@@ -59,7 +59,7 @@ def test_a_job_that_fails_fails_alone(bench: Bench, wrong: int) -> None:
 
 
 @pytest.mark.parametrize("wrong", range(3))
-def test_a_trigger_that_rolls_everything_back_costs_its_own_row(bench: Bench, wrong: int) -> None:
+def test_a_rollback_trigger_affects_only_its_own_row(bench: Bench, wrong: int) -> None:
     bench.sql(f"CREATE TRIGGER no BEFORE INSERT ON t WHEN NEW.id = {wrong} BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
     assert run(bench, [put(bench, key) for key in range(3)]) == [
         UsageError if key == wrong else key for key in range(3)
@@ -68,7 +68,7 @@ def test_a_trigger_that_rolls_everything_back_costs_its_own_row(bench: Bench, wr
 
 
 @pytest.mark.parametrize("place", range(3))
-def test_what_a_job_committed_before_it_raised_is_kept_once(bench: Bench, place: int) -> None:
+def test_work_committed_before_a_job_raises_is_not_repeated(bench: Bench, place: int) -> None:
     """As acks settle though the stream behind them cannot be read."""
 
     def commit_and_raise() -> None:
@@ -90,7 +90,7 @@ def failing(statements: list[str], numbers: range) -> Callable[[str], None]:
 
 
 @pytest.mark.parametrize("lasts", [1, 10_000])
-def test_wherever_the_disk_fails_exactly_those_are_kept_who_were_told_so(bench: Bench, lasts: int) -> None:
+def test_after_a_disk_failure_exactly_the_successful_jobs_are_stored(bench: Bench, lasts: int) -> None:
     told: list[Any] = []
     for number in range(1, 1000):
         statements: list[str] = []

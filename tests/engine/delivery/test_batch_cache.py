@@ -1,4 +1,4 @@
-"""Batches that peers get alike are read and deflated once, and never longer than their rows stay (profile §8)."""
+"""Identical batches are read and compressed once, and invalidated when the log changes (profile §8)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ def events(result: AdvanceResult) -> list[Sequence[bytes]]:
     return [frame.events for frame in frames if isinstance(frame, Batch)]
 
 
-def test_what_two_peers_get_alike_is_read_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_batch_for_two_peers_is_read_once(node: Node, monkeypatch: pytest.MonkeyPatch) -> None:
     written = [node.write(f"row {number}", "the same text again and again").data for number in range(40)]
     first = events(staged(node, ONE))
     with monkeypatch.context() as patch:
@@ -64,7 +64,7 @@ def test_what_two_peers_get_alike_is_read_once(node: Node, monkeypatch: pytest.M
     assert [*first[0]] == [*second[0]] == written
 
 
-def test_what_was_written_meanwhile_is_sent_too(node: Node) -> None:
+def test_events_written_after_caching_are_sent_too(node: Node) -> None:
     before = node.write("one", "text").data
     staged(node, ONE)
     after = node.write("two", "text").data
@@ -79,7 +79,7 @@ def test_a_forgotten_row_is_not_sent_from_memory(node: Node) -> None:
     assert [*events(staged(node, OTHER))[0]] == [kept]
 
 
-def test_what_another_program_damaged_is_not_sent_from_memory(node: Node) -> None:
+def test_a_write_by_another_connection_invalidates_the_cache(node: Node) -> None:
     node.write("one", "text")
     staged(node, ONE)
     with closing(sqlite3.connect(node.context.db.path)) as other, other:

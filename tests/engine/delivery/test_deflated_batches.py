@@ -1,4 +1,4 @@
-"""Batches are deflated where that was agreed and helps; staged, replayed and searched as they are (profile §8)."""
+"""Negotiation, staging, replay and erasure of compressed batches (profile §19)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def staged(
     return result.frames
 
 
-def test_batches_are_deflated_where_that_was_agreed_and_makes_them_smaller(node: Node, stream: OutboundStream) -> None:
+def test_batches_are_deflated_if_negotiated_and_smaller(node: Node, stream: OutboundStream) -> None:
     many = [node.write(f"n{number}", "the same text " * 3) for number in range(50)]
     (frame,) = staged(node, stream, DEFLATES, 1)
     batch = decode_events_untrusted(frame.cbor, AGREED)
@@ -69,9 +69,7 @@ def test_batches_are_deflated_where_that_was_agreed_and_makes_them_smaller(node:
     assert again == (frame,)
 
 
-def test_a_peer_that_came_back_without_the_feature_is_not_sent_what_was_deflated(
-    node: Node, stream: OutboundStream
-) -> None:
+def test_a_peer_that_reconnects_without_the_feature_gets_no_deflated_frames(node: Node, stream: OutboundStream) -> None:
     event = node.write("n", "the same text " * 200)
     staged(node, stream, DEFLATES, 1)
     assert outbox.resend(node.context, PEER, PATH, epoch=stream.epoch, from_no=1, offered=PeerFilter()) is None
@@ -82,19 +80,21 @@ def test_a_peer_that_came_back_without_the_feature_is_not_sent_what_was_deflated
 
 
 @pytest.mark.parametrize(("offered", "title"), [(PeerFilter(), "the same text " * 200), (DEFLATES, "short")])
-def test_elsewhere_they_are_not(node: Node, stream: OutboundStream, offered: PeerFilter, title: str) -> None:
+def test_batches_are_not_deflated_otherwise(
+    node: Node, stream: OutboundStream, offered: PeerFilter, title: str
+) -> None:
     event = node.write("n", title)
     (frame,) = staged(node, stream, offered, 1)
     assert event.data in frame.cbor
 
 
-def test_what_does_not_shrink_is_sent_as_it_is(node: Node, stream: OutboundStream) -> None:
+def test_incompressible_batches_are_sent_uncompressed(node: Node, stream: OutboundStream) -> None:
     event = node.write("n", node.time.random_bytes(4_000))  # type: ignore[arg-type]
     (frame,) = staged(node, stream, DEFLATES, 1)
     assert event.data in frame.cbor
 
 
-def test_forgetting_finds_what_is_deflated_in_flight(node: Node, stream: OutboundStream) -> None:
+def test_forget_finds_rows_in_deflated_staged_frames(node: Node, stream: OutboundStream) -> None:
     """An event that left the log keeps its bytes in a frame in flight, where it cannot be searched for as it stands."""
     for number in range(20):
         node.write("PRIVATE", "SECRET text " * 10 + str(number))
@@ -106,7 +106,7 @@ def test_forgetting_finds_what_is_deflated_in_flight(node: Node, stream: Outboun
 
 
 @pytest.mark.parametrize("features", [(FEATURE_DEFLATE,), ()])
-def test_it_takes_both_sides(tmp_path: Path, features: tuple[str, ...]) -> None:
+def test_deflate_requires_both_peers(tmp_path: Path, features: tuple[str, ...]) -> None:
     left, right = mesh(tmp_path, 2)
     right.features = features
     for number in range(40):

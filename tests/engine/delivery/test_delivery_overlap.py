@@ -1,4 +1,4 @@
-"""Links that overlap for one pair, and three nodes that meet in any order: all converge (profile §8)."""
+"""Nodes converge over overlapping connections and in any order of meeting (profile §8)."""
 
 from __future__ import annotations
 

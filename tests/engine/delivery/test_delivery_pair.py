@@ -55,7 +55,7 @@ def later(node: Node, ms: int) -> None:
         end.timer()
 
 
-def test_what_a_peer_rejected_is_not_compacted_before_it_got_it(tmp_path: Path) -> None:
+def test_rejected_events_are_not_compacted_before_delivery(tmp_path: Path) -> None:
     """Nobody else may offer it again, and the peer's watermark of its author would stand for ever."""
     left, right = mesh(tmp_path, 2)
     ahead = left.time.now_ms + SKEW_MS + 10
@@ -81,7 +81,7 @@ def test_what_a_peer_rejected_is_not_compacted_before_it_got_it(tmp_path: Path) 
     assert sweep.events == 1
 
 
-def test_what_was_written_before_and_while_linked_arrives_both_ways(tmp_path: Path) -> None:
+def test_writes_before_and_during_a_connection_arrive_both_ways(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     wire = Wire(left, right)
@@ -97,7 +97,7 @@ def test_what_was_written_before_and_while_linked_arrives_both_ways(tmp_path: Pa
     assert behind(right, left).settled
 
 
-def test_nothing_is_repeated_after_a_new_link(tmp_path: Path) -> None:
+def test_nothing_is_repeated_after_a_reconnect(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "Milk")
     first = Wire(left, right)
@@ -126,7 +126,7 @@ def test_records_go_out_before_any_event_and_so_does_a_relayed_vouch(tmp_path: P
     assert second.query("SELECT count(*) FROM meshnode_notices") == [(0,)]
 
 
-def test_a_stranger_is_admitted_by_its_introduction(tmp_path: Path) -> None:
+def test_a_non_member_is_admitted_by_its_introduction(tmp_path: Path) -> None:
     first, second = mesh(tmp_path, 2)
     newcomer = Node(tmp_path / "3", 3, first.time)
     admission = (*founding(first.key), vouch(first.key, newcomer.key, 900), vouch(first.key, second.key, 4))
@@ -185,7 +185,7 @@ def test_a_receiver_that_lost_its_database_gets_everything_again_once_a_minute(t
         assert right.rows() == {"n1": "Milk"}
 
 
-def test_a_receiver_restored_from_an_old_copy_gets_what_it_lost(tmp_path: Path) -> None:
+def test_a_restored_receiver_gets_its_lost_events(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "before")
     Wire(left, right).settle()
@@ -198,7 +198,7 @@ def test_a_receiver_restored_from_an_old_copy_gets_what_it_lost(tmp_path: Path) 
     assert right.rows() == {"n1": "before", "n2": "after"}
 
 
-def test_a_receiver_restored_from_an_old_copy_claims_nothing_that_it_has_not_got_back(tmp_path: Path) -> None:
+def test_a_restored_receiver_reports_no_watermark_for_missing_events(tmp_path: Path) -> None:
     """What it had rejected is offered again, but not before the log that it lost."""
     left, right = mesh(tmp_path, 2)
     copy = right.backup()
@@ -235,7 +235,7 @@ def test_a_sender_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Pa
     assert right.rows() == {"n1": "before", "n2": "after", "n3": "new"}
 
 
-def test_a_copy_that_was_made_while_it_asked_gets_the_whole_answer_again(tmp_path: Path) -> None:
+def test_a_copy_made_during_a_request_gets_the_whole_answer_again(tmp_path: Path) -> None:
     """It asks under the same id, and the first part of the answer went with the disk."""
     left, right = mesh(tmp_path, 2, features=())
     empty = left.backup()
@@ -255,7 +255,7 @@ def test_a_copy_that_was_made_while_it_asked_gets_the_whole_answer_again(tmp_pat
     assert left.rows().keys() == right.rows().keys()
 
 
-def test_a_sender_that_wrote_on_in_an_old_copy_gets_back_what_it_lost_too(tmp_path: Path) -> None:
+def test_a_restored_sender_that_kept_writing_recovers_its_lost_events(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "before")
     Wire(left, right).settle()
@@ -300,7 +300,7 @@ def test_filters_that_let_nothing_through_still_move_the_cursor(tmp_path: Path) 
     assert behind(left, right).staged == 0
 
 
-def test_a_policy_that_now_forbids_what_is_staged_does_not_wedge_the_stream(tmp_path: Path) -> None:
+def test_a_policy_that_forbids_staged_frames_does_not_stall_the_stream(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("n1", "secret")
     left.write("o1", "open", table=("main", "other"))
@@ -341,7 +341,7 @@ def test_rejected_events_are_offered_again_until_they_pass(tmp_path: Path) -> No
     assert behind(left, right).settled
 
 
-def test_a_rejected_event_in_flight_when_the_stream_begins_anew_is_not_lost(tmp_path: Path) -> None:
+def test_a_rejected_event_in_flight_survives_a_new_epoch(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     left.write("o1", "x", table=("main", "other"))
     left.context.clock = Hlc(left.time.now_ms + SKEW_MS + 60_000, 0)
@@ -366,7 +366,7 @@ def remove(node: Node, *positions: int) -> None:
         removed_ranges.record(tx, positions, removed_ranges.PURGED)
 
 
-def test_positions_recorded_as_removed_are_passed_over(tmp_path: Path) -> None:
+def test_positions_recorded_as_removed_are_skipped(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(4):
         left.write(f"n{number}", "x")
@@ -395,7 +395,7 @@ def test_a_position_that_is_gone_and_not_recorded_stops_the_stream(tmp_path: Pat
     assert left.rows()["theirs"] == "y"  # the peer's own stream goes on
 
 
-def test_a_reoffer_of_a_removed_event_is_passed_over_and_of_a_lost_one_stops(tmp_path: Path) -> None:
+def test_resending_skips_a_removed_event_and_stops_at_a_lost_one(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(4):
         left.write(f"n{number}", "x")
@@ -419,7 +419,7 @@ def test_a_reoffer_of_a_removed_event_is_passed_over_and_of_a_lost_one_stops(tmp
     assert noticed(left, "unreadable-state")
 
 
-def test_a_retirement_takes_back_on_every_node_whatever_is_in_flight(tmp_path: Path) -> None:
+def test_a_retirement_purges_events_in_flight_on_every_node(tmp_path: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     early = third.write("n", "early")
     late = [third.write("n", "late"), third.write("m", "late")]
@@ -526,7 +526,7 @@ def test_the_frontier_counts_batches_and_learns_only_of_sites_that_were_met(tmp_
     assert dict(third.query(read)) == {second.site: 1, third.site: 1}
 
 
-def test_a_257th_site_is_refused_with_code_8_and_surfaced(tmp_path: Path) -> None:
+def test_a_257th_site_is_refused_with_code_8_and_reported(tmp_path: Path) -> None:
     (node,) = mesh(tmp_path, 1)
     with node.context.transaction() as tx:
         for number in range(FRONTIER_SITES - 1):
@@ -539,7 +539,7 @@ def test_a_257th_site_is_refused_with_code_8_and_surfaced(tmp_path: Path) -> Non
     assert node.query("SELECT count(*) FROM meshnode_frontier") == [(FRONTIER_SITES - 1,)]
 
 
-def test_watermarks_tell_what_was_applied(tmp_path: Path) -> None:
+def test_watermarks_report_applied_events(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2, features=())
     event = left.write("n1", "Milk")
     wire = Wire(left, right)
@@ -549,7 +549,7 @@ def test_watermarks_tell_what_was_applied(tmp_path: Path) -> None:
     assert wire.left.session.peer_watermarks == {(left.site, *NOTES): PeerWatermark(event.hlc, left.time.now_ms)}
 
 
-def test_what_a_peer_told_and_is_not_here_counts_as_ahead(tmp_path: Path) -> None:
+def test_reported_but_missing_events_count_as_ahead(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     event = left.write("n1", "Milk")
     told = {(left.site, *NOTES): event.hlc}

@@ -1,6 +1,6 @@
-"""Any interleaving of writes, steps, crashes between and inside transactions, lost links and restored databases.
+"""Random interleavings of writes, crashes, disconnects and restores (profile §8, NEOTH).
 
-The law: no cursor is ever ahead of what the peer has on disk, and what is left running converges (profile §8, NEOTH).
+No cursor ever gets ahead of the peer's durable state, and the nodes converge.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""The durable half alone: which jobs change nothing, what is kept and bounded (profile §8; NEOTH commit contract)."""
+"""The delivery transactions, without sessions: no-ops, durability and limits (profile §8; NEOTH commit contract)."""
 
 from __future__ import annotations
 
@@ -98,7 +98,7 @@ def test_jobs_of_another_epoch_change_nothing(node: Node) -> None:
     assert durable(node) == before
 
 
-def test_a_settlement_that_is_not_of_the_oldest_frames_in_order_changes_nothing(node: Node) -> None:
+def test_an_out_of_order_ack_changes_nothing(node: Node) -> None:
     node.write("n1", "x")
     stream = opened(node)
     first, second = frames_of(advance(node, stream.epoch))
@@ -126,7 +126,7 @@ def test_staging_is_durable_exact_and_ticks_once(node: Node) -> None:
     assert node.query("SELECT counter FROM meshnode_frontier WHERE site = ?", node.site) == [(1,)]
 
 
-def test_the_window_bounds_what_is_staged(node: Node) -> None:
+def test_the_window_limits_staged_frames(node: Node) -> None:
     stream = opened(node)
     assert [each.staged.no for each in frames_of(advance(node, stream.epoch, room=1))] == [1]
     node.write("n1", "x")
@@ -134,7 +134,7 @@ def test_the_window_bounds_what_is_staged(node: Node) -> None:
     assert result == AdvanceResult(0, (), True)
 
 
-def test_a_job_that_dies_in_its_transaction_left_nothing(node: Node) -> None:
+def test_a_crashed_send_job_leaves_no_changes(node: Node) -> None:
     node.write("n1", "x")
     stream = opened(node)
     before = durable(node)
@@ -197,7 +197,7 @@ def test_rejected_indexes_wait_for_the_next_cycle_and_come_first_in_it(node: Nod
     assert len(frames[2].events) == 1
 
 
-def test_a_reoffer_that_the_peer_may_not_get_any_more_is_dropped(node: Node) -> None:
+def test_a_resend_that_the_filter_now_excludes_is_dropped(node: Node) -> None:
     node.write("n1", "x")
     stream = opened(node)
     records, batch = frames_of(advance(node, stream.epoch))
@@ -207,7 +207,7 @@ def test_a_reoffer_that_the_peer_may_not_get_any_more_is_dropped(node: Node) -> 
     assert node.query("SELECT * FROM meshnode_reoffers") == []
 
 
-def test_from_genesis_the_log_comes_first_and_what_was_rejected_or_asked_for_after_it(node: Node) -> None:
+def test_a_rewind_sends_the_log_before_rejected_and_requested_events(node: Node) -> None:
     """A peer that begins anew takes the stream for whole: later events first would let it claim a hole (profile §6)."""
     written = [node.write(f"n{number}", "x").data for number in range(3)]
     stream = opened(node)
@@ -227,7 +227,7 @@ def test_from_genesis_the_log_comes_first_and_what_was_rejected_or_asked_for_aft
     assert node.query("SELECT * FROM meshnode_reoffers") == []
 
 
-def test_a_rewind_is_dated_only_where_something_was_settled(node: Node) -> None:
+def test_a_rewind_is_timestamped_only_if_frames_had_settled(node: Node) -> None:
     stream = opened(node)
     again = opened(node, expected=stream.epoch)
     assert again.rewound_ms == 0
@@ -306,7 +306,7 @@ def request(number: int, **named: str | bytes) -> Request:
         ({"what": "site", "site": site_key(77).site}, []),
     ],
 )
-def test_what_was_asked_for_is_offered_again_and_then_marked_answered(
+def test_requested_events_are_resent_and_then_marked_answered(
     node: Node, named: dict[str, str | bytes], titles: list[str]
 ) -> None:
     events = {"n1": node.write("n1", "x").data, "o1": node.write("o1", "x", table=("main", "others")).data}
@@ -348,7 +348,7 @@ def test_unanswered_requests_of_one_peer_are_bounded(node: Node) -> None:
     assert not outbox.queue_answer(node.context, PEER, PATH, request(999, schema="*", table="*"))
 
 
-def test_an_answer_in_flight_counts_among_them(node: Node) -> None:
+def test_a_staged_answer_counts_toward_the_request_limit(node: Node) -> None:
     stream = opened(node)
     for number in range(REQUESTS_PER_PEER):
         outbox.queue_answer(node.context, PEER, PATH, request(number, schema="*", table="*"))
@@ -358,7 +358,7 @@ def test_an_answer_in_flight_counts_among_them(node: Node) -> None:
     assert node.query("SELECT count(*) FROM meshnode_answers") == [(REQUESTS_PER_PEER,)]
 
 
-def test_our_own_history_is_asked_for_once(node: Node) -> None:
+def test_our_own_history_is_requested_once(node: Node) -> None:
     (asked,) = request_own_history(node.context, PEER, PATH)
     assert decode_untrusted(asked)["site"] == node.site  # type: ignore[index, call-overload]
     assert request_own_history(node.context, PEER, PATH) == (asked,)
@@ -423,7 +423,7 @@ def test_an_epoch_opened_in_the_middle_names_no_digest(node: Node) -> None:
     assert (stored.next, stored.digest, stored.acks) == (5, None, ())
 
 
-def test_a_commit_that_dies_in_its_transaction_left_nothing(node: Node) -> None:
+def test_a_crashed_receive_job_leaves_no_changes(node: Node) -> None:
     event = node.event("n1", "x").data
     before = durable(node)
     for statements in range(200):
@@ -444,7 +444,7 @@ def test_an_empty_session_says_that_nothing_is_staged() -> None:
     assert Sender(None, ()).after == (bytes(8), 0)
 
 
-def test_late_work_of_an_older_link_does_not_undo_what_a_newer_one_adopted(node: Node) -> None:
+def test_a_late_job_of_an_old_connection_does_not_replace_a_newer_epoch(node: Node) -> None:
     older, newer = (open_link(node.context, PEER, PATH).link for _ in range(2))
     assert older < newer
     other = b"newer-ep"

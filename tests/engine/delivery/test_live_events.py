@@ -1,4 +1,4 @@
-"""Feature `live`: what is written now goes ahead of a backlog, and claims nothing by it (profile §6, §8, §13)."""
+"""Feature `live`: new writes overtake a backlog without advancing watermarks (profile §6, §18)."""
 
 from __future__ import annotations
 
@@ -136,7 +136,7 @@ def past_records(node: Node, offered: PeerFilter | None = None) -> Stream:
     return stream
 
 
-def test_what_is_written_now_goes_ahead_of_a_backlog_and_comes_again_in_order(node: Node) -> None:
+def test_new_writes_overtake_a_backlog_and_are_resent_in_order(node: Node) -> None:
     backlog = write_many(node, LIVE_BACKLOG + LIVE_WAITING)
     stream = past_records(node)
     stream.advance(settle=len(stream.in_flight))
@@ -150,7 +150,7 @@ def test_what_is_written_now_goes_ahead_of_a_backlog_and_comes_again_in_order(no
     assert first.events + stream.caught_up() == backlog + written
 
 
-def test_without_room_for_it_the_order_is_that_of_the_log(node: Node) -> None:
+def test_without_a_live_window_events_go_in_log_order(node: Node) -> None:
     backlog = write_many(node, LIVE_BACKLOG + LIVE_WAITING)
     stream = past_records(node)
     stream.in_flight.clear()
@@ -161,7 +161,7 @@ def test_without_room_for_it_the_order_is_that_of_the_log(node: Node) -> None:
 
 
 @pytest.mark.parametrize(("ahead", "goes_ahead"), [(LIVE_BACKLOG, False), (LIVE_BACKLOG + 1, True)])
-def test_what_the_cursor_comes_by_soon_does_not_go_ahead(node: Node, ahead: int, goes_ahead: bool) -> None:
+def test_a_short_backlog_causes_no_live_frames(node: Node, ahead: int, goes_ahead: bool) -> None:
     write_many(node, ahead - 1)
     stream = Stream(node)
     stream.advance(live_room=0)
@@ -171,7 +171,7 @@ def test_what_the_cursor_comes_by_soon_does_not_go_ahead(node: Node, ahead: int,
     assert [each.events for each in frames if isinstance(each, Live)] == [[written]] * goes_ahead
 
 
-def test_many_events_that_a_peer_asked_for_are_a_backlog_too(node: Node) -> None:
+def test_many_events_that_a_peer_requested_are_a_backlog_too(node: Node) -> None:
     write_many(node, LIVE_BACKLOG + 3)
     stream = Stream(node)
     assert stream.caught_up()
@@ -185,7 +185,7 @@ def test_many_events_that_a_peer_asked_for_are_a_backlog_too(node: Node) -> None
     assert live.events == [written]
 
 
-def test_of_a_flood_only_the_newest_go_ahead(node: Node) -> None:
+def test_only_the_newest_events_of_a_burst_are_sent_live(node: Node) -> None:
     write_many(node, LIVE_BACKLOG)
     stream = Stream(node)
     stream.advance(live_room=0)
@@ -197,7 +197,7 @@ def test_of_a_flood_only_the_newest_go_ahead(node: Node) -> None:
     assert stream.live_after == LIVE_BACKLOG + LIVE_WAITING + 1
 
 
-def test_what_waits_goes_ahead_in_order_as_frames_settle(node: Node) -> None:
+def test_waiting_live_events_are_sent_in_order_as_frames_settle(node: Node) -> None:
     write_many(node, LIVE_BACKLOG)
     stream = Stream(node)
     stream.advance(live_room=0)
@@ -226,7 +226,7 @@ def test_a_live_event_does_not_overtake_a_record(node: Node) -> None:
     assert kinds == [Records, Live, Batch]
 
 
-def test_a_live_frame_takes_the_cursor_along_past_what_is_filtered_out(node: Node) -> None:
+def test_a_live_frame_moves_the_cursor_past_filtered_events(node: Node) -> None:
     for number in range(LIVE_BACKLOG + 1):
         node.write(f"row {number}", "hidden", table=("main", "other"))
     shown = write_many(node, BEHIND)
@@ -245,7 +245,7 @@ def test_a_live_frame_takes_the_cursor_along_past_what_is_filtered_out(node: Nod
     assert stream.caught_up() == [*shown, written]
 
 
-def test_what_was_rejected_of_a_live_frame_comes_with_the_backlog_and_not_before(node: Node) -> None:
+def test_a_rejected_live_event_is_resent_only_with_the_backlog(node: Node) -> None:
     write_many(node, BEHIND)
     stream = past_records(node)
     stream.advance(settle=len(stream.in_flight))
@@ -298,7 +298,7 @@ def receive(node: Node, *frames: ReceivedFrame, adopt: bool = False) -> None:
     assert len(result.acks) == len(frames)
 
 
-def test_a_live_event_is_applied_and_claims_nothing_of_what_is_before_it(node: Node) -> None:
+def test_a_live_event_is_applied_without_advancing_the_watermark(node: Node) -> None:
     old, now = peer_event(node, 1, "old"), peer_event(node, 9, "now")
     receive(node, received(1, now, live=True), adopt=True)
     assert node.rows() == {"now": "9"}
@@ -332,7 +332,7 @@ def test_events_in_one_transaction_are_judged_in_the_order_of_their_frames(node:
 FRAME = {"t": "live", "epoch": b"peer-epo", "no": 1, "clock": {PEER: 1}, "events": [b"event"]}
 
 
-def test_the_frame_is_that_of_a_batch_and_of_an_agreed_feature_alone() -> None:
+def test_a_live_frame_has_the_batch_format_and_requires_the_feature() -> None:
     assert decode_events_untrusted(cbor.encode(FRAME), AGREED) == Live(
         epoch=b"peer-epo", no=1, clock={PEER: 1}, events=[b"event"]
     )
@@ -352,7 +352,7 @@ def test_the_frame_is_that_of_a_batch_and_of_an_agreed_feature_alone() -> None:
         ({"events": [b""] * (BATCH_EVENTS + 1)}, CloseCode.LIMIT),
     ],
 )
-def test_a_live_frame_of_another_shape_ends_the_link(change: dict[str, object], code: CloseCode) -> None:
+def test_a_malformed_live_frame_closes_the_connection(change: dict[str, object], code: CloseCode) -> None:
     shape = {name: value for name, value in {**FRAME, **change}.items() if value is not ...}
     with pytest.raises(ProtocolError) as caught:
         decode_events_untrusted(cbor.encode(shape), AGREED)
@@ -378,7 +378,7 @@ def drive(wire: Wire, until: Callable[[], bool]) -> None:
     raise AssertionError("it never came to that")
 
 
-def test_what_goes_ahead_is_named_and_found_while_it_is_in_flight(tmp_path: Path, always_behind: object) -> None:
+def test_staged_live_frames_are_listed_and_searchable(tmp_path: Path, always_behind: object) -> None:
     left, right = mesh(tmp_path, 2)
     wire = Wire(left, right)
     wire.settle()
@@ -398,9 +398,7 @@ def test_what_goes_ahead_is_named_and_found_while_it_is_in_flight(tmp_path: Path
         assert [each.peer for each in streams_in_flight(tx, set(ahead), b"no bytes of a frame")] == [right.site]
 
 
-def test_a_peer_that_no_longer_knows_the_feature_gets_what_was_staged_in_plain_frames(
-    tmp_path: Path, always_behind: object
-) -> None:
+def test_live_frames_are_restaged_for_a_peer_that_lost_the_feature(tmp_path: Path, always_behind: object) -> None:
     left, right = mesh(tmp_path, 2)
     wire = Wire(left, right)
     wire.settle()
@@ -418,7 +416,7 @@ def test_a_peer_that_no_longer_knows_the_feature_gets_what_was_staged_in_plain_f
     check_converged(left, right)
 
 
-def test_the_window_is_kept_and_so_is_the_part_of_it_that_is_for_live_frames(tmp_path: Path) -> None:
+def test_the_send_window_and_the_live_window_are_respected(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     write_many(left, 1)
     wire = Wire(left, right)
@@ -448,7 +446,7 @@ def watermarks_are_true(author: Node, holder: Node) -> None:
 
 @settings(max_examples=60, deadline=None, derandomize=True)
 @given(st.integers(0, 12), st.lists(ACTIONS, max_size=60))
-def test_nothing_is_lost_and_no_watermark_is_ahead_whatever_goes_ahead(
+def test_live_frames_lose_no_event_and_advance_no_watermark_early(
     before: int, actions: list[tuple[str, object]]
 ) -> None:
     with tempfile.TemporaryDirectory() as folder, patch.multiple(staging, LIVE_BACKLOG=0, LIVE_EVENTS=2):
@@ -492,7 +490,7 @@ def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path
 
 
 @pytest.mark.parametrize("relayed", [False, True])
-def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tmp_path: Path, relayed: bool) -> None:
+def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(tmp_path: Path, relayed: bool) -> None:
     author, relay, node = mesh(tmp_path, 3)
     newest = write_many(author, 2 * BEHIND)[-1]
     Wire(author, relay).settle()
@@ -515,7 +513,7 @@ def test_an_author_that_left_in_its_backlog_is_ahead_until_a_relay_brought_it(tm
 
 
 @pytest.mark.parametrize("rewound", [False, True])
-def test_what_went_ahead_was_sent_though_its_ack_tells_no_time(node: Node, rewound: bool) -> None:
+def test_a_live_event_counts_as_sent_even_without_an_ack_clock(node: Node, rewound: bool) -> None:
     """Else the ledger takes the batch that brings it again for the first, and invents a certain conflict."""
     position = len(write_many(node, BEHIND))
     stream = past_records(node)

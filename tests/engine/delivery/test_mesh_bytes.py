@@ -1,4 +1,4 @@
-"""What a full mesh of 8 sends, in virtual time: little more than sending each event once to each node needs."""
+"""A full mesh of 8 nodes, in virtual time, sends little more than one copy of each event per node."""
 
 from __future__ import annotations
 

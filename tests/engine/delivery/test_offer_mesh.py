@@ -1,4 +1,4 @@
-"""Whole engines with the feature `offer` in meshes of several shapes: each event comes once, and soon (profile §14)."""
+"""Feature `offer` delivers each event once and promptly in several mesh topologies (profile §14)."""
 
 from __future__ import annotations
 
@@ -83,7 +83,7 @@ def test_each_node_is_sent_each_event_once(tmp_path: Path, pairs: list[tuple[int
 
 
 @pytest.mark.parametrize("pairs", [LINE, STAR, RING, full(4), PENDANT])
-def test_no_time_has_to_pass_for_an_event_to_come_everywhere(tmp_path: Path, pairs: list[tuple[int, int]]) -> None:
+def test_an_event_reaches_every_node_without_a_delay(tmp_path: Path, pairs: list[tuple[int, int]]) -> None:
     count = 1 + max(max(pair) for pair in pairs)
     mesh = started(tmp_path, count, pairs)
     mesh.nodes[-1].write("n", "x")
@@ -91,7 +91,7 @@ def test_no_time_has_to_pass_for_an_event_to_come_everywhere(tmp_path: Path, pai
     assert everywhere(mesh)
 
 
-def test_a_node_that_comes_late_gets_everything_at_once_from_whoever_it_meets(tmp_path: Path) -> None:
+def test_a_late_joiner_gets_everything_at_once_from_any_peer(tmp_path: Path) -> None:
     mesh = started(tmp_path, 4, LINE)
     for number in range(9):
         mesh.nodes[number % 3].write(f"n{number}", "x")
@@ -101,7 +101,7 @@ def test_a_node_that_comes_late_gets_everything_at_once_from_whoever_it_meets(tm
     assert everywhere(mesh)
 
 
-def test_offers_wait_for_the_first_word_on_links(tmp_path: Path) -> None:
+def test_offers_wait_for_the_peers_connection_list(tmp_path: Path) -> None:
     """Else a new link of a full mesh would begin with offers of all that the peer is being sent by others."""
     mesh = started(tmp_path, 3, full(3), features=(FEATURE_OFFER,))
     mesh.wires[(1, 2)].cut()
@@ -117,7 +117,7 @@ def test_offers_wait_for_the_first_word_on_links(tmp_path: Path) -> None:
     assert copies(mesh) == {}
 
 
-def test_of_two_neighbours_that_both_hold_it_one_offers(tmp_path: Path) -> None:
+def test_only_one_of_two_neighbours_offers_an_event(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     for number in range(5):
         mesh.nodes[0].write(f"n{number}", "x")
@@ -128,7 +128,7 @@ def test_of_two_neighbours_that_both_hold_it_one_offers(tmp_path: Path) -> None:
     assert all(settled(end.node, end.peer) for end in mesh.ends)
 
 
-def test_it_is_offered_at_once_when_the_author_is_lost_before_it_reached_the_peer(tmp_path: Path) -> None:
+def test_an_event_is_offered_at_once_when_its_author_disconnects(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     author, forwarder, peer = mesh.nodes
     author.write("n", "x")
@@ -142,7 +142,7 @@ def test_it_is_offered_at_once_when_the_author_is_lost_before_it_reached_the_pee
     assert everywhere(mesh)
 
 
-def test_it_comes_after_the_wait_where_the_authors_link_stands_and_carries_nothing(tmp_path: Path) -> None:
+def test_an_event_arrives_after_the_delay_if_the_authors_connection_stalls(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     author, _, peer = mesh.nodes
     stalled = mesh.wires.pop((0, 2))  # nothing moves on it any more, and nobody noticed
@@ -155,7 +155,7 @@ def test_it_comes_after_the_wait_where_the_authors_link_stands_and_carries_nothi
     assert not stalled.is_cut
 
 
-def test_somebody_who_waits_for_all_to_have_it_learns_so_at_once(tmp_path: Path) -> None:
+def test_waiting_for_delivery_is_not_slowed_by_delayed_offers(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     mesh.nodes[0].write("n", "x")
     mesh.rest()
@@ -181,7 +181,7 @@ def test_a_peer_without_the_feature_is_sent_everything_as_before(tmp_path: Path)
 # --- Peers that lost or put back their databases.
 
 
-def test_a_restored_node_gets_from_any_neighbour_what_it_lost(tmp_path: Path) -> None:
+def test_a_restored_node_gets_lost_events_from_any_neighbour(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     first, second, third = mesh.nodes
     copy = third.backup()
@@ -196,7 +196,7 @@ def test_a_restored_node_gets_from_any_neighbour_what_it_lost(tmp_path: Path) ->
 
 
 @pytest.mark.parametrize("features", [FEATURES, ()], ids=["with offers still", "without them by now"])
-def test_what_a_peer_told_and_lost_is_asked_for_as_a_whole(tmp_path: Path, features: tuple[str, ...]) -> None:
+def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path, features: tuple[str, ...]) -> None:
     """Nothing was sent to it since the copy was made, so its part of that stream is what it says."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
@@ -214,7 +214,7 @@ def test_what_a_peer_told_and_lost_is_asked_for_as_a_whole(tmp_path: Path, featu
     assert third.events() == second.events() != set()
 
 
-def test_it_is_asked_for_although_the_stream_began_anew_before_the_first_link(tmp_path: Path) -> None:
+def test_everything_is_requested_even_if_the_epoch_changed_before_connecting(tmp_path: Path) -> None:
     """As after an upgrade, where what is staged in the copy is of an earlier format."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
@@ -231,7 +231,7 @@ def test_it_is_asked_for_although_the_stream_began_anew_before_the_first_link(tm
 
 
 @pytest.mark.parametrize("way", ["relay", "relay after the hello", "bundle"])
-def test_a_restored_node_that_wrote_on_gets_its_own_from_who_never_had_its_stream(tmp_path: Path, way: str) -> None:
+def test_a_restored_node_that_kept_writing_gets_its_events_from_an_indirect_peer(tmp_path: Path, way: str) -> None:
     """No clock that it is told is above its newest, and no hello names a frame that it does not know."""
     mesh = TimedMesh(tmp_path, 3, [])
     author, relay, holder = mesh.nodes
@@ -255,7 +255,7 @@ def test_a_restored_node_that_wrote_on_gets_its_own_from_who_never_had_its_strea
     assert author.rows() == holder.rows() == {"lost": "x", "later": "y"}
 
 
-def test_an_author_is_not_offered_what_came_on_its_stream_nor_sent_what_it_has(tmp_path: Path) -> None:
+def test_an_author_is_not_offered_events_from_its_stream_or_sent_duplicates(tmp_path: Path) -> None:
     mesh = TimedMesh(tmp_path, 3, [], features=(FEATURE_OFFER,))
     author, relay, holder = mesh.nodes
     event = author.write("n", "x")
@@ -275,7 +275,7 @@ def test_an_author_is_not_offered_what_came_on_its_stream_nor_sent_what_it_has(t
 # --- Watermarks.
 
 
-def test_watermarks_come_along_a_line_within_two_seconds(tmp_path: Path) -> None:
+def test_watermarks_cross_a_chain_within_two_seconds(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, LINE)
     event = mesh.nodes[0].write("n", "x")
     mesh.run(2_000)
@@ -287,7 +287,7 @@ def test_watermarks_come_along_a_line_within_two_seconds(tmp_path: Path) -> None
     assert physical == event.hlc.physical
 
 
-def test_in_a_full_mesh_they_come_rarely_and_to_everybody(tmp_path: Path) -> None:
+def test_watermarks_in_a_full_mesh_are_infrequent_and_reach_every_node(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3), features=FEATURES)
     mesh.forget_sent()
     event = None

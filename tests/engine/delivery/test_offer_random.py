@@ -1,7 +1,6 @@
-"""Four nodes, any links among them, with and without the features, under crashes and restored databases (profile §14).
+"""Four nodes with random connections, features, crashes and restores (profile §14).
 
-What is offered is never lost: a cursor passes only what the peer has or what is to be sent to it again, no watermark
-claims what is not there, and at rest everybody has everything and claims it.
+A cursor passes only delivered or queued events, no watermark covers a missing event, and the nodes converge.
 """
 
 from __future__ import annotations
@@ -219,13 +218,15 @@ def test_nothing_that_is_offered_is_lost(actions: list[tuple[str, int, int]]) ->
 
 @settings(max_examples=15, deadline=None, derandomize=True)
 @given(st.lists(st.one_of(ACTIONS, OTHER_FEATURES), max_size=60))
-def test_nor_where_features_come_and_go(actions: list[tuple[str, int, int]]) -> None:
+def test_nothing_is_lost_when_features_change(actions: list[tuple[str, int, int]]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         check_all_is_everywhere(run(folder, actions))
 
 
 @settings(max_examples=15, deadline=None, derandomize=True)
 @given(st.lists(st.one_of(ACTIONS, COMPACTIONS), max_size=60))
-def test_nor_where_events_are_compacted_between_offer_and_answer(actions: list[tuple[str, int, int]]) -> None:
+def test_nothing_is_lost_when_events_are_compacted_between_offer_and_answer(
+    actions: list[tuple[str, int, int]],
+) -> None:
     with tempfile.TemporaryDirectory() as folder:
         run(folder, actions, keeps_all=False).close()

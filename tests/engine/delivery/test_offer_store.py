@@ -1,4 +1,4 @@
-"""The durable half of the feature `offer`: what is offered and declined, and that nothing is lost (profile §14)."""
+"""The transactions of feature `offer`: offering, declining and crash safety (profile §14)."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ def test_own_events_are_sent_and_those_of_others_are_offered(nodes: list[Node]) 
 
 
 @pytest.mark.parametrize(("sender", "authors"), [(PEER, []), (OTHER, [PEER])], ids=["from itself", "from a relay"])
-def test_events_of_the_peer_itself_are_offered_to_it_only_where_they_came_from_another(
+def test_a_peer_is_offered_its_own_events_only_if_they_were_relayed(
     nodes: list[Node], sender: bytes, authors: list[bytes]
 ) -> None:
     node, peer, _, _ = nodes
@@ -210,7 +210,7 @@ def test_an_event_waits_while_the_peer_is_linked_to_its_author(nodes: list[Node]
     assert offered(stream.advance(linked=[AUTHOR], offer_to=1)) == [named(event)]
 
 
-def test_it_is_offered_at_once_when_the_authors_link_to_the_peer_breaks(nodes: list[Node]) -> None:
+def test_an_event_is_offered_at_once_when_the_peer_loses_its_author(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -219,7 +219,7 @@ def test_it_is_offered_at_once_when_the_authors_link_to_the_peer_breaks(nodes: l
     assert offered(stream.advance(linked=[OTHER])) == [named(event)]
 
 
-def test_one_that_the_peer_gets_from_where_we_have_it_waits_too(nodes: list[Node]) -> None:
+def test_an_event_waits_while_the_peer_is_connected_to_our_source(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -229,7 +229,7 @@ def test_one_that_the_peer_gets_from_where_we_have_it_waits_too(nodes: list[Node
     assert offered(stream.advance(linked=[])) == [named(event)]
 
 
-def test_what_waits_is_gathered_with_what_does_not(nodes: list[Node]) -> None:
+def test_an_urgent_offer_includes_delayed_events(nodes: list[Node]) -> None:
     node, _, author, other = nodes
     stream = Stream(node)
     waits = [author.write(row, "x") for row in "ab"]
@@ -242,7 +242,7 @@ def test_what_waits_is_gathered_with_what_does_not(nodes: list[Node]) -> None:
     assert not result.waiting
 
 
-def test_an_offer_has_a_bounded_number_of_events_and_the_next_one_goes_on(nodes: list[Node]) -> None:
+def test_offers_are_split_at_the_size_limit(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     events = [
@@ -269,7 +269,7 @@ def test_long_stretches_take_many_transactions(nodes: list[Node], monkeypatch: p
     assert len(results) > 2
 
 
-def test_what_needs_no_offer_is_not_passed_again_and_again_while_a_frame_is_in_flight(
+def test_skipped_rows_are_not_rescanned_while_a_frame_is_in_flight(
     nodes: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The cursor cannot be stored meanwhile: a peer that never acknowledges would keep the writer busy for good."""
@@ -290,7 +290,7 @@ def test_what_needs_no_offer_is_not_passed_again_and_again_while_a_frame_is_in_f
     assert node.query("SELECT offer_cursor FROM meshnode_outbound") == [(0,)]
 
 
-def test_what_is_missing_from_the_log_stops_the_stream(nodes: list[Node]) -> None:
+def test_a_missing_log_row_stops_the_stream(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     receive(node, AUTHOR, batch(AUTHOR, *(author.write(row, "x") for row in "abc")))
@@ -304,7 +304,7 @@ def test_what_is_missing_from_the_log_stops_the_stream(nodes: list[Node]) -> Non
 # --- What the peer has.
 
 
-def test_what_the_peer_sent_or_offered_is_not_offered_back(nodes: list[Node]) -> None:
+def test_events_from_the_peer_are_not_offered_back(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     events = [author.write(row, "x") for row in "abcd"]
@@ -318,7 +318,7 @@ def test_what_the_peer_sent_or_offered_is_not_offered_back(nodes: list[Node]) ->
     assert open_events(node) == (0, 0)
 
 
-def test_what_the_peer_turns_out_to_have_does_not_wait_any_more(nodes: list[Node]) -> None:
+def test_a_delayed_offer_is_dropped_once_the_peer_has_the_event(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -329,7 +329,7 @@ def test_what_the_peer_turns_out_to_have_does_not_wait_any_more(nodes: list[Node
     assert open_events(node) == (0, 0)
 
 
-def test_nor_is_it_trusted_once_the_stream_begins_anew(nodes: list[Node]) -> None:
+def test_a_new_epoch_clears_the_peer_cache(nodes: list[Node]) -> None:
     """The peer said that it holds less than was settled: what it had before may be gone as well."""
     node, _, author, _ = nodes
     stream = Stream(node)
@@ -342,9 +342,7 @@ def test_nor_is_it_trusted_once_the_stream_begins_anew(nodes: list[Node]) -> Non
 
 
 @pytest.mark.parametrize("lose", [Node.crash, lambda node: open_link(node.context, PEER, PATH)], ids=["start", "link"])
-def test_what_a_process_knew_of_the_peer_costs_an_offer_once_it_is_forgotten(
-    nodes: list[Node], lose: Callable[[Node], object]
-) -> None:
+def test_losing_the_peer_cache_costs_only_an_offer(nodes: list[Node], lose: Callable[[Node], object]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -374,7 +372,7 @@ def test_requests_are_answered_with_whole_events_that_need_no_offer_then(nodes: 
 # --- What is wanted.
 
 
-def test_what_is_in_the_log_is_declined_whatever_became_of_it(nodes: list[Node]) -> None:
+def test_an_event_in_the_log_is_declined_in_any_state(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     applied, held = author.write("a", "x"), author.event("b", "x", table=("main", "later"))
     superseded = author.write("a", "y")
@@ -384,7 +382,7 @@ def test_what_is_in_the_log_is_declined_whatever_became_of_it(nodes: list[Node])
     assert wanted(node, *named(applied, held, superseded, unknown)) == named(unknown)
 
 
-def test_an_offer_in_one_commit_with_the_batch_before_it_sees_that(nodes: list[Node]) -> None:
+def test_an_offer_sees_an_earlier_batch_in_the_same_commit(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     event = author.write("a", "x")
     acks = receive(node, PEER, batch(PEER, event), offer(PEER, *named(event)))
@@ -408,7 +406,7 @@ def test_nothing_is_declined_because_another_peer_offered_it_or_is_about_to_send
     assert wanted(node, *named(event)) == named(event)
 
 
-def test_nor_because_it_was_rejected_dropped_or_taken_back(nodes: list[Node]) -> None:
+def test_rejected_dropped_and_purged_events_are_not_declined(nodes: list[Node]) -> None:
     node, _, author, other = nodes
     far = author.event("a", "x", hlc=Hlc(node.time.now_ms + SKEW_MS + 1, 0))
     keyless = author.event("b", "x", table=("main", "meshnode_notes"))
@@ -424,7 +422,7 @@ def test_nor_because_it_was_rejected_dropped_or_taken_back(nodes: list[Node]) ->
     assert wanted(node, *named(far, keyless, retired)) == named(far, keyless, retired)
 
 
-def test_only_the_authors_own_event_at_the_same_clock_declines(nodes: list[Node]) -> None:
+def test_declining_requires_the_same_author_and_clock(nodes: list[Node]) -> None:
     """No member can have an event of another declined, whatever ids it finds: it would have to sign for the author."""
     node, _, author, _ = nodes
     event = author.write("a", "x")
@@ -442,7 +440,7 @@ def test_only_the_authors_own_event_at_the_same_clock_declines(nodes: list[Node]
     assert node.query("SELECT count(*) FROM meshnode_sites WHERE site = ?", b"nobody knows it!") == [(0,)]
 
 
-def test_two_events_of_one_clock_are_told_apart(nodes: list[Node]) -> None:
+def test_two_events_with_the_same_clock_are_distinguished(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     hlc = Hlc(author.time.now_ms, 7)
     one, two = author.event("a", "one", hlc=hlc), author.event("a", "two", hlc=hlc)
@@ -452,7 +450,7 @@ def test_two_events_of_one_clock_are_told_apart(nodes: list[Node]) -> None:
     assert wanted(node, *named(one, two)) == []
 
 
-def test_the_stored_ack_repeats_what_was_wanted_byte_for_byte(nodes: list[Node]) -> None:
+def test_a_repeated_offer_gets_an_identical_ack(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     event = author.write("a", "x")
     asked = offer(PEER, *named(event))
@@ -569,7 +567,7 @@ def test_a_position_that_was_compacted_meanwhile_is_passed(nodes: list[Node]) ->
     assert (reoffers(node), open_events(node)) == ([], (0, 0))
 
 
-def test_one_that_is_evicted_before_its_turn_is_passed_too(nodes: list[Node]) -> None:
+def test_an_event_evicted_before_its_offer_is_skipped(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     gone = author.write("a", "x")
@@ -601,7 +599,7 @@ def test_an_offer_of_a_row_that_is_forgotten_meanwhile_is_discarded_with_its_epo
     assert offered(stream.advance()) == [named(events[1])]
 
 
-def test_a_policy_or_scope_that_changes_between_offer_and_answer_decides(nodes: list[Node]) -> None:
+def test_a_filter_change_between_offer_and_answer_applies(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event, hidden = author.write("a", "x"), author.event("b", "x", table=("main", "hidden"))
@@ -616,7 +614,7 @@ def test_a_policy_or_scope_that_changes_between_offer_and_answer_decides(nodes: 
     assert reoffers(node) == []
 
 
-def test_what_the_filter_holds_back_is_not_even_named(nodes: list[Node]) -> None:
+def test_filtered_events_are_not_offered(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     with node.context.transaction() as tx:
         tx.execute("CREATE TABLE hidden (id TEXT NOT NULL PRIMARY KEY, title TEXT) WITHOUT ROWID")
@@ -628,7 +626,7 @@ def test_what_the_filter_holds_back_is_not_even_named(nodes: list[Node]) -> None
     assert offered(stream.advance()) == [named(event)]
 
 
-def test_what_the_peer_rejects_of_its_answer_is_sent_again_in_the_next_cycle(nodes: list[Node]) -> None:
+def test_wanted_events_that_are_rejected_are_resent_in_the_next_cycle(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -645,7 +643,7 @@ def marks(result: AdvanceResult) -> set[bytes] | None:
     return None if result.watermarks is None else {entry.site for entry in result.watermarks}
 
 
-def test_watermarks_wait_for_the_answer_to_an_offer_and_for_what_is_wanted(nodes: list[Node]) -> None:
+def test_watermarks_wait_for_the_offer_reply_and_the_wanted_events(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     receive(node, AUTHOR, batch(AUTHOR, author.write("a", "x")))
@@ -658,7 +656,7 @@ def test_watermarks_wait_for_the_answer_to_an_offer_and_for_what_is_wanted(nodes
     assert marks(whole) == {AUTHOR}, "the frame that carries it is staged before"
 
 
-def test_watermarks_of_authors_whose_events_wait_are_not_told(nodes: list[Node]) -> None:
+def test_watermarks_of_authors_with_delayed_offers_are_not_reported(nodes: list[Node]) -> None:
     node, _, author, other = nodes
     stream = Stream(node)
     receive(node, AUTHOR, batch(AUTHOR, author.write("a", "x")))
@@ -674,7 +672,7 @@ def test_watermarks_of_authors_whose_events_wait_are_not_told(nodes: list[Node])
 # --- Without the feature, and back.
 
 
-def test_a_stream_goes_over_to_offers_where_it_stands_and_back_to_what_was_not_offered(nodes: list[Node]) -> None:
+def test_switching_offers_on_and_off_skips_no_event(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node, PeerFilter())
     first, second, third = (author.write(row, "x") for row in "abc")
@@ -706,7 +704,7 @@ def test_frames_in_flight_of_the_other_kind_settle_before_anything_is_staged(nod
     assert sent(stream.settle(result, 0)) != []
 
 
-def test_a_database_of_the_format_before_goes_on_where_its_streams_stood(tmp_path: Path) -> None:
+def test_streams_resume_after_a_format_migration(tmp_path: Path) -> None:
     path = tmp_path / "1" / "meshnode.db"
     path.parent.mkdir()
     with sqlite3.connect(path) as database:
@@ -727,7 +725,7 @@ def test_a_database_of_the_format_before_goes_on_where_its_streams_stood(tmp_pat
 # --- The clock of a batch.
 
 
-def test_the_clock_of_a_batch_names_what_rose_and_the_peer_does_not_hear_itself(nodes: list[Node]) -> None:
+def test_a_batch_clock_lists_only_counters_that_are_new_to_the_peer(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     for site in (PEER, AUTHOR, OTHER):
         open_link(node.context, site, PATH)
@@ -755,7 +753,7 @@ def test_the_clock_of_a_batch_names_what_rose_and_the_peer_does_not_hear_itself(
     assert clock() == {node.site, AUTHOR, OTHER}, "a new link: the peer may be another one"
 
 
-def test_what_is_let_out_while_others_wait_before_it_is_looked_at_again(nodes: list[Node]) -> None:
+def test_widening_the_filter_rescans_delayed_events(nodes: list[Node]) -> None:
     """Else it would be neither offered at once nor waited for, and its author's watermark told over the hole."""
     node, _, author, other = nodes
     stream = Stream(node)

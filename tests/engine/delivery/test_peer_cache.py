@@ -1,4 +1,4 @@
-"""What is remembered of a peer: sets of positions, ids and slots, all of them bounded (profile §14)."""
+"""The bounded cache of a peer's positions, event IDs and frontier counters (profile §14)."""
 
 from __future__ import annotations
 
@@ -44,7 +44,7 @@ def test_past_the_bound_the_oldest_ids_are_forgotten() -> None:
     assert not known.has(ids[0])
 
 
-def test_slots_are_news_once_and_only_if_the_peer_does_not_hear_of_them() -> None:
+def test_frontier_counters_are_sent_once_and_only_for_unconnected_sites() -> None:
     known = PeerCache()
     assert known.frontier_delta({OWN: 1, PEER: 5, THIRD: 7}, OWN, {PEER}) == {OWN: 1, THIRD: 7}
     assert known.frontier_delta({OWN: 2, PEER: 6, THIRD: 7}, OWN, {PEER}) == {OWN: 2}

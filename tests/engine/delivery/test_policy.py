@@ -1,4 +1,4 @@
-"""What crosses between two real engines: classes, the raw switch, the budget, and their change while links are up."""
+"""Table classes, the raw opt-in and the replay budget, including changes while connected."""
 
 from __future__ import annotations
 
@@ -91,7 +91,7 @@ def count(node: Node, table: str) -> int:
 # --- What crosses.
 
 
-def test_a_private_table_neither_leaves_nor_enters(pair: tuple[Node, Node]) -> None:
+def test_a_private_table_is_neither_sent_nor_accepted(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.classify(TableClass.PRIVATE)
     left.write("mine", "secret")
@@ -110,7 +110,7 @@ def test_a_private_table_neither_leaves_nor_enters(pair: tuple[Node, Node]) -> N
     assert left.site not in dict(open_link(left.context, right.site, PATH).max_hlc)
 
 
-def test_a_newest_event_that_was_forgotten_in_a_table_that_became_private_is_no_lost_disk(
+def test_a_forgotten_newest_event_in_a_private_table_is_not_taken_for_a_restore(
     pair: tuple[Node, Node],
 ) -> None:
     """Else the node says that it was restored, and authors nothing until its peer has answered."""
@@ -124,7 +124,7 @@ def test_a_newest_event_that_was_forgotten_in_a_table_that_became_private_is_no_
     assert count(left, "requests") == 0
 
 
-def test_a_raw_table_crosses_only_with_the_switch_on_at_both_ends(pair: tuple[Node, Node]) -> None:
+def test_a_raw_table_replicates_only_if_both_ends_opt_in(pair: tuple[Node, Node]) -> None:
     left, right = pair
     for node in pair:
         node.classify(TableClass.RAW)
@@ -179,7 +179,7 @@ def test_events_older_than_the_budget_are_withheld_and_dropped(pair: tuple[Node,
     assert right.rows() == {"old": "x", "on the edge": "x"}, "what is exactly as old as the budget is let in"
 
 
-def test_a_receiver_drops_what_is_older_than_its_own_budget(pair: tuple[Node, Node]) -> None:
+def test_a_receiver_drops_events_older_than_its_own_budget(pair: tuple[Node, Node]) -> None:
     left, right = pair
     for node in pair:
         node.classify(TableClass.RAW)
@@ -198,7 +198,7 @@ def test_a_receiver_drops_what_is_older_than_its_own_budget(pair: tuple[Node, No
 # --- Frames in flight.
 
 
-def test_opting_out_while_frames_are_in_flight_takes_them_back(pair: tuple[Node, Node]) -> None:
+def test_opting_out_discards_frames_in_flight(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "secret")
     left.write("o1", "open", table=OTHER)
@@ -217,7 +217,7 @@ def test_opting_out_while_frames_are_in_flight_takes_them_back(pair: tuple[Node,
     assert left.notices == right.notices == []
 
 
-def test_opting_out_without_a_link_removes_what_is_staged_at_once(pair: tuple[Node, Node]) -> None:
+def test_opting_out_while_disconnected_discards_staged_frames_at_once(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("o1", "open", table=OTHER)
     link(left, right).cut()
@@ -238,7 +238,7 @@ def test_opting_out_without_a_link_removes_what_is_staged_at_once(pair: tuple[No
     assert not any(isinstance(each, NewEpoch) for each in link(left, right).left.effects)
 
 
-def test_what_is_staged_does_not_outlive_its_budget(pair: tuple[Node, Node]) -> None:
+def test_staged_frames_expire_with_the_budget(pair: tuple[Node, Node]) -> None:
     left, right = pair
     for node in pair:
         node.classify(TableClass.RAW)
@@ -259,7 +259,7 @@ def test_what_is_staged_does_not_outlive_its_budget(pair: tuple[Node, Node]) -> 
 
 
 @pytest.mark.parametrize("at", ["sender", "receiver"])
-def test_any_number_of_changes_under_way_ends_in_what_is_allowed(pair: tuple[Node, Node], at: str) -> None:
+def test_repeated_policy_changes_deliver_the_allowed_events(pair: tuple[Node, Node], at: str) -> None:
     left, right = pair
     node = left if at == "sender" else right
     wire = Wire(left, right)
@@ -279,7 +279,7 @@ def test_any_number_of_changes_under_way_ends_in_what_is_allowed(pair: tuple[Nod
     assert not wire.is_cut
 
 
-def test_a_scope_that_widens_on_a_new_link_brings_what_was_skipped(pair: tuple[Node, Node]) -> None:
+def test_a_wider_scope_delivers_skipped_events_after_a_reconnect(pair: tuple[Node, Node]) -> None:
     left, right = pair
     right.scope = Scope(("main.other",))
     left.write("n1", "x")
@@ -292,7 +292,7 @@ def test_a_scope_that_widens_on_a_new_link_brings_what_was_skipped(pair: tuple[N
     assert count(right, "requests") == 0
 
 
-def test_a_superseded_event_that_was_rejected_before_the_opting_out_is_waited_for_no_more(
+def test_a_superseded_event_rejected_before_an_opt_out_is_no_longer_awaited(
     pair: tuple[Node, Node],
 ) -> None:
     """It is not in the covering set that the opting in asks for: the watermark stood below it for ever."""
@@ -353,7 +353,7 @@ def test_opting_in_brings_each_rows_covering_set_and_not_its_history(pair: tuple
     assert count(right, "log") == 1 + 2 + 1 + 2 + 1
 
 
-def test_opting_in_goes_on_where_the_process_died(pair: tuple[Node, Node], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_opt_in_backfill_resumes_after_a_crash(pair: tuple[Node, Node], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(backfill, "BATCH_EVENTS", 3)
     monkeypatch.setattr(backfill, "GATHER_ROWS", 4)
     left, right = pair
@@ -381,7 +381,7 @@ def test_opting_in_goes_on_where_the_process_died(pair: tuple[Node, Node], monke
     assert backlog_of(left, right).settled
 
 
-def test_opting_in_serves_every_peer_that_was_passed_and_no_other(tmp_path: Path) -> None:
+def test_opting_in_backfills_only_streams_that_skipped_events(tmp_path: Path) -> None:
     first, second, third, fourth = mesh(tmp_path, 4)
     first.classify(TableClass.PRIVATE)
     for number in range(5):
@@ -418,7 +418,7 @@ def test_a_request_is_answered_a_bounded_step_at_a_time(
     assert count(right, "requests") == count(left, "answers") == 0
 
 
-def test_a_private_tables_name_is_not_asked_about(pair: tuple[Node, Node]) -> None:
+def test_a_private_table_is_not_named_in_requests(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "x")
     link(left, right).cut()
@@ -445,7 +445,7 @@ def watermarks_told(wire: Wire) -> set[tuple[str, str]]:
     return told
 
 
-def test_watermarks_of_what_is_kept_out_are_neither_told_nor_believed(tmp_path: Path) -> None:
+def test_watermarks_of_excluded_tables_are_neither_sent_nor_accepted(tmp_path: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     second.classify(TableClass.PRIVATE)
     first.write("n", "x")
@@ -467,7 +467,7 @@ def test_watermarks_of_what_is_kept_out_are_neither_told_nor_believed(tmp_path: 
     assert NOTES not in watermarks_told(again)
 
 
-def test_a_table_that_nobody_named_has_no_class(pair: tuple[Node, Node]) -> None:
+def test_an_unknown_table_cannot_be_classified(pair: tuple[Node, Node]) -> None:
     with pytest.raises(NotFoundError, match="add it first"):
         pair[0].classify(TableClass.RAW, ("main", "nothing"))
 
@@ -491,7 +491,7 @@ def test_a_receiver_that_opts_in_gets_covering_sets_where_the_sender_can(
     assert not wire.is_cut
 
 
-def test_a_table_of_which_a_peer_has_nothing_is_answered_all_the_same(pair: tuple[Node, Node]) -> None:
+def test_a_request_for_a_table_without_events_is_answered(pair: tuple[Node, Node]) -> None:
     left, right = pair
     for node in pair:
         node.features = (FEATURE_COVERING,)
@@ -504,7 +504,7 @@ def test_a_table_of_which_a_peer_has_nothing_is_answered_all_the_same(pair: tupl
     assert not wire.is_cut
 
 
-def test_a_covering_set_holds_what_the_asker_itself_wrote_and_lost(pair: tuple[Node, Node]) -> None:
+def test_a_covering_set_includes_the_requesters_own_lost_events(pair: tuple[Node, Node]) -> None:
     left, right = pair
     for node in pair:
         node.features = (FEATURE_COVERING,)

@@ -1,6 +1,6 @@
-"""Three nodes, each pair linked: whatever fails, no watermark claims what is not there, and all claim all at rest.
+"""Three connected nodes under random faults (SSP/1 §14.2, profile §6).
 
-Fail-closed and still alive (SSP/1 §14.2, profile §6): by the author's own stream, by relays, after restored databases.
+No watermark covers a missing event, and all watermarks eventually catch up, also through relays and after restores.
 """
 
 from __future__ import annotations
@@ -144,7 +144,7 @@ def test_no_watermark_runs_ahead_of_the_frames_between_any_two_steps(
 @pytest.mark.parametrize("features", [(), FEATURES], ids=["plain", "features"])
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(actions=st.lists(ACTIONS, max_size=50))
-def test_no_watermark_claims_what_is_not_there(features: tuple[str, ...], actions: list[tuple[str, int, int]]) -> None:
+def test_no_watermark_covers_a_missing_event(features: tuple[str, ...], actions: list[tuple[str, int, int]]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         world = Triangle(Path(folder), features)
         for action in actions:

@@ -1,4 +1,4 @@
-"""Watermarks by way of a relay: taken over once all that it sent before has settled, never sooner (profile §6)."""
+"""A relay's watermarks are adopted only after its earlier frames are committed (profile §6)."""
 
 from __future__ import annotations
 
@@ -118,7 +118,7 @@ def test_a_group_advances_along_a_chain_of_nodes(
     assert wires[1].left.session.peer_watermarks[(first.site, "main", "notes")].hlc == written[-1].hlc
 
 
-def test_a_lost_history_comes_back_by_a_peer_that_gets_it_only_while_it_is_linked(tmp_path: Path) -> None:
+def test_lost_history_is_recovered_from_a_peer_that_receives_it_after_connecting(tmp_path: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     written = [first.write(row, "x").data for row in "abc"]
     settle([Wire(first, third)])
@@ -137,7 +137,7 @@ def test_a_lost_history_comes_back_by_a_peer_that_gets_it_only_while_it_is_linke
     assert set(written) <= first.events()
 
 
-def test_what_a_peer_gets_of_a_lost_history_while_it_answers_comes_back_too(tmp_path: Path) -> None:
+def test_lost_history_that_a_peer_receives_while_answering_is_recovered(tmp_path: Path) -> None:
     first, second, third = mesh(tmp_path, 3)
     written = [first.write(row, "x").data for row in "ab"]
     settle([Wire(first, second)])
@@ -161,7 +161,7 @@ def test_what_a_peer_gets_of_a_lost_history_while_it_answers_comes_back_too(tmp_
     assert first.query("SELECT count(*) FROM meshnode_requests") == [(0,)]
 
 
-def test_who_asks_for_its_own_history_claims_none_of_it_until_the_answer_or_the_retirement(tmp_path: Path) -> None:
+def test_own_watermarks_are_withheld_until_the_request_is_answered_or_the_peer_retired(tmp_path: Path) -> None:
     node, peer, liar = mesh(tmp_path, 3)
     written = node.write("a", "x")
     session_setup.request_own_history(node.context, liar.site, PATH)
@@ -175,7 +175,7 @@ def test_who_asks_for_its_own_history_claims_none_of_it_until_the_answer_or_the_
     assert wire.right.session.peer_watermarks[(node.site, "main", "notes")].hlc == written.hlc
 
 
-def test_it_is_durable_and_never_falls(node: Node) -> None:
+def test_an_adopted_watermark_is_durable_and_monotonic(node: Node) -> None:
     assert receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
     node.crash()
     assert mark(node) == hlc(node, 5)
@@ -191,7 +191,7 @@ def test_events_of_the_relay_count_in_the_same_commit(node: Node, author: Node) 
     assert mark(node) == hlc(node, 2)
 
 
-def test_an_epoch_that_was_opened_in_the_middle_claims_nothing(node: Node) -> None:
+def test_an_epoch_joined_midway_advances_no_watermark(node: Node) -> None:
     assert not receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 7)).claimed
     assert mark(node) is None
 
@@ -205,7 +205,7 @@ def test_an_epoch_that_was_opened_in_the_middle_claims_nothing(node: Node) -> No
     ],
     ids=["site", "table", "everything"],
 )
-def test_what_the_relay_was_asked_to_send_again_waits_for_the_answer(node: Node, request_: Request) -> None:
+def test_watermarks_of_requested_groups_wait_for_the_answer(node: Node, request_: Request) -> None:
     ask(node, request_)
     assert not receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
     assert mark(node) is None
@@ -214,13 +214,13 @@ def test_what_the_relay_was_asked_to_send_again_waits_for_the_answer(node: Node,
     assert mark(node) == hlc(node, 5)
 
 
-def test_a_request_for_something_else_stands_against_nothing(node: Node) -> None:
+def test_an_unrelated_request_blocks_no_watermark(node: Node) -> None:
     ask(node, Request(id=b"r" * 8, what=WHAT_TABLE, schema="main", table="other"))
     ask(node, Request(id=b"s" * 8, what=WHAT_SITE, site=RELAY.site))
     assert receive(node, claim(node, 5), adopt=AdoptEpoch(EPOCH, 1)).claimed
 
 
-def test_it_stays_below_what_was_rejected_until_that_settled(node: Node, author: Node) -> None:
+def test_a_watermark_stays_below_a_rejected_event_until_it_settles(node: Node, author: Node) -> None:
     far = author.event("n", "x", hlc=hlc(node, SKEW_MS + 1))
     receive(node, claim(node, 5), frames=[frame(1, far)], adopt=AdoptEpoch(EPOCH, 1))
     assert mark(node) is None
@@ -229,7 +229,7 @@ def test_it_stays_below_what_was_rejected_until_that_settled(node: Node, author:
     assert mark(node) == hlc(node, 4)
 
 
-def test_it_stops_for_what_is_held_and_goes_on_with_the_table(node: Node, author: Node) -> None:
+def test_held_events_block_a_watermark_until_the_table_is_added(node: Node, author: Node) -> None:
     later = author.event("n", "x", table=("main", "later"), hlc=hlc(node, 1))
     receive(node, claim(node, 5, table="later"), frames=[frame(1, later)], adopt=AdoptEpoch(EPOCH, 1))
     assert mark(node, table="later") is None
@@ -245,7 +245,7 @@ def test_a_claim_opens_no_group_of_an_unknown_table(node: Node, table: str) -> N
     assert node.query("SELECT count(*) FROM meshnode_tables WHERE name = ?", table) == [(0,)]
 
 
-def test_neither_strangers_nor_this_node_nor_what_is_out_of_scope(node: Node) -> None:
+def test_own_non_member_and_out_of_scope_watermarks_are_ignored(node: Node) -> None:
     stranger = claim(node, 5, site=site_key(9).site)
     receive(node, stranger, claim(node, 5, site=node.site), adopt=AdoptEpoch(EPOCH, 1))
     receive(node, claim(node, 5), scope=Scope(("!main.notes",)))
@@ -277,7 +277,7 @@ def test_claims_that_wait_are_merged_under_the_latest_frame(node: Node) -> None:
     assert set(heard.due(EPOCH, 7)) == {claim(node, 8), claim(node, 9, site=RELAY.site)}
 
 
-def test_what_is_beyond_the_skew_bound_never_counts(node: Node) -> None:
+def test_a_watermark_beyond_the_skew_bound_is_ignored(node: Node) -> None:
     heard = ReceivedWatermarks()
     far, near = claim(node, SKEW_MS + 1), claim(node, 5)
     assert heard.take_untrusted(message(node, 0, far, near), node.time.now_ms) == 1
@@ -287,7 +287,7 @@ def test_what_is_beyond_the_skew_bound_never_counts(node: Node) -> None:
     assert heard.entries == {near[:3]: PeerWatermark(hlc(node, 5), node.time.now_ms)}
 
 
-def test_a_claim_to_hold_later_events_of_ours_is_a_hint_that_they_were_lost_here(node: Node) -> None:
+def test_a_watermark_above_our_newest_event_suggests_a_restore(node: Node) -> None:
     """It comes with no hello where the peer got them while it was linked; what is known here it only repeats."""
     written = node.write("n", "x")
     known = WatermarkEntry(node.site, "main", "notes", *written.hlc)
@@ -297,7 +297,7 @@ def test_a_claim_to_hold_later_events_of_ours_is_a_hint_that_they_were_lost_here
     assert mark(node, node.site) == written.hlc
 
 
-def test_what_was_beyond_the_skew_bound_counts_once_time_has_come_near(node: Node) -> None:
+def test_a_future_watermark_is_adopted_once_it_is_within_the_skew_bound(node: Node) -> None:
     """Its peer does not tell it again: a clock set wrong for a while would stall the group while the link lasts."""
     heard = ReceivedWatermarks()
     now_ms = node.time.now_ms

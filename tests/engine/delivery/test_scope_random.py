@@ -1,7 +1,4 @@
-"""A receiver whose scope narrows and widens at random: no watermark passes what it skipped, and at rest all is claimed.
-
-Fail-closed and still alive (SSP/1 §14.2, profile §8, "Requests").
-"""
+"""Under random scope changes, watermarks never pass skipped events and eventually catch up (SSP/1 §14.2)."""
 
 from __future__ import annotations
 
@@ -79,7 +76,7 @@ class Pair:
 
 @settings(max_examples=40, deadline=None, derandomize=True)
 @given(st.lists(ROUNDS, min_size=2, max_size=6))
-def test_no_watermark_passes_what_a_narrower_scope_skipped(rounds: list[tuple[int, int, int, int]]) -> None:
+def test_no_watermark_passes_events_that_a_narrower_scope_skipped(rounds: list[tuple[int, int, int, int]]) -> None:
     with tempfile.TemporaryDirectory(dir=MEMORY if MEMORY.is_dir() else None) as folder:
         pair = Pair(Path(folder))
         for each in rounds:

@@ -1,4 +1,4 @@
-"""What a person sees of the delivery to one peer, and that what cannot be read is named and stops that stream alone."""
+"""Stream status reports. Unreadable state is identified and stops only its own stream."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def test_before_anything_was_sent_everything_is_behind(pair: tuple[Node, Node]) 
     assert state(left, right).events_behind == 1
 
 
-def test_frames_in_flight_are_named_with_what_they_carry_and_how_often_they_were_sent(pair: tuple[Node, Node]) -> None:
+def test_staged_frames_are_listed_with_contents_and_attempts(pair: tuple[Node, Node]) -> None:
     left, right = pair
     wire = Wire(left, right)
     until_staged(wire, 1)
@@ -94,7 +94,7 @@ def test_frames_in_flight_are_named_with_what_they_carry_and_how_often_they_were
     assert held.next == 3
 
 
-def test_requests_reoffers_and_backfills_are_shown(pair: tuple[Node, Node]) -> None:
+def test_requests_resends_and_backfills_are_shown(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.classify(TableClass.PRIVATE)
     right.classify(TableClass.PRIVATE)
@@ -152,7 +152,7 @@ SENDING = {
 
 
 @pytest.mark.parametrize("what", SENDING)
-def test_what_cannot_be_read_of_our_stream_stops_it_alone_until_it_is_repaired(tmp_path: Path, what: str) -> None:
+def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path, what: str) -> None:
     left, right, third = mesh(tmp_path, 3)
     damage, repair = SENDING[what]
     left.write("n1", "x")
@@ -250,9 +250,7 @@ RECEIVING = {
 
 
 @pytest.mark.parametrize("what", RECEIVING)
-def test_what_cannot_be_read_of_the_peers_stream_refuses_its_links_until_it_is_repaired(
-    tmp_path: Path, what: str
-) -> None:
+def test_an_unreadable_inbound_stream_refuses_connections_until_repaired(tmp_path: Path, what: str) -> None:
     left, right, third = mesh(tmp_path, 3)
     damage, repair = RECEIVING[what]
     left.write("n1", "x")
@@ -281,7 +279,7 @@ def test_what_cannot_be_read_of_the_peers_stream_refuses_its_links_until_it_is_r
     assert state(right, left).faults == []
 
 
-def test_what_was_acknowledged_before_a_log_row_that_cannot_be_read_is_settled(pair: tuple[Node, Node]) -> None:
+def test_acks_before_an_unreadable_log_row_still_settle(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "x")
     wire = Wire(left, right)

@@ -1,4 +1,4 @@
-"""No watermark passes what is not here: frames before the first, what was asked for again, rejected, held (§14.2)."""
+"""No watermark passes missed frames, or requested, rejected or held events (SSP/1 §14.2)."""
 
 from __future__ import annotations
 
@@ -95,7 +95,7 @@ def add_table(node: Node, name: str) -> None:
     node.context.transact(lambda tx: register(node.context, tx, spec))
 
 
-def test_an_author_that_opens_in_the_middle_claims_nothing_by_its_events(here: Node, author: Node) -> None:
+def test_an_authors_epoch_joined_midway_advances_no_watermark(here: Node, author: Node) -> None:
     receive(here, author, batch(7, written(author, 7)), adopt=AdoptEpoch(EPOCH, 7))
     assert (mark(here, author), here.rows()) == (None, {"row 7": "x"})
     assert reasons(here) == [("notes", HOLE)]
@@ -119,9 +119,7 @@ REQUESTS = {
 
 
 @pytest.mark.parametrize("kind", REQUESTS)
-def test_what_the_author_was_asked_to_send_again_is_a_hole_until_it_answered(
-    here: Node, author: Node, kind: str
-) -> None:
+def test_a_request_blocks_the_watermark_until_it_is_answered(here: Node, author: Node, kind: str) -> None:
     asked = REQUESTS[kind]
     with here.context.transaction() as tx:
         history_requests.add_request(tx, asked.id, here.context.sites.number(tx, author.site), encode_frame(asked))
@@ -136,7 +134,7 @@ def test_what_the_author_was_asked_to_send_again_is_a_hole_until_it_answered(
     assert (mark(here, author), reasons(here)) == (later.hlc, [])
 
 
-def test_a_scope_that_widens_claims_nothing_before_what_was_skipped_is_here(tmp_path: Path) -> None:
+def test_a_wider_scope_advances_no_watermark_before_the_backfill(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     right.scope = Scope(("*.*", "!main.notes"))
     for row in "abc":
@@ -153,7 +151,7 @@ def test_a_scope_that_widens_claims_nothing_before_what_was_skipped_is_here(tmp_
     assert mark(right, left) == latest.hlc
 
 
-def test_what_was_rejected_of_a_group_without_a_row_is_remembered_for_the_site(
+def test_rejections_in_untracked_groups_are_recorded_per_site(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 1)
@@ -171,7 +169,7 @@ def test_what_was_rejected_of_a_group_without_a_row_is_remembered_for_the_site(
     assert reasons(here) == []
 
 
-def test_a_group_that_claimed_something_goes_on_while_others_have_no_row(
+def test_an_established_group_advances_despite_untracked_groups(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(watermark_tracker, "UNKNOWN_GROUPS_PER_SITE", 0)
@@ -182,7 +180,7 @@ def test_a_group_that_claimed_something_goes_on_while_others_have_no_row(
     assert reasons(here) == [("*", REJECTED)]
 
 
-def test_a_rejected_interval_keeps_it_below_over_restarts(here: Node, author: Node) -> None:
+def test_a_rejected_interval_blocks_the_watermark_across_restarts(here: Node, author: Node) -> None:
     low, high, late = written(author, SKEW_MS + 1), written(author, SKEW_MS + 9), written(author, 5)
     receive(here, author, batch(1, late, high, low), adopt=AdoptEpoch(EPOCH, 1))
     here.crash()
@@ -195,7 +193,7 @@ def test_a_rejected_interval_keeps_it_below_over_restarts(here: Node, author: No
     assert (mark(here, author), reasons(here)) == (high.hlc, [])
 
 
-def test_each_rejected_event_keeps_it_below_whichever_settles_first(here: Node, author: Node) -> None:
+def test_rejected_events_block_the_watermark_in_any_settling_order(here: Node, author: Node) -> None:
     """The highest may come by another stream, or ahead of its log (feature `live`)."""
     low, middle, high = (written(author, SKEW_MS + ms) for ms in (1, 2, 3))
     receive(here, author, batch(1, low, middle, high), adopt=AdoptEpoch(EPOCH, 1))
@@ -210,7 +208,7 @@ def test_each_rejected_event_keeps_it_below_whichever_settles_first(here: Node, 
     assert (mark(here, author), reasons(here)) == (high.hlc, [])
 
 
-def test_of_many_rejected_events_the_highest_are_known_beside_the_lowest(here: Node, author: Node) -> None:
+def test_the_lowest_and_highest_of_many_rejected_events_are_tracked(here: Node, author: Node) -> None:
     rejected = [written(author, SKEW_MS + ms) for ms in range(1, REJECTED_PER_GROUP + 3)]
     receive(here, author, batch(1, *rejected), adopt=AdoptEpoch(EPOCH, 1))
     assert here.query("SELECT length(rejected_high) FROM meshnode_watermarks") == [(REJECTED_PER_GROUP * 16,)]
@@ -221,7 +219,7 @@ def test_of_many_rejected_events_the_highest_are_known_beside_the_lowest(here: N
     assert mark(here, author) == rejected[-1].hlc
 
 
-def test_events_that_are_over_quota_and_held_keep_it_below_too(
+def test_over_quota_and_held_events_block_the_watermark(
     here: Node, author: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     fits, over = written(author, 1, "later"), written(author, 2, "later")
@@ -233,7 +231,7 @@ def test_events_that_are_over_quota_and_held_keep_it_below_too(
     assert mark(here, author, "later") == over.hlc
 
 
-def test_it_never_falls_whatever_comes_late(here: Node, author: Node) -> None:
+def test_late_events_never_lower_a_watermark(here: Node, author: Node) -> None:
     receive(here, author, batch(1, written(author, 9)), adopt=AdoptEpoch(EPOCH, 1))
     reached = mark(here, author)
     here.time.now_ms -= 2 * SKEW_MS  # the wall clock steps back: what is known already is rejected when it comes again
@@ -245,7 +243,7 @@ def test_it_never_falls_whatever_comes_late(here: Node, author: Node) -> None:
     assert mark(here, author) == reached
 
 
-def test_a_watermark_beyond_the_skew_bound_is_ignored_and_surfaced(tmp_path: Path) -> None:
+def test_a_watermark_beyond_the_skew_bound_is_ignored_and_reported(tmp_path: Path) -> None:
     left, right = mesh(tmp_path, 2)
     wire = Wire(left, right)
     wire.settle()

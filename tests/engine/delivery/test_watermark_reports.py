@@ -1,4 +1,4 @@
-"""What peers told of their watermarks: kept over restarts, the last word of the last link, bounded (SSP/1 §14.2)."""
+"""Peer-reported watermarks are durable, bounded, and replaced on each connection (SSP/1 §14.2)."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ def kept(node: Node, peer: bytes = PEER) -> dict[GroupName, PeerWatermark]:
         return peer_watermarks.of_peer(tx, peer)
 
 
-def test_it_outlives_a_restart_and_stays_apart_by_peer(node: Node) -> None:
+def test_reports_survive_a_restart_and_are_kept_per_peer(node: Node) -> None:
     highest = PeerWatermark(Hlc(2**64 - 1, 2**63), 8)
     keep(node, {group(): at(5), group(site=PEER): highest})
     keep(node, {group(): at(6)}, peer=OTHER)
@@ -62,7 +62,7 @@ def test_it_outlives_a_restart_and_stays_apart_by_peer(node: Node) -> None:
     assert kept(node, STRANGER) == {}
 
 
-def test_the_last_link_has_the_last_word(node: Node) -> None:
+def test_the_latest_connection_replaces_earlier_reports(node: Node) -> None:
     """A peer that lost its database, or was restored from an old copy, is no further than it says now."""
     keep(node, {group(): at(5), group(site=PEER): at(9)})
     keep(node, {group(): at(6)})
@@ -71,7 +71,7 @@ def test_the_last_link_has_the_last_word(node: Node) -> None:
     assert kept(node) == {group(): at(2)}
 
 
-def test_groups_of_sites_that_are_no_members_are_not_kept(node: Node) -> None:
+def test_groups_of_non_members_are_not_stored(node: Node) -> None:
     keep(node, {group(site=STRANGER): at(5), group(): at(5)})
     assert kept(node) == {group(): at(5)}
     assert node.query("SELECT count(*) FROM meshnode_sites WHERE site = ?", STRANGER) == [(0,)]
@@ -105,7 +105,7 @@ def test_a_link_remembers_a_bounded_number_of_groups(monkeypatch: pytest.MonkeyP
     assert limits.REPORTED_GROUPS_PER_PEER == 16_384
 
 
-def test_what_rose_is_handed_over_once_and_in_parts() -> None:
+def test_advanced_watermarks_are_drained_once_in_batches() -> None:
     heard = ReceivedWatermarks()
     heard.take_untrusted(message(entry("a", 5), entry("b", 5)), 10)
     heard.take_untrusted(message(entry("a", 6), entry("b", 4)), 11)
@@ -116,7 +116,7 @@ def test_what_rose_is_handed_over_once_and_in_parts() -> None:
     assert [len(heard.drain_advanced()) for _ in range(3)] == [ENTRIES_PER_MESSAGE, 1, 0]
 
 
-def test_what_a_peer_wants_is_kept_with_what_it_said(node: Node) -> None:
+def test_a_peers_scope_is_stored_with_its_hello(node: Node) -> None:
     row = PeerRow(PEER, "lap", "test", 5, 0)
     with node.context.transaction() as tx:
         assert peers.scope_of(tx, PEER) == Scope()
@@ -128,7 +128,7 @@ def test_what_a_peer_wants_is_kept_with_what_it_said(node: Node) -> None:
         assert (peers.scope_of(tx, PEER), peers.read_all(tx)) == (Scope(), {PEER: row})
 
 
-def test_a_database_of_the_format_before_is_brought_up(tmp_path: Path) -> None:
+def test_the_previous_database_format_is_migrated(tmp_path: Path) -> None:
     path = tmp_path / "old.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as old:
         old.executescript(migrations.MIGRATIONS[0])

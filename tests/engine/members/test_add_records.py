@@ -1,4 +1,4 @@
-"""The door for records: kept, counted, bounded, and what a changed membership sets in motion (profile §9)."""
+"""Ingesting membership records: storage, evaluation, quotas and effects (profile §9)."""
 
 from __future__ import annotations
 
@@ -66,7 +66,7 @@ def stored(device: Device, what: str = "record_id") -> list[object]:
     ]
 
 
-def test_founding_makes_the_device_an_authority(tmp_path: Path, time: TestTime) -> None:
+def test_creating_a_mesh_makes_the_device_an_authority(tmp_path: Path, time: TestTime) -> None:
     device = Device.founded(tmp_path / "a.db", FIRST, time)
     member = device.context.membership.by_site[FIRST.site]
     assert (member.name, member.vouched_by, member.role) == ("first", FOUNDER.site, "authority")
@@ -77,7 +77,7 @@ def test_founding_makes_the_device_an_authority(tmp_path: Path, time: TestTime) 
     again.context.db.close()
 
 
-def test_every_order_ends_alike(make: Callable[[], Device]) -> None:
+def test_every_order_gives_the_same_membership(make: Callable[[], Device]) -> None:
     records = [
         *founding(FIRST, 1),
         vouch(FIRST, SECOND, 2),
@@ -118,7 +118,7 @@ def test_every_order_ends_alike(make: Callable[[], Device]) -> None:
     suppress_health_check=[HealthCheck.function_scoped_fixture, HealthCheck.too_slow],
 )
 @given(record_sets(), st.randoms(use_true_random=False))
-def test_batches_add_up_to_the_walk_over_all(
+def test_incremental_batches_match_a_full_evaluation(
     tmp_path_factory: pytest.TempPathFactory, records: list[Record], shuffler: random.Random
 ) -> None:
     device = Device(tmp_path_factory.mktemp("walk") / "node.db", site_key(100), TestTime())
@@ -203,7 +203,9 @@ def test_the_bound_of_unknown_signers_is_inclusive_and_rejects(
     assert outcome == RecordsOutcome(added=4, changed=True)
 
 
-def test_what_does_not_count_is_bounded_per_signer(make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_ineffective_records_are_limited_per_signer(
+    make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(limits, "PENDING_RECORDS_PER_SIGNER", 2)
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2))
@@ -219,9 +221,7 @@ def test_what_does_not_count_is_bounded_per_signer(make: Callable[[], Device], m
     assert device.add(role(FIRST, SECOND, 3), noise[2]) == RecordsOutcome(added=2, changed=True)
 
 
-def test_who_ends_itself_again_and_again_is_bounded(
-    make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_repeated_self_retirements_are_limited(make: Callable[[], Device], monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "PENDING_RECORDS_PER_SIGNER", 3)
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2))
@@ -256,7 +256,7 @@ def test_own_records_survive_a_clock_that_stepped_back(tmp_path: Path, time: Tes
     assert SECOND.site in device.context.membership.by_site
 
 
-def test_issued_ticks_above_what_counts_about_issuer_and_subject(tmp_path: Path, time: TestTime) -> None:
+def test_a_record_is_dated_after_those_about_its_issuer_and_subject(tmp_path: Path, time: TestTime) -> None:
     device = Device.founded(tmp_path / "a.db", FIRST, time)
     ahead = START_MS + limits.SKEW_MS
     device.add(vouch(FOUNDER, SECOND, ahead), role(FOUNDER, FIRST, ahead))
@@ -281,7 +281,7 @@ def test_a_record_that_would_not_count_is_not_written(tmp_path: Path, time: Test
         device.run(lambda tx: issue_vouch(device.context, tx, THIRD.public_key, "x" * 129))
 
 
-def test_retirement_honours_what_counts(tmp_path: Path, time: TestTime) -> None:
+def test_retirement_honours_effective_records(tmp_path: Path, time: TestTime) -> None:
     device = Device.founded(tmp_path / "a.db", FIRST, time)
     context = device.context
     device.run(lambda tx: issue_vouch(context, tx, SECOND.public_key, "phone"))
@@ -297,7 +297,7 @@ def test_retirement_honours_what_counts(tmp_path: Path, time: TestTime) -> None:
     assert FOURTH.site not in context.membership.by_site
 
 
-def test_the_keyring_rows_follow_the_walk(make: Callable[[], Device]) -> None:
+def test_the_keyring_rows_follow_the_membership(make: Callable[[], Device]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2, "old name"))
     device.add(vouch(FIRST, SECOND, 3, "new name"))
@@ -330,7 +330,7 @@ def receiving_from(device: Device, *sites: bytes) -> list[int]:
     return device.run(add)
 
 
-def test_history_of_who_became_acceptable_is_requested_from_every_peer(make: Callable[[], Device]) -> None:
+def test_a_newly_accepted_sites_history_is_requested_from_every_peer(make: Callable[[], Device]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
     assert requests_of(device) == []
@@ -357,7 +357,7 @@ def test_many_sites_at_once_are_one_request(make: Callable[[], Device]) -> None:
     assert b"table" in body
 
 
-def test_events_that_no_longer_stand_are_taken_back_and_surfaced_with_their_count(make: Callable[[], Device]) -> None:
+def test_revoked_events_are_purged_and_their_count_reported(make: Callable[[], Device]) -> None:
     device = make()
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2))
 

@@ -1,4 +1,4 @@
-"""What a change says of a row: written, cleared and unmaterialized apart, whole where nobody saw it before (§5)."""
+"""Change feed entries distinguish written, cleared and unmaterialized columns, and give new rows in full (§5)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def shape(change: ChangeView) -> tuple[str, bool, dict[str, Any], list[str], lis
     return change.op, change.exists, change.columns, change.cleared, change.unmaterialized
 
 
-def test_an_explicit_null_is_told_as_a_value_and_a_cleared_column_as_cleared(tmp_path: Path) -> None:
+def test_an_explicit_null_is_reported_as_a_value_and_a_cleared_column_as_cleared(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, ROW, {"a": None, "b": 1})])
     bench.deliver([bench.event(2, 2, ROW, None)])
@@ -60,7 +60,7 @@ def test_an_explicit_null_is_told_as_a_value_and_a_cleared_column_as_cleared(tmp
     ]
 
 
-def test_the_first_delete_clears_what_nobody_ever_wrote_too(tmp_path: Path) -> None:
+def test_the_first_delete_also_clears_unwritten_columns(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 5, ROW, {"a": 1})])
     bench.deliver([bench.event(3, 4, ROW, None)], peer=3)  # loses: the row stays, and b and c are cleared
@@ -76,7 +76,7 @@ def test_the_first_delete_clears_what_nobody_ever_wrote_too(tmp_path: Path) -> N
     assert shape(told(bench)[-1]) == ("upsert", True, {"a": None}, ["a"], [])
 
 
-def test_a_row_that_is_allowed_again_is_told_whole(tmp_path: Path) -> None:
+def test_a_row_that_is_allowed_again_is_reported_in_full(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a NOT NULL, b, c)")
     bench.deliver([bench.event(2, 1, ROW, {"a": 1, "b": True})])
     bench.deliver([bench.event(2, 2, ROW, {"a": None, "c": 3})])
@@ -88,7 +88,7 @@ def test_a_row_that_is_allowed_again_is_told_whole(tmp_path: Path) -> None:
     ]
 
 
-def test_a_row_that_a_schema_change_allows_is_told_whole(tmp_path: Path) -> None:
+def test_a_row_that_a_schema_change_allows_is_reported_in_full(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a CHECK (a < 10), b, c)")
     bench.deliver([bench.event(2, 1, ROW, None), bench.event(2, 2, ROW, {"a": 11, "b": None})])
     assert told(bench) == []
@@ -142,7 +142,7 @@ def test_a_row_resurrected_while_it_was_withheld_is_partial_once_it_is_shown(tmp
     assert (shape(change), change.partial) == (("show", True, {"a": 1, "b": 2}, [], []), True)
 
 
-def test_what_is_taken_back_is_as_if_never_written_and_not_null(tmp_path: Path) -> None:
+def test_a_purged_value_becomes_unmaterialized_instead_of_null(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(3, 1, {"id": 1}, {"a": 1})], peer=3)
     bench.deliver([bench.event(2, 9, {"id": 1}, {"a": 2, "b": 2})])
@@ -162,7 +162,7 @@ def test_what_is_taken_back_is_as_if_never_written_and_not_null(tmp_path: Path) 
     }
 
 
-def test_what_is_taken_back_across_the_horizon_is_partial(tmp_path: Path) -> None:
+def test_a_purge_across_the_horizon_is_partial(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(3, 1, {"id": 1}, {"a": "old"}), bench.event(3, 1, {"id": 2}, {"a": "old"})], peer=3)
     bench.deliver([bench.event(3, 8, {"id": 2}, {"b": 1})], peer=3)
@@ -175,7 +175,7 @@ def test_what_is_taken_back_across_the_horizon_is_partial(tmp_path: Path) -> Non
     assert (shape(cut), cut.partial) == (("taken-back", True, {}, [], ["a"]), True)
 
 
-def test_a_row_whose_delete_is_taken_back_is_told_whole_whatever_sql_shows(tmp_path: Path) -> None:
+def test_a_row_whose_delete_is_purged_is_reported_in_full(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.sql("CREATE TRIGGER kept BEFORE DELETE ON t WHEN old.id = 1 BEGIN SELECT RAISE(ABORT, 'kept'); END")
     bench.deliver([bench.event(3, 1, {"id": number}, {"a": 1, "b": 2}) for number in (1, 2)], peer=3)
@@ -188,7 +188,7 @@ def test_a_row_whose_delete_is_taken_back_is_told_whole_whatever_sql_shows(tmp_p
     assert [shape(each) for each in told(bench, last.seq)] == [expected, expected]
 
 
-def test_a_rebuild_that_finds_a_row_gone_from_sql_does_not_call_it_taken_back(tmp_path: Path) -> None:
+def test_restoring_a_missing_row_is_not_reported_as_a_purge(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(3, 1, {"id": 1}, {"a": 1})], peer=3)
     bench.deliver([bench.event(2, 9, {"id": 2}, {"a": 2})])
@@ -227,7 +227,7 @@ def test_a_change_says_whether_this_node_wrote_it(tmp_path: Path) -> None:
     assert (other.local, other.site) == (False, site_key(2).site.hex())
 
 
-def test_a_change_kept_by_an_earlier_program_is_still_read(tmp_path: Path) -> None:
+def test_a_change_stored_by_an_earlier_version_is_readable(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.engine.write([LocalChange("main", "t", ROW, {"a": 1})])
     ((stored,),) = bench.sql("SELECT change FROM meshnode_changes")
@@ -242,7 +242,7 @@ def test_a_change_kept_by_an_earlier_program_is_still_read(tmp_path: Path) -> No
 # --- a subscriber that was away
 
 
-def test_a_subscriber_too_far_behind_gets_every_row_with_its_columns_apart(tmp_path: Path) -> None:
+def test_a_lagging_subscriber_gets_every_row_with_its_column_states(tmp_path: Path) -> None:
     bench = bench_with(tmp_path, "CREATE TABLE t (id PRIMARY KEY NOT NULL, a, b NOT NULL DEFAULT 0, c)")
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": None}), bench.event(2, 1, {"id": 2}, None)])
     bench.deliver([bench.event(2, 1, {"id": 3}, None), bench.event(2, 2, {"id": 3}, {"b": 1})])
@@ -272,7 +272,7 @@ def test_rows_come_in_pages_and_only_the_last_one_ends_them(limit: int, tmp_path
     assert [(each.table, each.seq) for each in only] == [("u", 2)] * 3 + [("u", 8)]
 
 
-def test_what_is_written_between_two_pages_of_rows_is_told_afterwards(tmp_path: Path) -> None:
+def test_writes_between_snapshot_pages_are_reported_afterwards(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": number}, {"a": 1}) for number in (1, 3, 5)])
     bench.sql("DELETE FROM meshnode_changes WHERE seq < 3")
@@ -287,7 +287,7 @@ def test_what_is_written_between_two_pages_of_rows_is_told_afterwards(tmp_path: 
     assert change.seq == 7
 
 
-def test_a_slow_subscriber_gets_the_rows_and_never_skips_what_was_trimmed(tmp_path: Path) -> None:
+def test_a_slow_subscriber_gets_a_snapshot_instead_of_skipping_trimmed_changes(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": number}, {"a": 1}) for number in range(3)])
     following = follow(bench, begin_at(bench, 0), limit=1)
@@ -310,7 +310,7 @@ TRIGGER = "CREATE TRIGGER kept BEFORE DELETE ON t WHEN old.a = 4 BEGIN SELECT RA
 
 @pytest.mark.parametrize("schema", SCHEMAS)
 @pytest.mark.parametrize("seed", range(4))
-def test_a_copy_kept_by_the_changes_alone_is_the_table(schema: str, seed: int, tmp_path: Path) -> None:
+def test_replaying_the_change_feed_reproduces_the_table(schema: str, seed: int, tmp_path: Path) -> None:
     chooser = random.Random(seed)
     bench = bench_with(tmp_path, SCHEMAS[schema])
     if schema == "trigger":
@@ -347,7 +347,7 @@ def _some_events(bench: Bench, chooser: random.Random, now: int) -> list[Any]:
     return events
 
 
-def test_what_a_row_held_before_is_told_with_its_change(tmp_path: Path) -> None:
+def test_a_change_includes_the_previous_values(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     long = "x" * (changes.OLD_BYTES + 1)
     bench.deliver([bench.event(2, 1, ROW, {"a": 1, "b": long})])
@@ -366,7 +366,7 @@ def test_what_a_row_held_before_is_told_with_its_change(tmp_path: Path) -> None:
     ]
 
 
-def test_what_was_taken_back_is_told_as_what_the_row_held(tmp_path: Path) -> None:
+def test_purged_values_are_reported_as_previous_values(tmp_path: Path) -> None:
     bench = bench_with(tmp_path)
     bench.deliver([bench.event(1, 1, ROW, {"a": "kept"})])
     bench.deliver([bench.event(2, 2, ROW, {"a": "lost", "b": "too"})])

@@ -1,4 +1,4 @@
-"""Profile §9 at a running node: what a member wrote beyond its cutoff is taken back in steps, asked for by nobody."""
+"""A running node automatically purges a retired member's writes after the cutoff (profile §9)."""
 
 from __future__ import annotations
 
@@ -55,7 +55,7 @@ async def kinds(node: Node) -> set[str]:
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-async def test_it_is_told_and_comes_to_its_end_by_itself(
+async def test_a_purge_is_reported_and_finishes_automatically(
     restarted: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)

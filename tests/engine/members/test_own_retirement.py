@@ -1,4 +1,4 @@
-"""What a retired site is shown, and what it believes of its own end (profile §9, §13)."""
+"""Producing and verifying the proof that a site is retired (profile §9.5)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ FIRST, SECOND, THIRD, FOURTH = (site_key(number) for number in range(1, 5))
 
 @settings(max_examples=150, deadline=None, derandomize=True)
 @given(record_sets())
-def test_a_retired_site_is_shown_what_proves_it(records: list[Record]) -> None:
+def test_a_retired_site_gets_proof_of_its_retirement(records: list[Record]) -> None:
     membership = evaluate_membership(records, FOUNDER.public_key)
     by_id = {each.record_id: each for each in records}
     own_vouches = {site: by_id[each.admitted].data for site, each in membership.by_site.items()}
@@ -36,7 +36,7 @@ def test_a_retired_site_is_shown_what_proves_it(records: list[Record]) -> None:
             assert told.retired(site) >= member.cutoff  # type: ignore[operator]
 
 
-def test_a_device_believes_its_own_end_only_where_it_is_proven(tmp_path: Path) -> None:
+def test_a_device_accepts_its_retirement_only_with_proof(tmp_path: Path) -> None:
     device = Device(tmp_path / "a.db", FIRST, TestTime())
     device.add(*founding(FIRST), vouch(FIRST, SECOND, 2), role(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2))
     theirs = Device(tmp_path / "b.db", SECOND, device.time)

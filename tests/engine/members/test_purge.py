@@ -1,4 +1,4 @@
-"""What the membership accepts no longer leaves the log, and its rows are as if it had never come (profile §9)."""
+"""Revoked events are removed from the log, and rows revert as if they had never arrived (profile §9)."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ def with_table(folder: Path, **more: Any) -> Bench:
     return bench
 
 
-def test_a_retired_sites_later_events_go_and_its_earlier_ones_stay(tmp_path: Path) -> None:
+def test_only_events_after_the_cutoff_are_purged(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 5, {"id": 1}, {"a": "early"}), bench.event(2, 9, {"id": 1}, {"a": "late", "b": 1})])
     bench.deliver([bench.event(2, 10, {"id": 2}, {"a": "only"})])
@@ -104,7 +104,7 @@ def test_a_retired_sites_later_events_go_and_its_earlier_ones_stay(tmp_path: Pat
     assert bench.deliver([bench.event(2, 9, {"id": 1}, {"a": "late"})]) == ["dropped:retired-signer"]
 
 
-def test_a_site_that_fell_out_of_the_mesh_leaves_nothing(tmp_path: Path) -> None:
+def test_all_events_of_a_site_that_lost_membership_are_purged(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, number, {"id": number}, {"a": number}) for number in range(1200)])
     judge_anew(bench, members([KEYS[0], KEYS[2]]))
@@ -113,14 +113,14 @@ def test_a_site_that_fell_out_of_the_mesh_leaves_nothing(tmp_path: Path) -> None
     assert bench.engine.context.next_position == 1201
 
 
-def test_what_a_reader_wrote_is_taken_back(tmp_path: Path) -> None:
+def test_a_readers_writes_are_purged(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": 1})])
     judge_anew(bench, members(KEYS, roles={site_key(2).site: "reader"}))
     assert state(bench) == ([], [], [])
 
 
-def test_held_events_are_taken_back_and_uncounted(tmp_path: Path) -> None:
+def test_held_events_are_purged_and_uncounted(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     early, late = (bench.event(2, number, {"id": number}, {"a": 1}) for number in (1, 9))
     bench.deliver([early, late])
@@ -130,7 +130,7 @@ def test_held_events_are_taken_back_and_uncounted(tmp_path: Path) -> None:
     assert bench.sql("SELECT id FROM t") == [(1,)]
 
 
-def test_a_group_goes_on_once_what_it_waited_for_was_taken_back(tmp_path: Path) -> None:
+def test_a_watermark_advances_once_the_blocking_events_are_purged(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     far = bench.event(2, 400_000, {"id": 2}, {})
     assert bench.deliver([bench.event(2, 1, {"id": 1}, {}), far]) == ["applied", "rejected:skew"]
@@ -142,7 +142,7 @@ def test_a_group_goes_on_once_what_it_waited_for_was_taken_back(tmp_path: Path) 
     assert mark.hlc == Hlc(START_MS + 4, 0)
 
 
-def test_below_the_horizon_the_signers_own_values_go_and_the_row_is_partial(tmp_path: Path) -> None:
+def test_revoked_values_below_the_horizon_are_removed_and_the_row_is_partial(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(3, 1, {"id": 1}, {"a": "old", "b": "stays"})], peer=3)
     bench.deliver([bench.event(2, 4, {"id": 1}, {"a": "forged"})])
@@ -153,7 +153,7 @@ def test_below_the_horizon_the_signers_own_values_go_and_the_row_is_partial(tmp_
     assert bench.read(check_store, sqlite3, bench.membership.key_of).differences == []
 
 
-def test_values_from_below_the_horizon_go_although_their_events_are_not_in_the_log(tmp_path: Path) -> None:
+def test_revoked_values_are_removed_even_if_their_events_were_evicted(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 4, {"id": 1}, {"a": "forged"}), bench.event(2, 4, {"id": 2}, None)])
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 5, 0))
@@ -165,7 +165,7 @@ def test_values_from_below_the_horizon_go_although_their_events_are_not_in_the_l
     assert "taken-back" not in bench.notices()
 
 
-def test_rows_of_a_table_that_cannot_be_used_now_are_right_once_it_can_be(tmp_path: Path) -> None:
+def test_an_unusable_table_is_purged_once_it_is_usable(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": "early"}), bench.event(2, 9, {"id": 1}, {"a": "late"})])
     bench.deliver([bench.event(2, 9, {"id": 2}, {"a": "only"})])
@@ -183,7 +183,7 @@ class StoppedError(Exception):
     """The process died."""
 
 
-def test_stopped_anywhere_it_is_done_wholly_or_not_at_all(tmp_path: Path) -> None:
+def test_an_interrupted_purge_is_atomic(tmp_path: Path) -> None:
     bench = with_table(tmp_path)
     bench.deliver([bench.event(2, 1, {"id": 1}, {"a": "early"}), bench.event(2, 9, {"id": 1}, {"a": "late"})])
     bench.deliver([bench.event(2, 9, {"id": 2}, {"a": "x"}), bench.event(2, 9, {"id": 3}, {}, table="later")])
@@ -226,7 +226,7 @@ EVENTS = st.lists(
 
 @settings(max_examples=40, deadline=None)
 @given(EVENTS, st.integers(0, 12), st.sampled_from((1, 2)), st.booleans(), st.none() | st.integers(0, 30))
-def test_taken_back_is_as_if_it_had_never_come(
+def test_a_purge_equals_never_receiving_the_events(
     drawn: list[tuple[int, int, int, Any]], cutoff: int, site: int, unregistered: bool, killed_after: int | None
 ) -> None:
     with tempfile.TemporaryDirectory() as name:

@@ -1,4 +1,4 @@
-"""Taking back more than one transaction should hold: in small steps, durable, and in the end as if it had been one."""
+"""A large purge runs in durable steps and gives the same result as a single transaction."""
 
 from __future__ import annotations
 
@@ -131,7 +131,7 @@ def bench(tmp_path: Path) -> Bench:
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_the_end_is_that_of_one_transaction(bench: Bench) -> None:
+def test_the_result_equals_that_of_one_transaction(bench: Bench) -> None:
     judge_anew(bench, RETIRED)
     assert finish(bench) > 20
     assert state(bench) == state(never_wrote(bench, written(bench)))
@@ -139,7 +139,7 @@ def test_the_end_is_that_of_one_transaction(bench: Bench) -> None:
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_it_is_told_while_it_lasts_and_surfaced_once_with_the_whole_count(bench: Bench) -> None:
+def test_a_purge_has_a_progress_notice_and_one_final_count(bench: Bench) -> None:
     late = len(written(bench)) - len(acceptable(written(bench)))
     judge_anew(bench, RETIRED)
     for number in steps(bench):
@@ -154,7 +154,7 @@ def test_it_is_told_while_it_lasts_and_surfaced_once_with_the_whole_count(bench:
     assert notice.sample.endswith(f": {late} events")
 
 
-def test_what_is_short_is_done_at_once_and_never_told_as_lasting(bench: Bench) -> None:
+def test_a_short_purge_finishes_at_once_without_a_progress_notice(bench: Bench) -> None:
     judge_anew(bench, RETIRED)
     assert not bench.engine.follow_schema()
     assert not bench.engine.context.pending.any
@@ -163,7 +163,7 @@ def test_what_is_short_is_done_at_once_and_never_told_as_lasting(bench: Bench) -
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_every_row_is_wholly_as_before_or_wholly_as_after(bench: Bench) -> None:
+def test_each_row_changes_atomically(bench: Bench) -> None:
     before = {row[0]: row for row in bench.sql("SELECT * FROM t")}
     after = {row[0]: row for row in never_wrote(bench, written(bench)).sql("SELECT * FROM t")}
     judge_anew(bench, RETIRED)
@@ -176,7 +176,7 @@ def test_every_row_is_wholly_as_before_or_wholly_as_after(bench: Bench) -> None:
     assert mixed > 3
 
 
-def test_no_step_holds_the_writer_for_long_whatever_there_is(tmp_path: Path) -> None:
+def test_every_step_is_bounded(tmp_path: Path) -> None:
     """Rows changed by one transaction, the node's own tables included: bounded, though all is one site's."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
@@ -211,7 +211,7 @@ def meanwhile(bench: Bench, act: dict[int, Callable[[], object]]) -> None:
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_what_arrives_meanwhile_is_judged_by_the_new_membership_and_kept(bench: Bench) -> None:
+def test_events_arriving_during_a_purge_use_the_new_membership(bench: Bench) -> None:
     events = written(bench)
     judge_anew(bench, RETIRED)
     for number in steps(bench):
@@ -233,7 +233,7 @@ def test_what_arrives_meanwhile_is_judged_by_the_new_membership_and_kept(bench: 
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_stopped_before_any_statement_it_goes_on_after_the_restart(tmp_path: Path) -> None:
+def test_a_purge_resumes_after_a_crash_at_any_statement(tmp_path: Path) -> None:
     class Stopped(BaseException):
         """The process ends here."""
 
@@ -272,7 +272,7 @@ def test_stopped_before_any_statement_it_goes_on_after_the_restart(tmp_path: Pat
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_an_error_in_one_step_lets_the_living_process_go_on(bench: Bench) -> None:
+def test_a_purge_continues_after_an_error_in_one_step(bench: Bench) -> None:
     judge_anew(bench, RETIRED)
     left = 0
 
@@ -298,7 +298,7 @@ def test_an_error_in_one_step_lets_the_living_process_go_on(bench: Bench) -> Non
 
 
 @pytest.mark.usefixtures("small_steps")
-def test_compaction_meanwhile_drops_nothing_that_comes_back(bench: Bench) -> None:
+def test_concurrent_compaction_keeps_the_events_that_a_purge_restores(bench: Bench) -> None:
     def compact() -> None:
         sweep: Sweep = eviction.compaction(bench.engine.context, "main", "t")
         while sweep.step():
@@ -312,7 +312,7 @@ def test_compaction_meanwhile_drops_nothing_that_comes_back(bench: Bench) -> Non
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 8, 15, 18, 22, 28])
-def test_a_row_that_is_forgotten_meanwhile_stays_away(bench: Bench, after: int) -> None:
+def test_a_row_forgotten_during_a_purge_stays_forgotten(bench: Bench, after: int) -> None:
     key = {"id": 3}
     meanwhile(bench, {after: lambda: forget(bench.engine.context, "main", "t", key)})
     assert bench.get(key) is None
@@ -324,7 +324,7 @@ def test_a_row_that_is_forgotten_meanwhile_stays_away(bench: Bench, after: int) 
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 5, 8, 15, 20, 28])
-def test_who_is_acceptable_again_meanwhile_gets_all_of_it_back(bench: Bench, after: int) -> None:
+def test_a_site_readmitted_during_a_purge_regains_all_its_events(bench: Bench, after: int) -> None:
     """What left the log is asked for again; what did not is still in its rows (profile §9)."""
     before = state(bench)[:2]
     meanwhile(bench, {after: lambda: judge_anew(bench, ALL)})
@@ -336,7 +336,7 @@ def test_who_is_acceptable_again_meanwhile_gets_all_of_it_back(bench: Bench, aft
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 8, 15, 20, 28])
-def test_a_second_site_that_goes_meanwhile_is_taken_back_as_well(bench: Bench, after: int) -> None:
+def test_a_second_site_revoked_during_a_purge_is_purged_too(bench: Bench, after: int) -> None:
     both = members(KEYS, cutoffs={site_key(n).site: Hlc(START_MS + at, 0) for n, at in ((2, CUTOFF), (3, 110))})
     meanwhile(bench, {after: lambda: judge_anew(bench, both)})
     other = Bench(bench.path.parent, name="never.db", membership=both)
@@ -356,7 +356,7 @@ CHANGES = {
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("change", CHANGES)
 @pytest.mark.parametrize("after", [1, 8, 15, 20, 28])
-def test_the_schema_may_change_meanwhile(bench: Bench, change: str, after: int) -> None:
+def test_the_schema_may_change_during_a_purge(bench: Bench, change: str, after: int) -> None:
     meanwhile(bench, {after: lambda: [bench.sql(statement) for statement in CHANGES[change]]})
     create = bench.sql("SELECT sql FROM sqlite_master WHERE name = 't'")[0][0]
     assert state(bench) == state(never_wrote(bench, written(bench), create=create))
@@ -365,7 +365,7 @@ def test_the_schema_may_change_meanwhile(bench: Bench, change: str, after: int) 
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 8, 15, 20, 28])
-def test_a_table_that_cannot_be_used_meanwhile_is_right_once_it_can_be(bench: Bench, after: int) -> None:
+def test_a_table_that_becomes_unusable_is_purged_once_it_is_usable(bench: Bench, after: int) -> None:
     meanwhile(bench, {after: lambda: bench.sql("ALTER TABLE t RENAME TO away")})
     assert "taken-back" in bench.notices()
     bench.sql("ALTER TABLE away RENAME TO t")
@@ -404,7 +404,7 @@ def lose(bench: Bench) -> None:
 
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("killed_after", [0, 5, 12, 17, 22, 30])
-def test_a_table_is_recomputed_step_by_step_and_goes_on_after_a_kill(
+def test_a_table_is_recomputed_step_by_step_and_resumes_after_a_kill(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, killed_after: int
 ) -> None:
     monkeypatch.setattr("meshnode.engine.schema.schema_changes.STEPS_AT_ONCE", 0)

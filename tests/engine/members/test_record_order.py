@@ -1,7 +1,4 @@
-"""The membership vectors through the store: however records arrive, one by one or together, a node ends with one set.
-
-What waits for its signer's key is verified later, what does not count is kept, and a restart changes nothing (§9).
-"""
+"""The membership vectors give the same stored result in any order or batching, and after a restart (profile §9)."""
 
 from __future__ import annotations
 

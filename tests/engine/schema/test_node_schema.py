@@ -1,4 +1,4 @@
-"""SSP/1 §13.6 at a running node: the application alters its tables, and nobody has to tell the node."""
+"""A running node detects the application's schema changes by itself (SSP/1 §13.6)."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ def _alter(node: Node, *statements: str) -> None:
             connection.execute(statement)
 
 
-async def test_a_large_table_that_was_dropped_comes_back_by_itself(tmp_path: Path) -> None:
+async def test_a_large_dropped_table_is_restored_automatically(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         for start in range(0, ROWS, BATCH_EVENTS):

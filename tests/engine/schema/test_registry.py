@@ -1,4 +1,4 @@
-"""profile §5: which tables may be destinations; each refusal names the column and the reason."""
+"""Which tables can be replicated. Each refusal names the column and the reason (profile §5)."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ def test_a_unique_index_is_named(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("name", ["", "x" * 129, "sqlite_x", "MeshNode_x", "a.b", "nul\0"])
-def test_names_that_no_event_could_have(name: str, tmp_path: Path) -> None:
+def test_invalid_names_are_refused(name: str, tmp_path: Path) -> None:
     with pytest.raises(RegistrationError):
         Bench(tmp_path).engine.register_table(TableSpec("main", name, {"id": "TEXT"}))
 
@@ -76,7 +76,7 @@ def test_names_that_no_event_could_have(name: str, tmp_path: Path) -> None:
 @pytest.mark.parametrize(
     "declared", ["TEXT); DROP TABLE x; --", "TEXT DEFAULT (1)", "'", "TEXT,x", "TEXT UNIQUE", "TEXT not null"]
 )
-def test_types_are_type_names(declared: str, tmp_path: Path) -> None:
+def test_column_types_must_be_plain_type_names(declared: str, tmp_path: Path) -> None:
     with pytest.raises(RegistrationError, match="not a SQLite type"):
         Bench(tmp_path).engine.register_table(TableSpec("main", "t", {"id": "TEXT"}, {"a": declared}))
 
@@ -131,7 +131,7 @@ def test_held_events_are_applied_when_their_table_appears(tmp_path: Path) -> Non
     assert "unresolved-key" in bench.notices()
 
 
-def test_rows_that_were_there_become_this_devices_writes(tmp_path: Path) -> None:
+def test_existing_rows_become_this_devices_writes(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql("CREATE TABLE t (id PRIMARY KEY, a, b)")
     numbers = "WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n LIMIT 1100)"

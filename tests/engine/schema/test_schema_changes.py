@@ -1,4 +1,4 @@
-"""SSP/1 §13.6, profile §5: the application changes its tables in plain SQL, and the rows follow from the log."""
+"""Rows are updated from the log after the application alters its tables (SSP/1 §13.6, profile §5)."""
 
 from __future__ import annotations
 
@@ -126,7 +126,7 @@ def test_dropped_column_forgets_its_clocks(notice: Notice, tmp_path: Path) -> No
 
 @noticed
 @pytest.mark.parametrize("declared", ["b", "b DEFAULT 5", "b TEXT NOT NULL DEFAULT 'x'"])
-def test_column_dropped_and_added_again_is_whole(notice: Notice, declared: str, tmp_path: Path) -> None:
+def test_a_dropped_and_readded_column_is_restored(notice: Notice, declared: str, tmp_path: Path) -> None:
     create = f"CREATE TABLE t (id PRIMARY KEY, a, {declared})"
     bench = _with_events(tmp_path, create)
     before = bench.digest()
@@ -139,9 +139,7 @@ def test_column_dropped_and_added_again_is_whole(notice: Notice, declared: str, 
 @pytest.mark.parametrize(
     "statements", [["DROP TABLE t", "CREATE TABLE t (id PRIMARY KEY, a, b)"], ["DELETE FROM t", "VACUUM"]]
 )
-def test_table_dropped_and_created_again_comes_back_whole(
-    notice: Notice, statements: list[str], tmp_path: Path
-) -> None:
+def test_a_dropped_and_recreated_table_is_restored(notice: Notice, statements: list[str], tmp_path: Path) -> None:
     bench = _with_events(tmp_path, rows=BATCH_EVENTS + 30)
     before = bench.digest(), bench.sql("SELECT * FROM t ORDER BY id")
     notice(bench, statements)
@@ -195,7 +193,7 @@ def test_renamed_away_and_back(notice: Notice, tmp_path: Path) -> None:
 
 
 @noticed
-def test_changed_primary_key_is_a_new_destination(notice: Notice, tmp_path: Path) -> None:
+def test_a_changed_primary_key_makes_a_new_table(notice: Notice, tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     before = bench.digest(), _states(bench)
     other = [bench.event(2, 500 + n, {"id": n, "part": n % 2}, {"a": n}) for n in range(10)]
@@ -209,7 +207,7 @@ def test_changed_primary_key_is_a_new_destination(notice: Notice, tmp_path: Path
     assert (bench.digest(), _states(bench)) == before
 
 
-def test_held_event_that_named_no_row_counts_under_the_key_that_it_names(tmp_path: Path) -> None:
+def test_an_unresolved_held_event_applies_once_the_key_matches(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.deliver([bench.event(2, 1, {"other": 1}, {"a": 1}), bench.event(2, 1, {"id": 1}, {"a": 1})])
     bench.engine.register_table(PLAIN)
@@ -220,7 +218,7 @@ def test_held_event_that_named_no_row_counts_under_the_key_that_it_names(tmp_pat
 
 
 @noticed
-def test_the_horizon_cuts_what_comes_back(notice: Notice, tmp_path: Path) -> None:
+def test_values_below_the_horizon_are_not_restored(notice: Notice, tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, n, {"id": n}, {"a": n, "b": n}) for n in range(20)])
@@ -247,7 +245,7 @@ def test_another_schema_change_leaves_rows_and_changes_alone(tmp_path: Path) -> 
     assert (bench.sql("SELECT * FROM meshnode_rows"), bench.sql("SELECT * FROM t"), bench.changes(0)) == before
 
 
-def test_what_comes_back_is_told_to_subscribers(tmp_path: Path) -> None:
+def test_restored_rows_are_reported_to_subscribers(tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     last = bench.changes()[-1].seq
     _running(bench, ["ALTER TABLE t ADD COLUMN new"])
@@ -257,7 +255,7 @@ def test_what_comes_back_is_told_to_subscribers(tmp_path: Path) -> None:
     assert {change.op for change in told.values()} == {"upsert"}
 
 
-def test_triggers_and_indexes_of_the_application_live_on(tmp_path: Path) -> None:
+def test_application_triggers_and_indexes_survive(tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     bench.sql("CREATE TABLE audit (id, new)")
     bench.sql("CREATE INDEX by_a ON t (a)")
@@ -333,7 +331,7 @@ def test_stopped_between_any_two_statements(statements: list[str], tmp_path: Pat
     _same(bench, _fresh(bench, create))
 
 
-def test_events_taken_back_while_the_table_was_away(tmp_path: Path) -> None:
+def test_events_purged_while_the_table_was_renamed(tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     bench.sql("ALTER TABLE t RENAME TO away")
     bench.engine.write([])

@@ -1,4 +1,4 @@
-"""SSP/1 §13.6: a schema change costs the tables that it changes, and no others; what replaced a table is made whole."""
+"""A schema change causes work only for the tables that it affects (SSP/1 §13.6)."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def test_a_change_elsewhere_touches_no_rows(bench: Bench, notice: Notice, change
 
 @noticed
 @pytest.mark.parametrize("change", DISTURBING)
-def test_what_replaced_the_table_or_a_column_of_it_is_made_whole(bench: Bench, notice: Notice, change: str) -> None:
+def test_a_replaced_table_or_column_is_refilled(bench: Bench, notice: Notice, change: str) -> None:
     before = bench.digest(), bench.sql("SELECT id, a, b FROM t"), states(bench)
     bench.sql("INSERT INTO twin VALUES (1, 'of the twin', 'of the twin')")
     with traced(bench) as statements:
@@ -109,7 +109,7 @@ def test_only_the_table_that_changed_is_worked_on(bench: Bench, notice: Notice) 
 
 @noticed
 @pytest.mark.parametrize("statements", [["DELETE FROM t", "VACUUM"], ["DELETE FROM t", "CREATE TABLE x (y)"]])
-def test_rows_that_vanished_all_at_once_come_back_with_the_next_change(
+def test_an_emptied_table_is_restored_at_the_next_schema_change(
     bench: Bench, notice: Notice, statements: list[str]
 ) -> None:
     before = bench.digest()
@@ -120,7 +120,7 @@ def test_rows_that_vanished_all_at_once_come_back_with_the_next_change(
 
 
 @noticed
-def test_what_is_done_to_a_table_while_it_cannot_be_used_is_made_good(bench: Bench, notice: Notice) -> None:
+def test_changes_to_an_unusable_table_are_repaired_later(bench: Bench, notice: Notice) -> None:
     before = bench.digest()
     notice(bench, ["CREATE UNIQUE INDEX u ON t (a)"])
     bench.sql("DELETE FROM t WHERE id > 20")

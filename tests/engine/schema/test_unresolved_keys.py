@@ -1,4 +1,4 @@
-"""Events that name no row of a table here, until it is made again with another key: then they reach others too."""
+"""Events with unresolved keys are relayed once the table is recreated with a matching key."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ def follow_schema(node: Node) -> None:
         pass
 
 
-def test_what_names_a_row_once_its_table_has_the_right_key_reaches_those_behind(tmp_path: Path) -> None:
+def test_newly_resolved_events_are_relayed(tmp_path: Path) -> None:
     author, relay, last = mesh(tmp_path, 3, tables=False)
     hooks = Hooks(on_schema_change=schema_changes.detect_schema_changes)
     relay.context = Context(relay.context.db, relay.context.env, relay.key, load_membership, hooks)

@@ -1,4 +1,4 @@
-"""The conflict ledger beside all else that happens to a row: bounds, erasure, taking back, `check`, compaction."""
+"""Stored conflicts under size limits, erasure, purges, `check` and compaction."""
 
 from __future__ import annotations
 
@@ -52,13 +52,13 @@ def shown(bench: Bench) -> list[tuple[str | None, object, object, str]]:
     return [(each.column, each.ours.value, each.theirs.value, each.status.value) for each in ledger(bench)]
 
 
-def test_each_column_stands_for_itself_and_the_winner_is_not_what_decides(bench: Bench) -> None:
+def test_conflicts_are_per_column_regardless_of_the_winner(bench: Bench) -> None:
     write(bench, 1, {"a": 1, "b": "x", "c": None})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": True, "b": "x"}), bench.event(3, 1, {"id": 1}, {"c": 1.0})])
     assert shown(bench) == [("a", 1, True, "open"), ("b", "x", "x", "agreed"), ("c", None, 1.0, "open")]
 
 
-def test_what_is_lost_to_a_delete_of_ours_is_kept_though_the_row_was_written_anew(bench: Bench) -> None:
+def test_a_write_lost_to_our_delete_conflicts_even_if_the_row_was_recreated(bench: Bench) -> None:
     write(bench, 1, {"a": 1, "b": 1})
     write(bench, 1, None)
     write(bench, 1, {"a": 2})
@@ -92,7 +92,7 @@ def test_a_value_that_is_too_large_is_not_kept_twice(bench: Bench) -> None:
     assert row["a"] == large
 
 
-def test_what_is_preferred_and_is_not_kept_anywhere_is_refused(bench: Bench) -> None:
+def test_preferring_a_value_that_is_no_longer_stored_is_refused(bench: Bench) -> None:
     write(bench, 1, {"a": "x" * CONFLICT_VALUE_BYTES})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": "y"}), bench.event(2, 2001, {"id": 1}, {"b": "z"})])
     sweep = compaction(bench.engine.context, "main", "t")
@@ -117,7 +117,7 @@ def test_check_names_a_conflict_whose_event_was_lost(bench: Bench) -> None:
     ]
 
 
-def test_what_was_compacted_and_comes_again_is_no_conflict(bench: Bench) -> None:
+def test_a_compacted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
     theirs = bench.event(2, 1, {"id": 1}, {"a": 1})
     bench.deliver([theirs, bench.event(2, 2, {"id": 2}, {"a": 1})])
     write(bench, 1, {"a": 2})
@@ -128,7 +128,7 @@ def test_what_was_compacted_and_comes_again_is_no_conflict(bench: Bench) -> None
     assert ledger(bench) == []
 
 
-def test_what_was_evicted_and_comes_again_is_no_conflict(bench: Bench) -> None:
+def test_an_evicted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
     theirs = bench.event(2, 1, {"id": 1}, {"a": 1})
     bench.deliver([theirs])
     write(bench, 1, {"a": 2})
@@ -140,7 +140,7 @@ def test_what_was_evicted_and_comes_again_is_no_conflict(bench: Bench) -> None:
     assert ledger(bench) == []
 
 
-def test_what_this_device_wrote_before_its_database_was_restored_is_part_of_none(bench: Bench) -> None:
+def test_own_writes_from_before_a_restore_cause_no_conflict(bench: Bench) -> None:
     """What it had seen then, and who had seen it, is not known any more."""
     bench.deliver([bench.event(1, 500, {"id": 1}, {"a": 1}), bench.event(1, 500, {"id": 2}, {"a": 1})])
     bench.deliver([bench.event(2, 400, {"id": 1}, {"a": 2}), bench.event(2, 600, {"id": 2}, {"a": 2})])
@@ -152,7 +152,7 @@ def test_what_this_device_wrote_before_its_database_was_restored_is_part_of_none
     assert len(ledger(bench)) == 1
 
 
-def test_forgetting_a_row_erases_what_the_ledger_has_of_it(bench: Bench) -> None:
+def test_forgetting_a_row_erases_its_conflicts(bench: Bench) -> None:
     bench.engine.context.db._connection.execute("PRAGMA secure_delete = OFF")
     write(bench, "PRIVATE", {"a": "SECRET" * 50})
     write(bench, "other", {"a": "x"})
@@ -164,7 +164,7 @@ def test_forgetting_a_row_erases_what_the_ledger_has_of_it(bench: Bench) -> None
     assert not any(b"PRIVATE" in each.read_bytes() for each in files)
 
 
-def test_a_conflict_with_what_is_taken_back_is_withdrawn(bench: Bench) -> None:
+def test_a_conflict_with_a_purged_event_is_withdrawn(bench: Bench) -> None:
     write(bench, 1, {"a": 1})
     write(bench, 2, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2}), bench.event(3, 2000, {"id": 2}, {"a": 2})])
@@ -182,7 +182,7 @@ def test_a_conflict_with_what_is_taken_back_is_withdrawn(bench: Bench) -> None:
     assert ledger(bench)[0].reason == "one of the two events was taken back"
 
 
-def test_one_member_cannot_push_out_what_is_open_with_another(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:
     for module in (detection, conflict_store):
         monkeypatch.setattr(module, "CONFLICTS_PER_SITE", 3)
     monkeypatch.setattr(conflict_store, "CONFLICTS", 5)
@@ -210,7 +210,7 @@ def test_equal_writes_of_two_imports_cost_little(bench: Bench, monkeypatch: pyte
     assert bench.read(lambda tx: conflict_store.page(tx, table_no=None, everything=True, limit=9)) == []
 
 
-def test_a_private_table_has_none(bench: Bench) -> None:
+def test_a_private_table_has_no_conflicts(bench: Bench) -> None:
     context = bench.engine.context
     write(bench, 1, {"a": 1})
     with context.transaction() as tx:
@@ -219,7 +219,7 @@ def test_a_private_table_has_none(bench: Bench) -> None:
     assert ledger(bench) == []
 
 
-def test_the_ledger_goes_on_after_a_restart(bench: Bench) -> None:
+def test_conflict_tracking_continues_after_a_restart(bench: Bench) -> None:
     write(bench, 1, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
     bench.reopen()
@@ -229,7 +229,7 @@ def test_the_ledger_goes_on_after_a_restart(bench: Bench) -> None:
     assert {each.status for each in ledger(bench)} == {Status.RESOLVED}
 
 
-def test_a_stored_conflict_that_cannot_be_read_is_named(bench: Bench) -> None:
+def test_an_unreadable_conflict_is_reported(bench: Bench) -> None:
     write(bench, 1, {"a": 1})
     bench.deliver([bench.event(2, 2000, {"id": 1}, {"a": 2})])
     bench.sql("UPDATE meshnode_conflicts SET our_value = x'ff'")

@@ -1,4 +1,4 @@
-"""The conflict ledger: concurrent writes of one cell are kept at both authors, sequential ones at none (NEOTH)."""
+"""Both authors record a conflict for concurrent writes to a cell, and neither does for sequential writes (NEOTH)."""
 
 from __future__ import annotations
 
@@ -73,7 +73,7 @@ def renew(node: Node, voucher: Node, number: int) -> bytes:
 
 
 @pytest.mark.parametrize("prefer", ["old self", "peer"])
-def test_a_conflict_outlives_the_site_that_it_was_recorded_as(pair: tuple[Node, Node], prefer: str) -> None:
+def test_a_conflict_survives_an_identity_renewal(pair: tuple[Node, Node], prefer: str) -> None:
     right, left = pair  # who may vouch is the one that stays
     left.write("n1", "Milk")
     right.time.now_ms += 1
@@ -95,9 +95,7 @@ def test_a_conflict_outlives_the_site_that_it_was_recorded_as(pair: tuple[Node, 
     assert findings.differences == []
 
 
-def test_what_a_peer_wrote_knowing_our_old_write_is_no_certain_conflict_after_a_renewal(
-    pair: tuple[Node, Node], tmp_path: Path
-) -> None:
+def test_a_sequential_write_is_not_a_certain_conflict_after_a_renewal(pair: tuple[Node, Node], tmp_path: Path) -> None:
     right, left = pair
     left.write("n1", "Milk")
     right.time.now_ms += 1
@@ -120,7 +118,7 @@ def test_what_a_peer_wrote_knowing_our_old_write_is_no_certain_conflict_after_a_
     assert unresolved(left) == unresolved(right) == []
 
 
-def test_what_was_seen_or_is_the_same_is_no_conflict(pair: tuple[Node, Node]) -> None:
+def test_sequential_or_equal_writes_do_not_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     link(left, right)
@@ -137,7 +135,7 @@ def test_what_was_seen_or_is_the_same_is_no_conflict(pair: tuple[Node, Node]) ->
     assert left.rows() == right.rows() == {"n1": "Rice milk", "n2": "the same", "n3": "alone, again"}
 
 
-def test_a_later_write_that_still_had_not_seen_ours_takes_the_earlier_ones_place(pair: tuple[Node, Node]) -> None:
+def test_a_later_concurrent_write_replaces_the_earlier_one(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
     wire = Wire(left, right)
@@ -148,7 +146,7 @@ def test_a_later_write_that_still_had_not_seen_ours_takes_the_earlier_ones_place
     assert unresolved(right) == [("title", "b2", "a1", True)]
 
 
-def test_a_later_write_by_one_who_has_both_ends_it_at_both(pair: tuple[Node, Node]) -> None:
+def test_a_write_that_saw_both_sides_closes_the_conflict_at_both_authors(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
     right.write("n1", "b1")
@@ -174,7 +172,7 @@ def test_a_delete_against_a_concurrent_write_is_a_conflict_about_the_row(pair: t
     assert left.rows() == right.rows() == ({"n1": "Oat milk"} if first == "left" else {})
 
 
-def test_two_concurrent_deletes_are_none(pair: tuple[Node, Node]) -> None:
+def test_two_concurrent_deletes_do_not_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     link(left, right)
@@ -184,7 +182,7 @@ def test_two_concurrent_deletes_are_none(pair: tuple[Node, Node]) -> None:
     assert ledger(left) == ledger(right) == []
 
 
-def test_preferring_a_side_is_an_ordinary_write_that_ends_it_at_the_other_author_too(pair: tuple[Node, Node]) -> None:
+def test_resolving_closes_the_conflict_at_the_other_author_too(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     right.time.now_ms += 1
@@ -201,7 +199,7 @@ def test_preferring_a_side_is_an_ordinary_write_that_ends_it_at_the_other_author
     assert (ledger(left)[0].ours.value, ledger(left)[0].theirs.value) == ("Milk", "Oat milk")
 
 
-def test_preferring_what_shows_already_writes_nothing(pair: tuple[Node, Node]) -> None:
+def test_preferring_the_current_value_writes_nothing(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     right.time.now_ms += 1
@@ -220,9 +218,7 @@ def test_preferring_what_shows_already_writes_nothing(pair: tuple[Node, Node]) -
 
 
 @pytest.mark.parametrize("prefer", ["delete", "write"])
-def test_a_rows_existence_is_resolved_by_a_delete_or_by_all_that_was_written(
-    pair: tuple[Node, Node], prefer: str
-) -> None:
+def test_a_row_conflict_is_resolved_by_a_delete_or_a_full_write(pair: tuple[Node, Node], prefer: str) -> None:
     left, right = pair
     left.write("n1", "Milk")
     link(left, right)
@@ -254,7 +250,7 @@ def test_an_acknowledged_pair_stays_so_and_another_one_opens(pair: tuple[Node, N
     assert states(left) == ["acknowledged", "open"]
 
 
-def test_a_relay_records_nothing_and_who_hears_by_it_calls_it_possible(tmp_path: Path) -> None:
+def test_a_relay_records_nothing_and_a_relayed_conflict_is_only_possible(tmp_path: Path) -> None:
     left, middle, right = mesh(tmp_path, 3)
     wires = [Wire(left, middle), Wire(middle, right)]
     settle(wires)
@@ -268,9 +264,7 @@ def test_a_relay_records_nothing_and_who_hears_by_it_calls_it_possible(tmp_path:
         wire.cut()
 
 
-def test_who_may_have_read_ours_in_a_bundle_is_not_certain_not_to_have_seen_it(
-    pair: tuple[Node, Node], tmp_path: Path
-) -> None:
+def test_a_write_exported_in_a_bundle_gives_no_certain_conflict(pair: tuple[Node, Node], tmp_path: Path) -> None:
     left, right = pair
     left.write("n1", "Milk")
     carry(left, right, tmp_path / "x.bundle")
@@ -280,7 +274,7 @@ def test_who_may_have_read_ours_in_a_bundle_is_not_certain_not_to_have_seen_it(
     assert ledger(right) == []
 
 
-def test_an_ack_that_comes_later_withdraws_what_was_only_possible(pair: tuple[Node, Node]) -> None:
+def test_a_later_ack_withdraws_a_possible_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     wire = Wire(left, right)
@@ -296,7 +290,7 @@ def test_an_ack_that_comes_later_withdraws_what_was_only_possible(pair: tuple[No
     assert states(left) == ["withdrawn"]
 
 
-def test_a_conflict_of_a_restored_copys_own_past_is_not_invented(pair: tuple[Node, Node]) -> None:
+def test_a_restored_copy_invents_no_conflict_with_its_own_history(pair: tuple[Node, Node]) -> None:
     left, right = pair
     copy = left.backup()
     left.write("n1", "a1")
@@ -313,7 +307,7 @@ def test_a_conflict_of_a_restored_copys_own_past_is_not_invented(pair: tuple[Nod
     assert ledger(left) == []
 
 
-def test_what_a_restored_copy_had_sent_before_is_not_certain_to_be_unseen(pair: tuple[Node, Node]) -> None:
+def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
     copy = left.backup()  # nobody has it yet
@@ -329,7 +323,9 @@ def test_what_a_restored_copy_had_sent_before_is_not_certain_to_be_unseen(pair: 
 
 
 @pytest.mark.parametrize("lost", [0, 1])
-def test_nor_is_what_it_had_put_into_a_bundle(pair: tuple[Node, Node], tmp_path: Path, lost: int) -> None:
+def test_a_write_bundled_before_a_restore_gives_no_certain_conflict(
+    pair: tuple[Node, Node], tmp_path: Path, lost: int
+) -> None:
     """Only the hello tells: it names an event of ours that never left this copy."""
     left, right = pair
     left.write("n1", "a1")
@@ -347,7 +343,7 @@ def test_nor_is_what_it_had_put_into_a_bundle(pair: tuple[Node, Node], tmp_path:
     assert unresolved(left) == [("title", "a1", "b1", False), ("title", "a2", "b2", True)]
 
 
-def test_writes_of_a_private_table_are_nobodys_conflict(pair: tuple[Node, Node]) -> None:
+def test_writes_to_a_private_table_never_conflict(pair: tuple[Node, Node]) -> None:
     left, _right = pair
     with left.context.transaction() as tx:
         change = LocalChange(*NOTES, {"id": "n1"}, {"title": "x"})

@@ -1,7 +1,4 @@
-"""The conflict ledger against true causality: what every author had seen is known to the test, and to nobody else.
-
-Random writes, deletes, links that come and go and bytes that arrive in any order, on real databases.
-"""
+"""Compare detected conflicts with the true causal order, under random writes, deletes and connections."""
 
 from __future__ import annotations
 
@@ -134,7 +131,7 @@ def pair_of(conflict: Conflict) -> frozenset[bytes]:
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 6 * CASES))
-def test_two_authors_know_of_every_concurrent_pair_and_of_no_other(tmp_path: Path, seed: int) -> None:
+def test_two_authors_record_exactly_the_concurrent_pairs(tmp_path: Path, seed: int) -> None:
     run = Run(tmp_path, seed, 2, deletes=seed % 2 == 0)
     run.go(150)
     ledgers = {node.number: run.ledger(node) for node in run.nodes}
@@ -151,7 +148,7 @@ def test_two_authors_know_of_every_concurrent_pair_and_of_no_other(tmp_path: Pat
 
 
 @pytest.mark.parametrize("seed", range(FIRST, FIRST + 3 * CASES))
-def test_where_others_pass_writes_on_nothing_is_called_certain_that_is_not(tmp_path: Path, seed: int) -> None:
+def test_relayed_writes_cause_no_false_certain_conflict(tmp_path: Path, seed: int) -> None:
     run = Run(tmp_path, seed, 3, deletes=seed % 2 == 0)
     run.go(200)
     for node in run.nodes:

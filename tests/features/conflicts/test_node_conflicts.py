@@ -1,4 +1,4 @@
-"""Conflicts between two running nodes: told to whoever follows, counted, and decided on one of them for both."""
+"""Subscribing to, counting and resolving conflicts between two running nodes."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ async def streams_stand(*nodes: Node) -> None:
         assert (await node.wait(timeout_s=PATIENCE_S)).complete
 
 
-async def test_a_conflict_is_told_counted_and_decided(tmp_path: Path) -> None:
+async def test_a_conflict_is_reported_counted_and_resolved(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     a_says, b_says = loopback(ports[1], port=ports[0], name="a"), loopback(ports[0], port=ports[1], name="b")
@@ -71,7 +71,7 @@ async def test_a_conflict_is_told_counted_and_decided(tmp_path: Path) -> None:
         assert (await b.check()).count == 0
 
 
-async def test_large_values_are_listed_as_far_as_there_is_room_and_told_one_by_one(
+async def test_large_values_are_limited_in_lists_and_streamed_individually(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """A member that overwrites with a mebibyte each would fill the memory of whoever lists a thousand conflicts."""
