@@ -65,7 +65,6 @@ def advance(
 
     Up to `live_room` extra frames carry own events beyond `live_after` ahead of a backlog. `linked` is the sites that
     the peer is connected to, or None if unknown. Offers up to position `offer_to` are due (profile §14).
-
     Raises CorruptStateError if the data to stage is unreadable. The acks still settle, and the cursor stops before it.
     """
     with context.transaction() as tx:
