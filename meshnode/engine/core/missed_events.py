@@ -38,7 +38,6 @@ from typing import TYPE_CHECKING, Final, NamedTuple
 from msgspec.structs import replace
 
 from meshnode.errors import CorruptStateError
-from meshnode.features.bundles.bundle_format import BUNDLE_PATH
 from meshnode.limits import REQUESTS_PER_PEER
 from meshnode.model.scope import WILDCARD
 from meshnode.store.delivery import ack_history, backfills, bundles, outbound_stream, resend_queue
@@ -50,7 +49,7 @@ from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.wire.frames import REQUEST_ID_BYTES, WHAT_SITE, WHAT_TABLE, Request, encode_frame
-from meshnode.wire.stream_state import PATH
+from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
 if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
