@@ -1,17 +1,18 @@
-"""The engine: what the node asks of the store, one transaction per call (SSP/1 §12: one door for every event)."""
+"""The engine facade: opens a node's database and runs one transaction per call (SSP/1 §12)."""
 
 from __future__ import annotations
 
 from collections.abc import Collection, Iterable, Sequence
 
 from meshnode.codec import cbor
+from meshnode.engine.adoption import capture
 from meshnode.engine.apply import withheld_retry
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
-from meshnode.engine.core.context import Context, LoadMembership
+from meshnode.engine.core.context import Context, Hooks
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.core.group_commit import commit_group
-from meshnode.engine.core.manifest_writer import ManifestKeeper
 from meshnode.engine.core.signature_verification import VerificationResult, verify_untrusted
+from meshnode.engine.core.writer_state import LoadMembership
 from meshnode.engine.delivery.policy import NO_PEERS
 from meshnode.engine.members import purge
 from meshnode.engine.members.membership import load_membership
@@ -19,7 +20,6 @@ from meshnode.engine.schema import registry, schema_changes
 from meshnode.engine.schema.existing_rows import adopt_rows
 from meshnode.engine.schema.registry import TableSpec
 from meshnode.errors import REPAIR_ADVICE, StoreError
-from meshnode.features.adoption import capture
 from meshnode.model.event import Event, KeyValue
 from meshnode.model.hlc import Hlc
 from meshnode.model.site import SiteKey, site_id_of
@@ -32,7 +32,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 
 
 class Engine:
-    """One node's database and all that may be done to it. Every method but `verify` runs on the writer thread."""
+    """The write operations on one node's database. Every method except `verify` runs on the writer thread."""
 
     def __init__(self, context: Context) -> None:
         self.context = context
@@ -49,13 +49,13 @@ class Engine:
         incarnation: bytes,
         load: LoadMembership = load_membership,
     ) -> Engine:
-        """Make the node's tables in a database that has none yet, for this site in this mesh."""
+        """Initialize a database for this site and mesh. Raises StoreError if it already belongs to a node."""
         with database.transaction() as tx:
             migrations.migrate(tx)
             if meta.read(tx, meta.SITE) is not None:
                 raise StoreError(
-                    f"the database {database.path} already belongs to a node: open the home of that one, or give "
-                    "this one a database of its own"
+                    f"the database {database.path} already belongs to a node: open that node's home, or use "
+                    "a different database"
                 )
             meta.write(tx, meta.MESH_ID, mesh_id)
             meta.write(tx, meta.FOUNDER, founder_public_key)
@@ -67,59 +67,55 @@ class Engine:
     def open(
         cls, database: Database, env: Environment, key: SiteKey | None, *, load: LoadMembership = load_membership
     ) -> Engine:
-        """Open what `create` made, bring its format up to date, and look at every destination again."""
+        """Open a node's database, migrate its format, and check the replicated tables for schema changes."""
         with database.transaction() as tx:
             migrations.migrate(tx)
             site, copy = meta.read(tx, meta.SITE), meta.read(tx, meta.PROJECTION)
             if copy is not None:
-                raise StoreError(f"the database {database.path} is an attached app's copy, and no node's own")
+                raise StoreError(f"the database {database.path} is an attached app's copy, not a node's database")
             if site is None:  # inside the transaction, so that no empty tables are left behind
                 raise StoreError(f"the database {database.path} holds no node: {REPAIR_ADVICE}")
         if key is not None and site != site_id_of(key.public_key):
-            raise StoreError(f"the database {database.path} belongs to another site than the key beside it")
+            raise StoreError(f"the database {database.path} belongs to another site, not to this home's key")
         return cls._start(database, env, key, load)
 
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
-        context = Context(database, env, key, load)
-        context.settle = lambda tx, keys: capture.sign_pending_rows(context, tx, keys)
-        context.on_schema_change = lambda tx: _follow(context, tx)
-        if key is not None and env.manifests is not None:
-            context.after_commit = ManifestKeeper(context, key, env.manifests).committed
+        hooks = Hooks(_handle_schema_change, capture.sign_pending_rows, keep_manifest=True)
+        context = Context(database, env, key, load, hooks)
         context.transact(lambda tx: _begin(context, tx))
         return cls(context)
 
     @property
     def incarnation(self) -> bytes:
-        """What was made with this database (profile §8)."""
+        """The random ID that identifies this copy of the database (profile §8)."""
         return self.context.incarnation
 
     def verify(self, events: Sequence[bytes]) -> list[VerificationResult]:
-        """The door's first step, over bytes from anywhere; any thread may run it."""
+        """Verify the signatures of untrusted events. Thread-safe."""
         snapshot = self.context.snapshot
-        assert snapshot is not None
         return verify_untrusted(
             events, mesh_id=snapshot.mesh_id, keyring=snapshot.membership, generation=snapshot.generation
         )
 
     def write(self, changes: Sequence[LocalChange]) -> list[Event]:
-        """Author, apply and keep local changes; on disk when this returns."""
+        """Sign and apply local changes. They are durable when this returns."""
         return self.context.transact(lambda tx: write_changes(self.context, tx, changes))
 
     def run_group(self, first: Job, waiting: Iterable[Job]) -> None:
-        """Do jobs of the writer with one commit, as far as they allow it."""
+        """Run writer jobs, sharing one commit where possible."""
         commit_group(self.context, first, waiting)
 
     def register_table(self, spec: TableSpec, *, linked: Collection[bytes] = NO_PEERS) -> ReplicatedTable:
-        """Create or check a table, make it a destination, apply what was held for it, adopt the rows that it has."""
+        """Create or check a table, register it, apply its held events and publish its existing rows."""
         destination = self.context.transact(lambda tx: registry.register(self.context, tx, spec, linked=linked))
         adopt_rows(self.context, spec.schema, spec.name)
         return destination
 
     def adopt_tables(self, specs: Sequence[TableSpec], *, linked: Collection[bytes] = NO_PEERS) -> None:
-        """Make destinations of tables, and events of what anybody writes into them by SQL; all of them or none.
+        """Register tables atomically and start capturing plain SQL writes to them.
 
-        What they hold now is signed by `sign_captured`, some rows at a time.
+        `sign_captured` then publishes their existing rows in batches.
         """
         context = self.context
 
@@ -132,21 +128,24 @@ class Engine:
         context.transact(work)
 
     def sign_captured(self) -> bool:
-        """Sign some of what was written by SQL; whether there may be more."""
+        """Sign one batch of captured SQL writes. Return whether more may remain."""
         return self.context.transact(lambda tx: capture.step(self.context, tx))
 
     def follow_schema(self) -> bool:
-        """One step of bringing rows up to a changed membership or schema; whether there may be more (SSP/1 §13.6)."""
+        """Run one step of updating rows after a membership or schema change (SSP/1 §13.6).
+
+        Returns whether more may remain.
+        """
         context = self.context
         more = context.transact(
             lambda tx: capture.step(context, tx) or purge.step(context, tx) or schema_changes.step(context, tx)
         )
-        if more or not context.untried:
+        if more or not context.pending.untried_rows:
             return more
         return context.transact(lambda tx: withheld_retry.step(context, tx))
 
     def tables(self) -> list[tuple[TableEntry, ReplicatedTable | None]]:
-        """Every registered table, with the destination where it can be used."""
+        """Return every registered table with its definition, which is None if the table is unusable."""
         context = self.context
         with context.transaction() as tx:
             return [(entry, context.destination(tx, entry)) for entry in context.tables.registered(tx)]
@@ -166,17 +165,17 @@ class Engine:
             entry.forgotten = True
 
     def close(self) -> None:
-        """Close the writing connection."""
+        """Close the write connection."""
         self.context.db.close()
 
 
 def _begin(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
-    _follow(context, tx)
+    _handle_schema_change(context, tx)
 
 
-def _follow(context: Context, tx: Tx) -> None:
-    """The schema may be another: watch adopted tables again and sign what they say before their rows follow it."""
+def _handle_schema_change(context: Context, tx: Tx) -> None:
+    """Handle a schema change. Captured writes are signed first, so that rebuilding rows cannot undo them."""
     if context.adopted:
         capture.restore_triggers(context, tx)
         capture.step(context, tx)

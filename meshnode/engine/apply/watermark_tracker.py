@@ -1,4 +1,4 @@
-"""Watermarks of one batch: which groups it touched and how far each may be claimed (SSP/1 §14.2, profile §6)."""
+"""Advance the watermarks of the groups that one batch touches (SSP/1 §14.2, profile §6)."""
 
 from __future__ import annotations
 
@@ -15,21 +15,21 @@ from meshnode.store.sqlite.database import Tx
 
 
 class WatermarkTracker:
-    """Collects what settled and what was rejected, per group, and writes each group once."""
+    """Collects settled and rejected events per group, and writes each group once."""
 
     def __init__(self, context: Context, tx: Tx, whole: StreamCompleteness) -> None:
         self._context = context
         self._tx = tx
         self._whole = whole
         self._groups: list[Group] = []
-        self._unkept: dict[int, Group] = {}  # by site number: those that changed
+        self._untracked: dict[int, Group] = {}  # changed summaries of untracked groups, by site number
 
     def settle(self, signer: Signer, target: Target, clocks: Sequence[Hlc], *, advances: bool) -> None:
-        """Events got a verdict that offering them again would not change."""
-        reaches = advances and signer.streams and self._shows_whole(signer, target)
-        if signer.unkept is not None and signer.unkept.is_open:
-            signer.unkept.settle(*clocks)
-            self._unkept[signer.no] = signer.unkept
+        """Record events whose verdict is final."""
+        reaches = advances and signer.streams and self._is_complete(signer, target)
+        if signer.untracked is not None and signer.untracked.is_open:
+            signer.untracked.settle(*clocks)
+            self._untracked[signer.no] = signer.untracked
         group = self.open(signer, target) if reaches else self._find(signer, target)
         if group is None:
             return
@@ -38,31 +38,33 @@ class WatermarkTracker:
         if reaches:
             group.reach(max(clocks))
 
-    def _shows_whole(self, signer: Signer, target: Target) -> bool:
-        """Whether nothing of the group is missing: our policy takes all of it, the stream shows it whole."""
+    def _is_complete(self, signer: Signer, target: Target) -> bool:
+        """Return whether the group has no gaps: the policy accepts all of it and the stream is complete."""
         whole = target.whole.get(signer.no)
         if whole is None:
             entry = target.entry
             takes = signer.own or self._context.policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
-            whole = target.whole[signer.no] = takes and self._whole.shows(signer.site, entry.schema, entry.name)
+            whole = target.whole[signer.no] = takes and self._whole.is_complete_for(
+                signer.site, entry.schema, entry.name
+            )
         return whole
 
     def reject(self, signer: Signer, target: Target, hlc: Hlc) -> None:
-        """An event will be offered again: the watermark stays below it."""
+        """Keep the watermark below a rejected event, which the peer will resend."""
         group = self.open(signer, target)
         if group is None:
-            signer.unkept = self._unkept[signer.no] = signer.unkept or Group(signer.no, UNTRACKED)
-            signer.unkept.reject(hlc)
+            signer.untracked = self._untracked[signer.no] = signer.untracked or Group(signer.no, UNTRACKED)
+            signer.untracked.reject(hlc)
             return
-        if group.reached < hlc:  # what came before it in order may still be claimed
+        if group.reached < hlc:  # the watermark may still cover the earlier events
             group.advance(held=target.destination is None or self._is_barred(signer, group))
         group.reject(hlc)
 
     def open(self, signer: Signer, target: Target) -> Group | None:
-        """The group, remembered from now on; None where the bound on groups of unknown tables forbids it.
+        """Start tracking a group and return it, or return None if the site has too many unknown tables.
 
-        A group that is not remembered claims nothing; what was rejected of it is remembered for all such groups of the
-        site together, so that it claims nothing of that once it is opened after all.
+        An untracked group has no watermark. Rejections in all of a site's untracked groups are summarized together, so
+        that a group tracked later cannot advance past them.
         """
         group = self._find(signer, target)
         if group is None and self.may_open(signer, target):
@@ -74,7 +76,7 @@ class WatermarkTracker:
         return group
 
     def may_open(self, signer: Signer, target: Target) -> bool:
-        """Whether a group may be remembered: those of unknown tables are bounded per site (profile §6)."""
+        """Return whether a group may be tracked. Groups of unknown tables are limited per site (profile §6)."""
         if target.entry.registered or self._find(signer, target) is not None:
             return True
         if signer.unknown_groups < 0:
@@ -82,10 +84,10 @@ class WatermarkTracker:
         return signer.unknown_groups < UNKNOWN_GROUPS_PER_SITE
 
     def write(self) -> None:
-        """Advance what may advance and store what differs; a group with held events stands still (fail closed)."""
-        unkept = [group for group in self._unkept.values() if group.changed]
-        if unkept:
-            watermarks.save(self._tx, unkept)
+        """Advance and store the watermarks. A group with held events does not advance (fail closed)."""
+        untracked = [group for group in self._untracked.values() if group.changed]
+        if untracked:
+            watermarks.save(self._tx, untracked)
         changed = []
         for group in self._groups:
             if group.reached > group.applied:
@@ -94,14 +96,14 @@ class WatermarkTracker:
                 changed.append(group)
         if changed:
             watermarks.save(self._tx, changed)
-        for group in unkept:
+        for group in untracked:
             if not group.is_open:
                 watermarks.advance_site(self._tx, group.site_no)
 
     @staticmethod
     def _is_barred(signer: Signer, group: Group) -> bool:
-        """Whether rejected events that no row remembers may be of this group."""
-        return group.applied == ZERO and signer.unkept is not None and signer.unkept.is_open
+        """Return whether the site's untracked rejections may belong to this group."""
+        return group.applied == ZERO and signer.untracked is not None and signer.untracked.is_open
 
     def _find(self, signer: Signer, target: Target) -> Group | None:
         if signer.no in target.groups:

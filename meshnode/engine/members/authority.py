@@ -1,4 +1,4 @@
-"""Records that this node issues: founding, vouches, roles, retirements (profile §9)."""
+"""Issue membership records: vouches, roles and retirements (profile §9)."""
 
 from __future__ import annotations
 
@@ -6,7 +6,6 @@ from collections.abc import Callable, Iterable
 from typing import TYPE_CHECKING, Final
 
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.members.clock_state import CLOCK_AHEAD, HOW_TO_REPAIR
 from meshnode.engine.members.membership import add_records, stored_records
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import HONOURED_RECORDS, LABEL_BYTES
@@ -34,23 +33,25 @@ from meshnode.model.site import SiteKey, site_id_of
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # read-only commands must not load the engine
     from meshnode.engine.core.context import Context
 
-MAX_NAMED: Final = 5  # authorities that one message names
+CLOCK_AHEAD: Final = "clock-ahead"  # notice: a peer confirmed the time, but recovery needs the user's decision
+HOW_TO_REPAIR: Final = "If the system clock is right, run `meshnode clock --repair`"
+MAX_NAMED: Final = 5  # devices listed in one error message
 
 
 def issue_initial_records(context: Context, tx: Tx, recovery: SiteKey, name: str) -> None:
-    """The recovery key admits this device as the first one and makes it an authority; then it is not needed here."""
+    """Use the recovery key to make this device the first member and authority of a new mesh."""
     device = own_key(context)
     issue_vouch(context, tx, device.public_key, name, signer=recovery)
     issue_role(context, tx, device.site, AUTHORITY, signer=recovery)
 
 
 def issue_vouch(context: Context, tx: Tx, public_key: bytes, name: str, *, signer: SiteKey | None = None) -> bytes:
-    """Admit the site of `public_key`; returns the record. MembershipError where it would be without effect."""
+    """Admit the site of `public_key` and return the record. Raises MembershipError if it would have no effect."""
     if len(name.encode()) > LABEL_BYTES:
-        raise UsageError(f"a device name has at most {LABEL_BYTES} bytes")
+        raise UsageError(f"a device name must be at most {LABEL_BYTES} bytes")
     site = site_id_of(public_key)
     return _issue(context, tx, signer, site, lambda issued: Vouch(site, public_key, name, issued))
 
@@ -70,9 +71,10 @@ def issue_retirement(
     signer: SiteKey | None = None,
     alone: bool = False,
 ) -> bytes:
-    """End `site` at `cutoff`, by default now; of its records those in `honours` stay valid, by default `honoured`.
+    """Retire `site` at `cutoff` (default: now) and return the record.
 
-    With `alone` MembershipError where others would be out with it: what they wrote would be taken back everywhere.
+    The site's records listed in `honours` stay valid; `honoured` gives the default. With `alone`, raises
+    MembershipError if other devices would lose their membership, and so their writes, too.
     """
 
     def body_at(issued: Hlc) -> Retirement:
@@ -84,7 +86,7 @@ def issue_retirement(
 
 
 def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
-    """Members that are none any more once this record counts, as far as they are not retired (profile §9)."""
+    """Return the unretired members that would lose their membership through this record (profile §9)."""
     after = evaluate_membership(
         [*stored_records(tx), parse_record_untrusted(split_record_untrusted(data), data)], context.founder
     )
@@ -92,17 +94,18 @@ def ended_with(context: Context, tx: Tx, data: bytes) -> list[Member]:
 
 
 def check_can_leave(context: Context) -> None:
-    """Raise MembershipError where this device may not retire itself: it is retired, or a senior has to do it."""
+    """Raise MembershipError if this device is already retired or only a senior authority can retire it."""
     with context.transaction():
         site = own_key(context).site
         issued = next_issued(context, site, site)
-        _refuse(context, site, Retirement(site, issued, (), issued))
+        _check_can_issue(context, site, Retirement(site, issued, (), issued))
 
 
 def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
-    """The records of `site` that count here up to `cutoff`: those that came first, as many as a record holds.
+    """Return the IDs of the site's effective records up to `cutoff`, as many as fit in a retirement.
 
-    A stolen authority that signs thousands cannot be kept by that: what it flooded came after what it signed before.
+    The earliest received come first, so a stolen key can neither block its retirement nor displace legitimate records
+    by signing thousands more.
     """
     counted = context.membership.counted
     kept = [each for each in stored_records(tx) if each.signer == site and each.record_id in counted]
@@ -110,17 +113,17 @@ def honoured(context: Context, tx: Tx, site: bytes, cutoff: Hlc) -> list[bytes]:
 
 
 def own_key(context: Context) -> SiteKey:
-    """This device's site key; a read-only tool has none."""
+    """Return this device's site key. Raises UsageError if it is not loaded."""
     if context.key is None:
-        raise UsageError("this device's site key is not loaded: nothing can be signed")
+        raise UsageError("cannot sign: this device's site key is not loaded")
     return context.key
 
 
 def next_issued(context: Context, signer: bytes, subject: bytes) -> Hlc:
-    """Tick the HLC above every `issued` of the counting records about the issuer and about the subject (profile §9)."""
+    """Advance the HLC past every effective record about the signer or the subject, and return it (profile §9)."""
     membership = context.membership
     last = max(context.clock, membership.latest_about(signer), membership.latest_about(subject))
-    issued = membership.skip_voids(signer, context.stride.tick(last, context.env.wall_ms()))
+    issued = membership.skip_voids(signer, context.counters.stride.tick(last, context.env.wall_ms()))
     context.clock = issued  # saved with this transaction
     return issued
 
@@ -134,45 +137,45 @@ def _issue(
     *,
     alone: bool = False,
 ) -> bytes:
-    """Sign and keep one record; MembershipError, and nothing is signed, where it would be without effect."""
+    """Sign and store one record. Raises MembershipError if it would have no effect."""
     key = signer if signer is not None else own_key(context)
     if signer is not None and context.membership.retired(context.site) is not None:
-        raise MembershipError(f"nothing was signed, since nobody would hear of it: {RETIRED_HERE}")
+        raise MembershipError(f"cannot publish a membership change: {RETIRED_HERE}")
     body = body_at(next_issued(context, key.site, subject))
-    _refuse(context, key.site, body)
+    _check_can_issue(context, key.site, body)
     if body.issued > future_limit(context.env.wall_ms()) and notices.is_active(tx, CLOCK_AHEAD):
         raise MembershipError(f"this change would be dated in the future, and peers would reject it. {HOW_TO_REPAIR}")
     data = seal_record(key, context.mesh_id, body)
     if alone:
-        _refuse_company(context, tx, data)
+        _check_no_cascade(context, tx, data)
     add_records(context, tx, [data], peer=None)
     if blake3_256(data) not in context.membership.counted:
         raise MembershipError(
-            f"nothing was kept: a record by {site_label(context.membership, key.site)} would not count"
+            f"membership not changed: a record by {site_label(context.membership, key.site)} would have no effect"
         )
     return data
 
 
-def _refuse(context: Context, signer: bytes, body: RecordBody) -> None:
+def _check_can_issue(context: Context, signer: bytes, body: RecordBody) -> None:
     why = cannot_issue_reason(context.membership, signer, body)
     if why is not None:
-        raise MembershipError(f"nothing was signed: {why}{_instead(context, body)}")
+        raise MembershipError(f"membership not changed: {why}{_signers_hint(context, body)}")
 
 
-def _refuse_company(context: Context, tx: Tx, data: bytes) -> None:
+def _check_no_cascade(context: Context, tx: Tx, data: bytes) -> None:
     ended = ended_with(context, tx, data)
     if ended:
         who = ", ".join(site_label(context.membership, each.site) for each in ended[:MAX_NAMED])
         more = f" and {len(ended) - MAX_NAMED} others" if len(ended) > MAX_NAMED else ""
         raise MembershipError(
-            f"nothing was signed: with it {who}{more} would be out too, having been let in by it alone and after that "
-            "time, and what they wrote would be removed on every device. `meshnode vouch SITE`, by another authority "
-            f"or with --recovery FILE, keeps one in; {CASCADE_HINT}"
+            f"retiring this device would also remove {who}{more} and revert their writes on every device, because "
+            "only this device vouched for them, after the cutoff. To keep one, run `meshnode vouch SITE` on another "
+            f"authority or with --recovery FILE; {CASCADE_HINT}"
         )
 
 
-def _instead(context: Context, body: RecordBody) -> str:
-    """Who could sign it; the last word of an error."""
+def _signers_hint(context: Context, body: RecordBody) -> str:
+    """Return an error message suffix that lists the eligible signers."""
     membership = context.membership
     able = [site_label(membership, each.site) for each in eligible_signers(membership, body)][:MAX_NAMED]
     if cannot_issue_reason(membership, membership.founder, body) is None:

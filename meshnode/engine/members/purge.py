@@ -1,14 +1,12 @@
-"""Taking back: events that the membership accepts no longer leave the log, and their rows are rebuilt (profile §9).
+"""Purge revoked events from the log and rebuild the rows that they affected (profile §9).
 
-That it is due is committed with the records that decided it; from then on no such event comes in. What is short is done
-in the same transaction. The rest has small transactions of its own: first every such event leaves the log, then the
-rows whose clocks name one are rebuilt, each at once; a notice stands meanwhile, and the end is surfaced once per site.
-A process that ends in the middle goes on at its next start with what is still there.
+The pending purge commits with the records that cause it, and no revoked event is accepted afterwards. A short purge
+finishes in that transaction. A longer one continues in small transactions, also after a restart, with a notice active
+meanwhile. It first removes the events, then rebuilds each affected row atomically, then reports once per site.
 
-A row's clocks name the events that it stands on, so no row is missed: not one below a horizon either, which may stand
-on an event whose bytes are not in the log any more. What a row keeps from below the horizon stays as given unless it is
-the signer's own; a row that the horizon cut is surfaced as partial. `refetch` then recovers the superseded events
-that this node lacks.
+Affected rows are found by the ranks in their states, which works even if the event was evicted. Cells below the horizon
+are kept unless they are revoked, and a row that may lack older values is reported as partial. `refetch` then recovers
+the superseded events that this node lacks.
 """
 
 from __future__ import annotations
@@ -18,9 +16,9 @@ from collections.abc import Iterable, Sequence
 from typing import Final
 
 from meshnode.engine.apply.rebuild import Rebuild, abandon
+from meshnode.engine.conflicts.confirmation import withdraw_purged
 from meshnode.engine.core.context import Context
 from meshnode.engine.members import refetch
-from meshnode.features.conflicts.confirmation import withdraw_purged
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.rows import RowState
 from meshnode.model.formatting import pluralize
@@ -41,52 +39,52 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 
-STEPS_AT_ONCE: Final = 12  # steps made in the transaction that decides; the rest has transactions of its own
-EVENTS_PER_STEP: Final = BATCH_EVENTS  # events that one step takes out of the log
-TAKING_BACK: Final = "taking-back"  # a notice that stands while it lasts
+STEPS_AT_ONCE: Final = 12  # steps run in the transaction that starts the purge
+EVENTS_PER_STEP: Final = BATCH_EVENTS  # events removed per step
+TAKING_BACK: Final = "taking-back"  # the notice kind that is active during a purge
 _WORK: Final = "take back"
 
 
 def begin(context: Context, tx: Tx, sites: Sequence[bytes]) -> None:
-    """Some of what these sites wrote is no longer acceptable: take it back, in this transaction if that is short."""
+    """Start purging these sites' revoked events. A short purge finishes in this transaction."""
     abandon(context, tx)
     pending_purges.start(tx, sites)
-    context.taking_back = True
+    context.pending.purge = True
     for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
             return
     for site in sites:
         if not notices.is_active(tx, TAKING_BACK, site):
-            sample = "events that are no longer acceptable are being taken back: until then rows may still show them"
+            sample = "reverting revoked writes; rows may still show them until this finishes"
             context.record_notice(tx, TAKING_BACK, site, sample)
 
 
 def step(context: Context, tx: Tx) -> bool:
-    """One bounded step of what is due; whether there may be more."""
-    if not context.taking_back:
+    """Run one bounded step of the pending purge. Return whether more may remain."""
+    if not context.pending.purge:
         return False
-    work = context.work.get(_WORK)
-    if not isinstance(work, _TakeBack):
-        work = context.work[_WORK] = _TakeBack(context)
+    work = context.pending.jobs.get(_WORK)
+    if not isinstance(work, _Purge):
+        work = context.pending.jobs[_WORK] = _Purge(context)
     if work.step(tx):
         return True
-    del context.work[_WORK]
-    context.taking_back = False
+    del context.pending.jobs[_WORK]
+    context.pending.purge = False
     return False
 
 
-class _TakeBack:
-    """What is left to do, found anew after a restart and after a transaction that failed."""
+class _Purge:
+    """The progress of a purge. It is derived again from the store after a restart or a rollback."""
 
     def __init__(self, context: Context) -> None:
         self._context = context
         self._sites: frozenset[bytes] = frozenset()
-        self._left: list[TableEntry] | None = None  # tables whose rows are to be looked at; None: the log comes first
+        self._left: list[TableEntry] | None = None  # tables still to rebuild; None until the log is purged
         self._rebuild: Rebuild | None = None
         self._reverted_ms: list[int] = []  # times of the revoked writes that the current step found in rows
 
     def step(self, tx: Tx) -> bool:
-        """One bounded step; whether there is more."""
+        """Run one bounded step. Return whether more remains."""
         if self._left is None:
             if self._remove_some(tx):
                 return True
@@ -100,10 +98,8 @@ class _TakeBack:
         self._finish(tx)
         return False
 
-    # --- the log
-
     def _remove_some(self, tx: Tx) -> bool:
-        """Take the next events out; whether there were any."""
+        """Remove the next revoked events from the log. Return whether there were any."""
         for site in pending_purges.pending(tx):
             number = self._context.sites.find(tx, site)
             if number is None:
@@ -112,7 +108,7 @@ class _TakeBack:
                 span = (void.first - 1, U64_MAX), (void.last, U64_MAX)
                 if found := history_requests.events_within(tx, number, span, EVENTS_PER_STEP, max_logical=void.logical):
                     _remove(tx, number, found)  # not counted: their author reissued them
-                    self._context.forget_newest()
+                    self._context.newest.clear()
                     return True
             member = self._context.membership.by_site.get(site)
             for outside in history_requests.complement(member.spans() if member else []):
@@ -123,12 +119,10 @@ class _TakeBack:
                     return True
         return False
 
-    # --- the rows
-
     def _rebuild_some(self, tx: Tx, entry: TableEntry) -> bool:
-        """One step of one table; whether there is more of it."""
+        """Run one step of a table's rebuild. Return whether more remains."""
         destination = self._context.destination(tx, entry)
-        if destination is None:  # a table that cannot be used now is rebuilt as a whole once it can be
+        if destination is None:  # rebuild it in full once it is usable again
             assert entry.no is not None
             shapes.recompute_later(tx, entry.no, self._context.next_position)
             return False
@@ -137,7 +131,9 @@ class _TakeBack:
 
             def choice(_key_bytes: bytes, state: RowState) -> bool:
                 gone = [
-                    rank for rank in _ranks(state) if rank[16:32] in self._sites and self._went(tx, evicted_below, rank)
+                    rank
+                    for rank in _ranks(state)
+                    if rank[16:32] in self._sites and self._is_purged(tx, evicted_below, rank)
                 ]
                 self._reverted_ms.extend(hlc_of_rank(rank).physical for rank in gone)
                 return bool(gone)
@@ -151,28 +147,26 @@ class _TakeBack:
             self._reverted_ms.clear()
         return more
 
-    def _went(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
-        """Whether an event is gone: its standing may have come back after it was taken out (profile §9)."""
+    def _is_purged(self, tx: Tx, evicted_below: Hlc, rank: Rank) -> bool:
+        """Return whether an event is revoked, or was removed before it became acceptable again (profile §9)."""
         site, hlc = rank[16:32], hlc_of_rank(rank)
         if self._context.membership.judge(site, hlc) is not None:
             return True
         if hlc < evicted_below:
-            return False  # stays as given
+            return False  # evicted, so its value is kept
         number = self._context.sites.find(tx, site)
         return number is None or not event_log.contains(tx, number, hlc, rank[32:])
 
-    # --- the end
-
     def _finish(self, tx: Tx) -> None:
-        """Let the groups of the sites go on, and surface each site once, with its count."""
+        """Unblock the sites' watermarks, report the counts, and withdraw conflicts with purged events."""
         for site, taken in pending_purges.pending(tx).items():
             number = self._context.sites.find(tx, site)
             if number is not None:
                 self._release(tx, site, number)
                 if taken or site not in self._context.membership.voids:
-                    replay_bounds.record(tx, number, self._context.clock)  # they may come again, and were seen
+                    replay_bounds.record(tx, number, self._context.clock)  # if they return, they are not new
             if taken:
-                sample = f"taken back, since no longer acceptable: {pluralize(taken, 'event')}"
+                sample = f"reverted revoked writes: {pluralize(taken, 'event')}"
                 self._context.record_notice(tx, "taken-back", site, sample)
             notices.end(tx, TAKING_BACK, site)
         withdraw_purged(self._context, tx, list(pending_purges.pending(tx)))
@@ -180,7 +174,7 @@ class _TakeBack:
         refetch.after_purge(self._context, tx)
 
     def _release(self, tx: Tx, site: bytes, site_no: int) -> None:
-        """An interval of rejected events ends where they would not be accepted any more (profile §6)."""
+        """Stop waiting for rejected events that are now revoked (profile §6)."""
         judge = self._context.membership.judge
         groups = watermarks.of_site(tx, site_no)
         for group in groups:

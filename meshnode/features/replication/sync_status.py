@@ -17,9 +17,9 @@ from meshnode.model.site import short_text, site_text
 from meshnode.runtime.site_lookup import find_site, named_sites
 from meshnode.store.delivery import frontier, outbound_stream, peers
 from meshnode.store.delivery.backfills import BackfillSelector
-from meshnode.store.log import history_requests, notices
+from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
-from meshnode.wire.frames import WHAT_SITE, Request, encode_frame
+from meshnode.wire.frames import WHAT_SITE, Request
 from meshnode.wire.stream_state import BUNDLE_PATH, PATH
 
 if TYPE_CHECKING:  # read-only commands do not load the engine
@@ -84,7 +84,7 @@ def request_from_members(
     context: Context, members: Sequence[Member], table: tuple[str, str] | None, linked: frozenset[bytes]
 ) -> list[AskedView]:
     """Request one table, or all tables, from these members. Each request is stored until it is answered."""
-    from meshnode.engine.core.backfill_requests import cancel_peer_request, table_request  # lazy: loads the engine
+    from meshnode.engine.core.missed_events import request_covering  # lazy: loads the engine
 
     schema, name = table or (WILDCARD, WILDCARD)
     asked = []
@@ -96,9 +96,7 @@ def request_from_members(
             raise UsageError(f"table {entry.text!r} is not replicated here: its class or the scope excludes it")
         for member in members:
             number = context.sites.number(tx, member.site)
-            cancel_peer_request(tx, number, schema, name)
-            request = table_request(context, schema, name, covering=True)
-            history_requests.add_request(tx, request.id, number, encode_frame(request))
+            request = request_covering(context, tx, number, schema, name)
             asked.append(_request_view(member, request, member.site in linked))
     return asked
 

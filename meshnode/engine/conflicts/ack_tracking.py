@@ -1,7 +1,7 @@
-"""What a peer's acks tell of our own events is kept, as far as the conflict ledger needs it (`model/ack_ranges.py`).
+"""Record when a peer acknowledged our events, as evidence for conflict detection (`model/ack_ranges.py`).
 
-An event that the peer rejected or did not keep was not seen there. An ack does not name what was dropped, so a frame of
-which anything was tells nothing.
+The peer has not seen an event that it rejected or dropped. An ack does not identify dropped events, so a frame with any
+drop gives no evidence.
 """
 
 from __future__ import annotations
@@ -34,10 +34,10 @@ def record_acks(
     *,
     idle: bool,
 ) -> list[AckRange]:
-    """Keep what the acks of these frames tell, oldest first; returns the ranges of which they told something.
+    """Store the evidence from these acks, oldest first. Return the ranges that have an ack clock.
 
-    `idle` where nothing else is in flight. If then nothing is owed to the peer either, it has all that came before the
-    frames which are known: so it is after acks began to be kept, and after what was known had to be forgotten.
+    `idle` means that nothing else is in flight. If no resend is pending either, the peer also has every event before
+    the recorded ranges. This fills in the history from before recording began or was reset.
     """
     if all(row.items.kind not in _CARRYING for row, _ in settled):
         return []
@@ -45,7 +45,7 @@ def record_acks(
     low, end = ack_history.bounds_of(tx, stream) or (before.cursor + 1, before.cursor)
     ranges: list[AckRange] = []
     for row, ack in settled:
-        hlc = _told(ack, now_ms)
+        hlc = _ack_clock(ack, now_ms)
         whole = None if ack.rejected or ack.dropped else hlc
         if row.items.kind == outbound_stream.EVENTS and row.cursor_after > end:
             ranges.append(AckRange(end + 1, row.cursor_after, whole, ORDERED))
@@ -53,31 +53,31 @@ def record_acks(
         elif row.items.kind == outbound_stream.LIVE:
             ranges.append(AckRange(row.items.positions[0], row.items.positions[-1], whole, LIVE))
         elif row.items.kind == outbound_stream.EVENTS_RESENT and hlc is not None and not ack.dropped:
-            ranges += _again(tx, stream, row, ack, hlc)
-    last = _told(settled[-1][1], now_ms)
-    if low > 1 and idle and last is not None and not _is_owed(tx, stream):
+            ranges += _resent_ranges(tx, stream, row, ack, hlc)
+    last = _ack_clock(settled[-1][1], now_ms)
+    if low > 1 and idle and last is not None and not _has_pending_resends(tx, stream):
         ranges.append(AckRange(1, low - 1, last, MERGED))
     ack_history.add(tx, stream, ranges, (settled[0][0].no, settled[-1][0].no))
     return [each for each in ranges if each.hlc is not None]
 
 
-def _is_owed(tx: Tx, stream: Stream) -> bool:
-    """Whether anything is still to be sent once more."""
+def _has_pending_resends(tx: Tx, stream: Stream) -> bool:
+    """Return whether any resend or backfill is pending."""
     return resend_queue.count(tx, stream)[0] > 0 or backfills.any_pending(tx, stream)
 
 
-def _told(ack: Settlement, now_ms: int) -> Hlc | None:
-    """The clock in an ack; one that is too far ahead is treated as absent (profile §8)."""
+def _ack_clock(ack: Settlement, now_ms: int) -> Hlc | None:
+    """Return the ack's clock, or None if it is absent or too far ahead (profile §8)."""
     return None if ack.hlc is None or beyond_skew(ack.hlc.physical, now_ms) else ack.hlc
 
 
-def _again(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
-    """Events that were sent once more, where no ack had told of them before."""
+def _resent_ranges(tx: Tx, stream: Stream, row: StagedRow, ack: Settlement, hlc: Hlc) -> list[AckRange]:
+    """Return ranges for the resent events that no earlier ack covered."""
     known = ack_history.of_peer(tx, stream.no)
-    untold = [each for each in known if each.hlc is None and each.kind != SENT]
+    unacked = [each for each in known if each.hlc is None and each.kind != SENT]
     rejected = set(ack.rejected)
     return [
         AckRange(position, position, hlc, RESENT)
         for index, position in enumerate(row.items.positions)
-        if index not in rejected and any(each.first <= position <= each.last for each in untold)
+        if index not in rejected and any(each.first <= position <= each.last for each in unacked)
     ]

@@ -18,10 +18,10 @@ from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from typing import Any, Final
 
 from meshnode.codec import cbor
+from meshnode.engine.adoption.unsigned_changes import UnsignedChanges, key_of
 from meshnode.engine.apply.local_writes import UNSIGNED, LocalChange, author_captured
 from meshnode.engine.core.context import Context
 from meshnode.engine.schema.existing_rows import read_page
-from meshnode.features.adoption.unsigned_changes import UnsignedChanges, key_of
 from meshnode.store.log import held
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
@@ -60,7 +60,7 @@ def restore_triggers(context: Context, tx: Tx) -> None:
 
 def step(context: Context, tx: Tx) -> bool:
     """Sign a bounded number of rows. Return whether there may be more."""
-    if not context.adopted or context.silent():
+    if not context.adopted or context.env.writes_paused():
         return False
     return drain(context, tx) == ROWS_A_STEP or look(context, tx)
 
@@ -163,7 +163,7 @@ def sign_pending_rows(context: Context, tx: Tx, keys: Mapping[int, Collection[by
     This avoids searching the capture queue, which may be long: in a table with triggers, a row that differs from its
     signed state was written locally.
     """
-    if not context.has_unsigned(tx) or context.silent() or not _may_write(context):
+    if not context.has_unsigned(tx) or context.env.writes_paused() or not _may_write(context):
         return
     pending = capture_triggers.any_pending(tx)
     changes: list[LocalChange] = []
