@@ -1,8 +1,8 @@
-"""Makes the certificate fixtures beside it, good and deliberately bad, for the handshake tests (profile §7).
+"""Generates the valid and invalid certificate fixtures for the handshake tests (profile §7).
 
     python certs/make_certs.py
 
-Everything is derived from fixed seeds, so that running it again changes nothing. The keys protect nothing.
+The output is deterministic. The keys come from fixed seeds and are not secret.
 """
 
 from __future__ import annotations
@@ -29,23 +29,23 @@ STRANGER = SiteKey.from_seed(b"certificate fixtures: a stranger")
 
 
 def tls_key(name: str) -> Ed25519PrivateKey:
-    """The TLS key of one fixture."""
+    """Derive a fixture's TLS key."""
     return Ed25519PrivateKey.from_private_bytes(f"fixture tls key {name}".ljust(32).encode()[:32])
 
 
 def binding(site: SiteKey, key: Ed25519PrivateKey, mesh: bytes = MESH) -> bytes:
-    """An honest transport binding."""
+    """Create a valid transport binding."""
     return seal_binding(site, mesh, spki_digest(key.public_key()), ISSUED)
 
 
 def signed_by_another(name: str) -> bytes:
-    """Alice's site and public key, Bob's signature."""
+    """Create a binding that claims Alice's identity but has Bob's signature."""
     forger = SiteKey(ALICE.public_key, ALICE.site, BOB.secret)
     return binding(forger, tls_key(name))
 
 
 def fixtures() -> Iterator[tuple[str, list[x509.Certificate], Ed25519PrivateKey]]:
-    """Name, certificates in the order in which they are presented, and the key that proves the first."""
+    """Yield each fixture's name, its certificate chain, and the private key of the first certificate."""
     bindings: dict[str, bytes | None] = {
         "alice": binding(ALICE, tls_key("alice")),
         "bob": binding(BOB, tls_key("bob")),
@@ -67,7 +67,7 @@ def fixtures() -> Iterator[tuple[str, list[x509.Certificate], Ed25519PrivateKey]
 
 
 def pem(certificates: list[x509.Certificate], key: Ed25519PrivateKey) -> bytes:
-    """One fixture file."""
+    """Encode a fixture as PEM."""
     secret = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return b"".join(certificate.public_bytes(Encoding.PEM) for certificate in certificates) + secret
 

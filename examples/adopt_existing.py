@@ -1,7 +1,7 @@
-"""An application that knows nothing of a mesh: its database is adopted, and what is written by SQL appears elsewhere.
+"""Sync an existing application's database without changing the application.
 
-Two devices in one folder. The desk's database has rows; the lap's has the same table and none. Once both are adopted,
-one of them is written by SQLite's own command-line tool and the other by Python.
+The desk's database has rows, and the laptop's has the same table but is empty. After both are adopted, one is written
+with the sqlite3 shell and the other with Python.
 """
 
 import asyncio
@@ -19,7 +19,7 @@ TABLE = "CREATE TABLE tasks (id TEXT PRIMARY KEY, title TEXT, done INTEGER NOT N
 
 
 def by_python(database: Path, *statements: str) -> list[tuple[object, ...]]:
-    """What an application does; returns the rows of the last statement."""
+    """Run SQL as an application would, and return the rows of the last statement."""
     with closing(sqlite3.connect(database)) as connection, connection:
         for statement in statements:
             rows = connection.execute(statement).fetchall()
@@ -27,7 +27,7 @@ def by_python(database: Path, *statements: str) -> list[tuple[object, ...]]:
 
 
 def by_shell(database: Path, sql: str) -> None:
-    """The same with the tool that comes with SQLite, where it is installed."""
+    """Run SQL with the sqlite3 shell, or with Python if the shell is not installed."""
     tool = shutil.which("sqlite3")
     if tool:
         subprocess.run([tool, "-cmd", ".timeout 5000", database, sql], check=True)
@@ -36,7 +36,7 @@ def by_shell(database: Path, sql: str) -> None:
 
 
 def meshnode(home: Path, *arguments: str) -> None:
-    """One verb, as on the command line."""
+    """Run a meshnode command."""
     subprocess.run(
         [sys.executable, "-m", "meshnode", "--home", home, *arguments], check=True, stdout=subprocess.DEVNULL
     )
@@ -49,7 +49,7 @@ async def main(folder: Path) -> None:
     by_python(desk, TABLE, "INSERT INTO tasks (id, title) VALUES ('t1', 'Milk'), ('t2', 'Bread')")
     by_python(lap, TABLE)
 
-    async with Node(folder / "desk") as node:  # found a mesh, and let the other device in
+    async with Node(folder / "desk") as node:  # create a mesh and add the second device
         invite = await node.invite()
         await join(folder / "lap", invite.invite, name="lap")
     for home, database in ((folder / "desk", desk), (folder / "lap", lap)):

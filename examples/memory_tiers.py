@@ -1,8 +1,8 @@
-"""NEOTH's memory and ground-truth snapshots as ordinary tables, on two devices of which one is cut off for a while.
+"""NEOTH's memory and ground-truth snapshots as ordinary tables, on two devices that are briefly disconnected.
 
-What a memory or a claim is called follows from what it says, so that two devices which note the same have one row.
-Evidence names a memory by that id and may be there before it: it counts once the memory has come, and may then turn
-the verdict. Where both devices moved one memory to different tiers, the later move shows and a person decides.
+Memories and claims have content-derived ids, so devices that record the same thing share one row. Evidence may arrive
+before the memory that it refers to; it counts once the memory arrives, and may then change the verdict. If both devices
+move a memory to different tiers, the later move wins until the user resolves the conflict.
 """
 
 import asyncio
@@ -19,17 +19,17 @@ from blake3 import blake3
 
 from meshnode import Node, Table
 
-TIERS = ("working", "short", "long")  # from what is at hand to what is only kept: NEOTH's hot, warm and cold
+TIERS = ("working", "short", "long")  # NEOTH's hot, warm and cold tiers
 
 
 def content_id(kind: str, **content: str) -> str:
-    """BLAKE3 of the canonical content: the same on every device, whoever writes it down first."""
+    """Hash the canonical content, so that every device derives the same id."""
     return blake3(json.dumps([kind, content], sort_keys=True, separators=(",", ":")).encode()).hexdigest()
 
 
 @dataclass
 class Memory:
-    """Something that was observed. Text and time make its id, and stay; its tier changes."""
+    """An observation. Its text and time determine its id; only the tier changes."""
 
     id: str
     text: str
@@ -39,7 +39,7 @@ class Memory:
 
 @dataclass
 class Claim:
-    """Something that may be true, and the verdict as the evidence stands."""
+    """A statement and its verdict on the current evidence."""
 
     id: str
     statement: str
@@ -50,7 +50,7 @@ class Claim:
 
 @dataclass
 class Evidence:
-    """What a memory says about a claim: a weight above zero is for it, below zero against it."""
+    """Links a memory to a claim. A positive weight supports the claim, and a negative one opposes it."""
 
     claim: str
     memory: str
@@ -58,12 +58,12 @@ class Evidence:
 
 
 def memory(text: str, observed: datetime) -> Memory:
-    """A memory under the id that its content has."""
+    """Create a memory with a content-derived id."""
     return Memory(content_id("memory", text=text, observed=observed.isoformat()), text, observed)
 
 
 def told(verdict: Claim) -> str:
-    """A verdict in words."""
+    """Format a verdict."""
     return f"{verdict.state}, {verdict.confidence:+}, {verdict.unresolved} unresolved"
 
 
@@ -77,34 +77,34 @@ class Mind:
         self.evidence: Table[Evidence] = node.table("evidence", Evidence)
 
     async def create(self) -> None:
-        """The tables are those of the types."""
+        """Create the tables from their dataclasses."""
         await self.memories.create(key="id")
         await self.claims.create(key="id")
         await self.evidence.create(key=["claim", "memory"])
 
     async def observe(self, seen: Memory, claim: Claim, weight: str) -> None:
-        """A memory and what it says about a claim: both, or neither."""
+        """Record a memory and its evidence atomically."""
         async with self.node.transaction() as rows:
             rows.upsert(self.memories, seen)
             rows.upsert(self.evidence, Evidence(claim.id, seen.id, Decimal(weight)))
 
     async def move(self, seen: Memory, *tiers: str) -> None:
-        """From tier to tier: one column of the row, so that whatever others write of it stays."""
+        """Move a memory through tiers. Patching one column preserves concurrent writes to the others."""
         for tier in tiers:
             await self.memories.patch(seen.id, tier=tier)
 
     async def judge(self, claim: Claim) -> Claim:
-        """Weigh what has arrived. It follows from the rows alone, so two devices that have the same judge the same."""
+        """Weigh the available evidence. Devices with the same rows reach the same verdict."""
         pieces = [piece async for piece in self.evidence.rows({"claim": claim.id})]
         resolved = [piece for piece in pieces if await self.memories.get(piece.memory)]
         confidence = sum((piece.weight for piece in resolved), Decimal(0))
         state = "confirmed" if confidence > 0 else "refuted" if confidence < 0 else "open"
         verdict = Claim(claim.id, claim.statement, state, confidence, len(pieces) - len(resolved))
-        await self.claims.upsert(verdict)  # writes the columns that differ, and nothing where none does
+        await self.claims.upsert(verdict)  # writes only the columns that changed
         return verdict
 
     async def judge_as_it_comes(self, claim: Claim) -> Claim:
-        """Judge again with each memory from elsewhere, until no evidence waits for one."""
+        """Judge the claim again whenever a remote memory arrives, until all evidence is resolved."""
         async for change in self.memories.changes(since=0):
             if not change.local:
                 verdict = await self.judge(claim)
@@ -113,18 +113,18 @@ class Mind:
         raise RuntimeError("the node was closed")
 
     async def known(self, claim: Claim) -> str:
-        """The verdict in the table, as soon as all of its evidence is there."""
+        """Wait until the stored verdict has no unresolved evidence, and return it."""
         [found] = await self.node.until("SELECT * FROM claims WHERE id = ? AND unresolved = 0", [claim.id], row=Claim)
         return told(found)
 
     async def everything(self) -> list[list[Any]]:
-        """All rows, to be compared."""
+        """Return all rows, for comparison."""
         return [[row async for row in table.rows()] for table in (self.memories, self.claims, self.evidence)]
 
 
 @asynccontextmanager
 async def two_minds(folder: str) -> AsyncIterator[tuple[Mind, Mind]]:
-    """Two devices of one mesh, with the tables."""
+    """Open two devices of one mesh and create their tables."""
     async with Node.open(f"{folder}/desk", name="desk") as node:
         invite = await node.invite()
         async with Node.open(f"{folder}/robot", name="robot", invite=invite.invite) as other:
@@ -135,7 +135,7 @@ async def two_minds(folder: str) -> AsyncIterator[tuple[Mind, Mind]]:
 
 
 async def main(folder: str) -> None:
-    """What the two know before, while and after the robot is cut off."""
+    """Show both devices before, during and after the robot's time offline."""
     evening, morning = datetime(2026, 6, 1, 22, tzinfo=UTC), datetime(2026, 6, 2, 7, tzinfo=UTC)
     door = memory("The door stands open", morning)
     camera = memory("The camera shows the door shut", evening)
@@ -150,26 +150,26 @@ async def main(folder: str) -> None:
         await robot.node.set_online(False)
         await desk.memories.upsert(rain)
         await desk.move(door, "short")
-        await desk.evidence.upsert(Evidence(claim.id, camera.id, Decimal("-0.9")))  # told of, and not seen
+        await desk.evidence.upsert(Evidence(claim.id, camera.id, Decimal("-0.9")))  # the memory is not here yet
         print("desk alone:", told(await desk.judge(claim)))
-        await robot.memories.upsert(rain)  # the same content is the same row, and no conflict
+        await robot.memories.upsert(rain)  # same content, same row, no conflict
         await robot.observe(camera, claim, "-0.9")
         await robot.move(door, "short", "long")
         print("robot alone:", told(await robot.judge(claim)))
 
         await robot.node.set_online(True)
-        print("desk, when the memory has come:", told(await desk.judge_as_it_comes(claim)))
+        print("desk, after the memory arrives:", told(await desk.judge_as_it_comes(claim)))
         await desk.node.wait_synced("robot")
         print("robot:", await robot.known(claim))
         print("equal:", await desk.everything() == await robot.everything())
 
         for conflict in await desk.node.conflicts():
-            print(f"{conflict.column}: {conflict.ours.value} or {conflict.theirs.value}? It shows {conflict.value}.")
+            print(f"{conflict.column}: {conflict.ours.value} or {conflict.theirs.value}? Currently {conflict.value}.")
             await desk.node.resolve_conflict(conflict.id, prefer="desk")
         await desk.node.wait_synced("robot")
         for name, mind in (("desk", desk), ("robot", robot)):
             decided = [each.tier async for each in mind.memories.rows({"id": door.id})]
-            print(f"{name}: decided for {decided[0]}, conflicts left: {len(await mind.node.conflicts())}")
+            print(f"{name}: resolved to {decided[0]}, conflicts left: {len(await mind.node.conflicts())}")
         print("equal:", await desk.everything() == await robot.everything())
 
 

@@ -1,7 +1,7 @@
-"""Notes in a window, the same on every device of a person: `python notes_tk.py [FOLDER]`.
+"""A desktop notes app that syncs between your devices: `python notes_tk.py [FOLDER]`.
 
-At its first start it asks for an invite, which "Pair…" shows on a device that is in already. The node has a thread of
-its own, and calls back by way of a `CallQueue`, which the window's timer empties.
+On first start it asks for an invite, which "Pair…" shows on an existing device. The node runs on its own thread and
+posts callbacks to a `CallQueue`, which a Tk timer drains.
 """
 
 import sys
@@ -20,7 +20,7 @@ from meshnode import BlockingNode, BlockingTable, CallQueue, Home, MeshError, Se
 
 @dataclass
 class Note:
-    """A row of the table `notes`. A field is None where a device deleted the note while another one wrote on."""
+    """A row of `notes`. A field can be None if one device deleted the note while another edited it."""
 
     id: str
     title: str | None = ""
@@ -28,7 +28,7 @@ class Note:
 
 
 class Window(tk.Tk):
-    """A list, an editor, and a line that says how things are."""
+    """The main window: note list, editor and status line."""
 
     node: BlockingNode
     notes: BlockingTable[Note]
@@ -39,7 +39,7 @@ class Window(tk.Tk):
         ttk.Style(self).theme_use("clam")
         self.calls = CallQueue()
         self.open = partial(BlockingNode.open, home, deliver=self.calls.put, **settings)
-        self.shown: Note | None = None  # what the editor was filled with
+        self.shown: Note | None = None  # the note loaded in the editor
         self.lay_out()
         self.look()
         if Home(home).founded:
@@ -74,23 +74,23 @@ class Window(tk.Tk):
         self.show_state()
 
     def look(self) -> None:
-        """Fifty times a second: what the node has to tell."""
+        """Run the node's pending callbacks every 20 ms."""
         self.after(20, self.look)
         self.calls.run()
 
     def show_state(self) -> None:
         self.after(500, self.show_state)
         linked = ", ".join(peer.name for peer in self.node.peers() if peer.linked)
-        self.said.config(text=f"linked with {linked}" if linked else "no other device is near")
+        self.said.config(text=f"connected to {linked}" if linked else "not connected")
         count = len(self.node.conflicts())
-        self.twice.config(text=f"Written twice: {count}", state="normal" if count else "disabled")
+        self.twice.config(text=f"Conflicts: {count}", state="normal" if count else "disabled")
 
     def report_callback_exception(self, kind: type[BaseException], error: BaseException, trace: object) -> None:
-        """What a button or a key led to: an error of the node is a sentence for the person."""
+        """Show an error from a callback in a dialog."""
         messagebox.showerror("Notes", str(error))
 
     def show(self, notes: list[Note]) -> None:
-        """The notes are these now, whoever wrote them; the one that is chosen may be newer."""
+        """Refresh the list. The selected note is read again, since it may be newer than this result."""
         chosen = [note for each in self.list.selection() if (note := self.notes.get(each))]
         self.list.delete(*self.list.get_children())
         for note in {note.id: note for note in [*notes, *chosen]}.values():
@@ -99,7 +99,7 @@ class Window(tk.Tk):
         self.fill()
 
     def fill(self) -> None:
-        """Touch only the fields that others wrote: in the rest the cursor stays where it is."""
+        """Update only the fields that changed, so that the cursor stays in place in the others."""
         chosen = self.list.selection()
         self.shown = self.notes.get(chosen[0]) if chosen else None
         note = self.shown or Note("")
@@ -110,7 +110,7 @@ class Window(tk.Tk):
             self.text.replace("1.0", "end-1c", note.text or "")
 
     def save(self) -> None:
-        """After every key; only the fields that were edited, so that what others write into the rest stays."""
+        """Save only the edited fields, which preserves concurrent edits to the others."""
         fields = {"title": self.heading.get(), "text": self.text.get("1.0", "end-1c")}
         if self.shown:
             edited = {name: text for name, text in fields.items() if text != (getattr(self.shown, name) or "")}
@@ -131,7 +131,7 @@ class Window(tk.Tk):
 
 
 class Sheet(ttk.Frame):
-    """Covers list and editor until it is done with."""
+    """A panel that covers the list and the editor until it is closed."""
 
     def __init__(self, window: Window, text: str) -> None:
         super().__init__(window, padding=40)
@@ -147,16 +147,16 @@ class Sheet(ttk.Frame):
 
 
 class Welcome(Sheet):
-    """The first start."""
+    """The first-run screen."""
 
     def __init__(self, window: Window) -> None:
-        super().__init__(window, "Paste the invite of another device, or leave this empty to begin with the first one.")
+        super().__init__(window, "Paste an invite from another device, or leave this empty on your first device.")
         self.invite = ttk.Entry(self)
         self.invite.pack(fill="x", pady=4)
         self.add_button("Begin", lambda: Thread(target=self.open, args=[self.invite.get()], daemon=True).start())
 
     def open(self, invite: str) -> None:
-        """On a thread: the window does not stand still while the other device is looked for."""
+        """Open the node. Runs on a thread, so that the window stays responsive while joining."""
         try:
             node = self.window.open(invite=invite.strip())
         except MeshError as error:
@@ -167,10 +167,10 @@ class Welcome(Sheet):
 
 
 class Pairing(Sheet):
-    """An invite for one other device; the line below says when it is there."""
+    """Shows an invite for one device. The status line reports when it connects."""
 
     def __init__(self, window: Window) -> None:
-        super().__init__(window, "Paste this at the other device. It is a secret: whoever has it is let in.")
+        super().__init__(window, "Paste this on the other device. Keep it secret: anyone who has it can join.")
         self.invite = ttk.Entry(self)
         self.invite.insert(0, window.node.invite().invite)
         self.invite.pack(fill="x", pady=4)
@@ -178,11 +178,11 @@ class Pairing(Sheet):
 
 
 class Conflict(Sheet):
-    """What two devices wrote without knowing of each other: a person chooses."""
+    """Lets the user choose between two concurrent edits."""
 
     def __init__(self, window: Window) -> None:
         conflict = window.node.conflicts()[0]
-        super().__init__(window, f"Two devices wrote the {conflict.column or 'note'}. Which shall stay?")
+        super().__init__(window, f"Two devices edited the {conflict.column or 'note'}. Keep which version?")
         for side in (conflict.ours, conflict.theirs):
             value = str(side.value or "nothing")[:60]
             self.add_button(f"{side.name}: {value}", partial(self.choose, conflict.id, side.site))
@@ -194,4 +194,4 @@ class Conflict(Sheet):
 
 
 if __name__ == "__main__":
-    Window(Path(sys.argv[1] if len(sys.argv) > 1 else "notes")).mainloop()  # its end closes the node
+    Window(Path(sys.argv[1] if len(sys.argv) > 1 else "notes")).mainloop()  # the node closes at exit

@@ -1,7 +1,7 @@
-"""A headless device logs readings: the readings stay on it, and a display elsewhere has what they come to.
+"""A headless sensor keeps its raw readings and syncs daily summaries to a display.
 
-`readings` is a table of class raw, which crosses the mesh only while `replicate_raw_ingress` is on at both ends; `days`
-is shared. The sensor founds the mesh, so that the display, a reader, can look at everything and write nothing.
+`readings` has class raw, so it replicates only while `replicate_raw_ingress` is on at both ends. `days` is shared. The
+sensor creates the mesh and gives the display the read-only `reader` role.
 """
 
 import asyncio
@@ -13,12 +13,12 @@ from datetime import UTC, datetime, timedelta
 from meshnode import Node, Table, TableClass, Where
 
 FIRST_DAY = datetime(2026, 6, 1, tzinfo=UTC)
-PER_DAY = 96  # a reading each quarter of an hour
+PER_DAY = 96  # one reading every 15 minutes
 
 
 @dataclass
 class Reading:
-    """One measurement; a device and a time make its key, so that two devices never write the same row."""
+    """One measurement, keyed by device and time so that two devices never write the same row."""
 
     device: str
     at: datetime
@@ -27,7 +27,7 @@ class Reading:
 
 @dataclass
 class Day:
-    """What the readings of one day come to."""
+    """The summary of one day's readings."""
 
     device: str
     day: datetime
@@ -37,17 +37,17 @@ class Day:
 
 
 async def readings_of(node: Node) -> Table[Reading]:
-    """The table, made where it is not there yet."""
+    """Return the raw readings table, creating it if needed."""
     return await node.table("readings", Reading).create(key=["device", "at"], table_class=TableClass.RAW)
 
 
 async def days_of(node: Node) -> Table[Day]:
-    """The table of the class that tables have unless told otherwise: shared."""
+    """Return the summary table, which has the default class, shared."""
     return await node.table("days", Day).create(key=["device", "day"])
 
 
 def measured(day: datetime) -> list[Reading]:
-    """A day's readings: cold at midnight, warm at noon, and each day half a degree warmer than the one before."""
+    """Simulate a day's readings: cold at midnight, warm at noon, and half a degree warmer each day."""
     moments = [day + number * timedelta(days=1) / PER_DAY for number in range(PER_DAY)]
     base = 15 + (day - FIRST_DAY).days / 2
     return [
@@ -57,7 +57,7 @@ def measured(day: datetime) -> list[Reading]:
 
 
 async def log_day(node: Node, day: datetime) -> None:
-    """A batch of readings and what it comes to, signed and on disk together, or neither."""
+    """Write a day's readings and their summary atomically."""
     readings, days = await readings_of(node), await days_of(node)
     batch = measured(day)
     values = [reading.celsius for reading in batch]
@@ -67,30 +67,30 @@ async def log_day(node: Node, day: datetime) -> None:
 
 
 async def drop_older(node: Node, day: datetime) -> tuple[int, int]:
-    """Delete the readings from before `day`, then take out of the log what was written of them."""
+    """Delete the readings before `day`, then evict their history from the log."""
     receipt = await (await readings_of(node)).delete_where(Where("at < ?", day))
-    # The clock of the writes counts here, not `at`; what rows are made of now stays in the log all the same.
+    # Eviction uses the time of the write, not `at`. Events that current rows depend on are kept.
     report = await node.evict("readings", before_ms=receipt.hlc[0])
     return receipt.events, report.events
 
 
 async def until_days(display: Node, number: int) -> list[Day]:
-    """The aggregates at the display, as soon as there are so many."""
+    """Wait until the display has `number` summaries, and return them."""
     return await display.until("SELECT * FROM days ORDER BY day", row=Day, when=lambda days: len(days) == number)
 
 
 async def until_readings(display: Node, number: int) -> None:
-    """Until the display has so many single readings."""
+    """Wait until the display has `number` readings."""
     await display.until("SELECT count(*) AS number FROM readings HAVING number = ?", [number])
 
 
 async def count(node: Node) -> int:
-    """How many readings a device has now."""
+    """Count a device's readings."""
     return await (await readings_of(node)).count()
 
 
 async def main(folder: str) -> None:
-    """Three days in a moment."""
+    """Simulate three days."""
     first, second, third = (FIRST_DAY + timedelta(days=number) for number in range(3))
     async with Node.open(f"{folder}/sensor", name="sensor") as sensor:
         invite = await sensor.invite()
@@ -106,13 +106,13 @@ async def main(folder: str) -> None:
             await sensor.wait_synced("display")
             print("readings at the sensor:", await count(sensor), "at the display:", await count(display))
 
-            for node in (display, sensor):  # somebody wants a closer look: first who takes, then who gives
+            for node in (display, sensor):  # enable raw tables on the receiver first, then on the sender
                 await node.set_policy("replicate_raw_ingress", True)
             await until_readings(display, 2 * PER_DAY)
             await sensor.wait_synced("display")
-            print("once both take part in raw tables, at the display:", await count(display))
+            print("with raw tables enabled on both, at the display:", await count(display))
 
-            for node in (sensor, display):  # what it has it keeps, and no more comes
+            for node in (sensor, display):  # the display keeps its readings but receives no more
                 await node.set_policy("replicate_raw_ingress", False)
             await log_day(sensor, third)
             await until_days(display, 3)

@@ -1,7 +1,7 @@
-"""A list of things to do as a page in the browser, the same on every device: `python todo_web.py [FOLDER [INVITE]]`.
+"""A web to-do list that syncs between your devices: `python todo_web.py [FOLDER [INVITE]]`.
 
-It prints the address of the page. Whoever knows that may read and write, so there is a secret in it: other users of
-this machine, and other pages in the browser, do not have it.
+It prints the page's URL. Anyone with the URL can read and write, so it contains a secret that keeps out other local
+users and other websites.
 """
 
 import asyncio
@@ -38,9 +38,9 @@ PAGE = """<!doctype html>
   output { display: block; overflow-wrap: anywhere }
 </style>
 <h1>To do</h1>
-<form><input name="title" aria-label="What is to be done" required autofocus><button>Add</button></form>
+<form><input name="title" aria-label="New task" required autofocus><button>Add</button></form>
 <ul></ul>
-<button id="invite">Let another device in</button>
+<button id="invite">Invite a device</button>
 <output></output>
 <script>
   const list = document.querySelector("ul"), said = document.querySelector("output");
@@ -75,7 +75,7 @@ PAGE = """<!doctype html>
 
 @dataclass
 class Task:
-    """A row of the table `tasks`. A field is None where a device deleted the task while another one wrote on."""
+    """A row of `tasks`. A field can be None if one device deleted the task while another edited it."""
 
     id: str
     title: str | None = ""
@@ -83,14 +83,14 @@ class Task:
 
 
 class Edit(TypedDict, total=False):
-    """What the page sends of a task."""
+    """The task fields that the page can send."""
 
     title: str
     done: bool
 
 
 class Todo:
-    """The answers to what the page asks."""
+    """The HTTP handlers."""
 
     def __init__(self, node: Node, tasks: Table[Task]) -> None:
         self.node, self.tasks = node, tasks
@@ -112,7 +112,7 @@ class Todo:
         return HTMLResponse(PAGE)
 
     async def changes(self, _request: Request) -> Response:
-        """All tasks, and again whenever they are others, whoever changed them: server-sent events."""
+        """Stream the task list as server-sent events, initially and after every local or remote change."""
         return StreamingResponse(self.events(), media_type="text/event-stream")
 
     async def events(self) -> AsyncIterator[bytes]:
@@ -138,13 +138,13 @@ class Todo:
 
 
 async def refused(_request: Request, error: Exception) -> Response:
-    """What the page asked for cannot be, and why."""
+    """Convert an error to an HTTP response."""
     return Response(str(error), status_code=404 if isinstance(error, NotFoundError) else 400)
 
 
 @asynccontextmanager
 async def opened(folder: Path, invite: str = "", **settings: Unpack[Settings]) -> AsyncIterator[Todo]:
-    """Runs the node of this folder, which founds a mesh or joins that of the invite when it is new."""
+    """Run the node in `folder`. On first start, join with the invite or create a mesh."""
     async with Node.open(folder, invite=invite, **settings) as node:
         yield Todo(node, await node.table("tasks", Task).create(key="id"))
 

@@ -1,4 +1,4 @@
-"""Two devices in one program: found a mesh, pair, write at one, read at the other."""
+"""Two devices in one program: create a mesh, pair, write on one and read on the other."""
 
 import asyncio
 import tempfile
@@ -17,7 +17,7 @@ class Note:
 
 
 async def main(folder: str) -> None:
-    """Both devices, until they have the same."""
+    """Write on the desk, wait for the sync, and read on the laptop."""
     async with Node.open(f"{folder}/desk", name="desk") as desk:
         invite = await desk.invite()
         async with Node.open(f"{folder}/lap", name="lap", invite=invite.invite) as lap:

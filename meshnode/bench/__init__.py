@@ -1,4 +1,4 @@
-"""What `meshnode bench` measures: this machine's ceilings, this node's own figures, and the ratios between them.
+"""`meshnode bench`: measures the node, the machine's raw limits (ceilings), and the ratios between them.
 
-One module is one scenario; `plan` says how much each may do, `figures` what comes out, `running` runs them in order.
+`plan` sizes the scenarios, `runner` runs them, and `results` defines their output.
 """

@@ -1,7 +1,7 @@
-"""The apply rate: foreign events through the engine's one door, in batches, on disk before any could be acknowledged.
+"""Apply rate: batches of remote events through the ingest pipeline, verified and committed to disk.
 
-A window of batches is verified while one is committed, by what a running node does it with. The raw rate of
-the same signatures on one core is taken in turn with it, so that a busy moment of the machine strikes both.
+As in a running node, a window of batches is verified while one is committed. Raw single-core verification of the same
+signatures is measured in alternation, so that machine load affects both rates.
 """
 
 from __future__ import annotations
@@ -30,11 +30,11 @@ from meshnode.runtime.meter import Meter
 from meshnode.runtime.storage import environment, wall_ms
 from meshnode.runtime.verifier_pool import VerificationContext, VerifierPool
 
-TURN_EVENTS = 20 * BATCH_EVENTS  # that are verified raw, then applied
+TURN_EVENTS = 20 * BATCH_EVENTS  # events per alternation
 
 
 async def apply(folder: Path, seconds: float, most: int) -> Apply:
-    """For so many seconds of applying, or until `most` events are applied."""
+    """Apply events for `seconds`, or until `most` have been applied."""
     home, author = await create_founder_home(folder), new_author()
     async with open_local(home, writing=True) as node:
         await node.vouch(author.public_key.hex(), name="author")
@@ -56,7 +56,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
             _apply(engine, author.site, data, ahead)
             applying_s, cpu_s = applying_s + time.perf_counter() - begun, cpu_s + time.process_time() - cpu
             done += len(data)
-            await asyncio.sleep(0)  # where it can be interrupted
+            await asyncio.sleep(0)  # allow cancellation
         synced = fsyncs(meter.commits.read()[0][-1] - commits, sequence, wal_sequence(home.database_path))
     cpu_s += _children_cpu_s() - children_s
     return Apply(
@@ -68,13 +68,13 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
 
 
 def _children_cpu_s() -> float:
-    """Seconds of processor of the processes that were started here and ended."""
+    """Return the CPU seconds used by child processes that have exited."""
     used = os.times()
     return used.children_user + used.children_system
 
 
 def _verify_all(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> float:
-    """Seconds that one core takes for these signatures alone."""
+    """Time raw verification of these signatures on one core."""
     verify = signature_verifier(data, mesh_id, public_key)
     begun = time.perf_counter()
     for number in range(len(data)):

@@ -1,7 +1,7 @@
 """One end of a bulk stream: `python -m meshnode.bench.bulk bare|own serve|dial SECONDS PORT`.
 
-`bare` is aioquic's own client and server at their default settings; `own` is this node's endpoint. Who serves prints
-its port, then the megabytes a second between the first and the last byte. Both keep a few megabytes under way.
+`bare` is aioquic with default settings, and `own` is meshnode's endpoint. The server prints its port, then the MB/s
+between the first and last byte. Both variants keep a few megabytes in flight.
 """
 
 from __future__ import annotations
@@ -29,30 +29,30 @@ from meshnode.runtime.storage import wall_ms
 
 HOST: Final = "127.0.0.1"
 CHUNK: Final = os.urandom(64 * 1024)
-ACK_BYTES: Final = 1 << 20  # received, until that is told
+ACK_BYTES: Final = 1 << 20  # bytes received per acknowledgement
 UNDER_WAY_BYTES: Final = 4 << 20
 _ALPN: Final = "bulk"
 _MESH: Final = bytes(16)
 _KEYS: Final = {"serve": SiteKey.from_seed(bytes(31) + b"s"), "dial": SiteKey.from_seed(bytes(31) + b"d")}
-_TOTAL: Final = 8  # bytes of a number on the wire
+_TOTAL: Final = 8  # size of an encoded byte count
 
 
 @dataclass(slots=True)
 class Received:
-    """What came of a stream, and when."""
+    """The size and timing of a received stream."""
 
     bytes: int = 0
     begun: float = 0.0
     ended: float = 0.0
 
     def add(self, size: int) -> None:
-        """Some more."""
+        """Count received bytes."""
         self.ended = time.perf_counter()
         self.begun = self.begun or self.ended
         self.bytes += size
 
     def mb_per_s(self) -> float:
-        """Megabytes of 10^6 bytes a second."""
+        """Return the rate in 10^6 bytes per second."""
         return self.bytes / 1e6 / max(self.ended - self.begun, 1e-9)
 
 
@@ -60,14 +60,14 @@ OnLink = Callable[[Link], None]
 
 
 class BareServer(QuicConnectionProtocol):
-    """Counts what comes, and tells the other end after each ACK_BYTES."""
+    """Counts received bytes and acknowledges every ACK_BYTES."""
 
     received: Received
     over: asyncio.Event
     _told = 0
 
     def quic_event_received(self, event: QuicEvent) -> None:
-        """As aioquic calls it."""
+        """Handle an aioquic event."""
         if not isinstance(event, StreamDataReceived):
             return
         self.received.add(len(event.data))
@@ -110,7 +110,7 @@ async def _dial_bare(seconds: float, port: int) -> None:
             while sent - told > UNDER_WAY_BYTES:
                 told = int.from_bytes(await reader.readexactly(_TOTAL), "big")
         writer.write_eof()
-        while told < sent:  # what was not acknowledged would be lost with the connection
+        while told < sent:  # closing early would lose unacknowledged data
             told = int.from_bytes(await reader.readexactly(_TOTAL), "big")
 
 
@@ -164,7 +164,7 @@ async def _endpoint(who: str, port: int, on_link: OnLink) -> Endpoint:
 
 
 def main() -> None:
-    """One end of one stream."""
+    """Run one end of the stream."""
     kind, side, seconds, port = sys.argv[1], sys.argv[2], float(sys.argv[3]), int(sys.argv[4])
     if side == "serve":
         asyncio.run(_serve_bare() if kind == "bare" else _serve_own())

@@ -1,4 +1,4 @@
-"""The ceilings: what libsodium, BLAKE3, SQLite and the disk do by themselves, on the bytes and rows that are used."""
+"""Ceilings: the raw speed of libsodium, BLAKE3, SQLite and the disk on the benchmark's workload."""
 
 from __future__ import annotations
 
@@ -25,15 +25,15 @@ from meshnode.store.sqlite.database import Database
 
 _EVENTS = 2 * BATCH_EVENTS
 _PAGE = 4096
-_SINGLE_LOOKS = 64  # calls between two looks at the clock
+_SINGLE_LOOKS = 64  # calls between clock reads
 _ORDER = (*KEY, *COLUMNS)
 
 Call = Callable[[int], object]
-"""Does the work once; the number tells which of the inputs to take."""
+"""Performs one operation on the input with the given index."""
 
 
 def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
-    """Each measured for so many seconds, files in `folder`."""
+    """Measure each ceiling for `seconds`, with files in `folder`."""
     seed = bytes(range(32))
     author, mesh_id = SiteKey.from_seed(seed), bytes(16)
     data = signed_events(author, mesh_id, 0, _EVENTS, now_ms)
@@ -63,7 +63,7 @@ def measure_ceilings(folder: Path, seconds: float, now_ms: int) -> Ceilings:
 
 
 def signature_verifier(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> Call:
-    """Verifies one of these events' signatures, over the very bytes that it covers; nothing else is done then."""
+    """Return a function that verifies one event's signature and does no other work."""
     envelopes = [split_event_untrusted(each) for each in data]
     signed_messages = [each.signature + signature_input(each, mesh_id) for each in envelopes]
     count = len(signed_messages)
@@ -75,7 +75,7 @@ def signature_verifier(data: Sequence[bytes], mesh_id: bytes, public_key: bytes)
 
 
 def verify_rate(seconds: float, now_ms: int) -> float:
-    """Signatures of the workload that one core verifies in a second, at this moment."""
+    """Measure single-core signature verifications per second."""
     author, mesh_id = SiteKey.from_seed(bytes(32)), bytes(16)
     return rate(
         signature_verifier(signed_events(author, mesh_id, 0, BATCH_EVENTS, now_ms), mesh_id, author.public_key), seconds
@@ -83,7 +83,7 @@ def verify_rate(seconds: float, now_ms: int) -> float:
 
 
 def rate(call: Call, seconds: float) -> float:
-    """Calls a second of one thread."""
+    """Measure calls per second on one thread."""
     done, begun = 0, time.perf_counter()
     while (taken := time.perf_counter() - begun) < seconds:
         for number in range(done, done + _SINGLE_LOOKS):
@@ -93,20 +93,20 @@ def rate(call: Call, seconds: float) -> float:
 
 
 def _on_all_cores(call: Call, seconds: float, cores: int) -> float:
-    """Of a thread a core: libsodium works without the interpreter's lock."""
+    """Measure the total rate with one thread per core. libsodium releases the GIL."""
     with ThreadPoolExecutor(cores) as threads:
         return sum(threads.map(lambda _: rate(call, seconds), range(cores)))
 
 
 def _upserts(path: Path, seconds: float) -> tuple[float, float]:
-    """Plain upserts of the same rows a second, a transaction a batch as the node has them; and its fsyncs per 1,000."""
+    """Return plain SQLite upserts per second and fsyncs per 1,000 rows, batched like the node's."""
     with closing(Database(path, sqlite=sqlite3)) as database:  # the pragmas are the node's
         columns = ", ".join(f"{name} {kind}" for name, kind in {**KEY, **COLUMNS}.items())
         with database.transaction() as tx:
             tx.execute(f"CREATE TABLE {TABLE} ({columns}, PRIMARY KEY ({', '.join(KEY)}))")
         places = ", ".join("?" for _ in _ORDER)
         changes = ", ".join(f"{name} = excluded.{name}" for name in COLUMNS)
-        upsert = f"INSERT INTO {TABLE} VALUES ({places}) ON CONFLICT DO UPDATE SET {changes}"  # noqa: S608  # our own
+        upsert = f"INSERT INTO {TABLE} VALUES ({places}) ON CONFLICT DO UPDATE SET {changes}"  # noqa: S608  # constants
         done = commits = 0
         before, spent = wal_sequence(path), 0.0
         while spent < seconds:
@@ -121,7 +121,7 @@ def _upserts(path: Path, seconds: float) -> tuple[float, float]:
 
 
 def _fsync_ms(path: Path, seconds: float) -> float:
-    """A page at the end of a file, and fsync: the median, at least of three."""
+    """Return the median fsync time after appending a page, over at least three samples."""
     taken: list[float] = []
     end = time.perf_counter() + seconds
     with path.open("wb", buffering=0) as file:

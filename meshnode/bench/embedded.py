@@ -1,6 +1,6 @@
-"""Live writes between two programs that embed a node each: this one follows, and the module as a process writes.
+"""Write latency between two embedded nodes. The caller subscribes, and this module runs as the writer process.
 
-Each row carries the time of the call that wrote it, by the clock that the processes of one machine have in common.
+Each row carries the time of its write call, from a clock that both processes share.
 """
 
 from __future__ import annotations
@@ -16,18 +16,18 @@ from meshnode.bench.nodes import LOOPBACK, TIMEOUT_S, embedded, fail_on_timeout,
 from meshnode.bench.results import Live, latency_summary
 from meshnode.bench.workload import TABLE, values
 
-GAP_S: Final = 0.02  # between two writes, as the alternatives are measured: each finds both programs asleep
+GAP_S: Final = 0.02  # pause between writes, so that both processes are idle; the same as for the alternatives
 
 
 async def live_embedded(folder: Path, writes: int) -> Live:
-    """From `put` at one to `changes` at the other."""
+    """Measure the latency from `put` on one node to `changes` on the other."""
     port, taken = free_port(), list[float]()
     home, address = await create_founder_home(folder / "follows"), f"{LOOPBACK}:{port}"
     (other,) = await create_member_homes(home, [folder / "writes"], address)
     async with (
         embedded(home.path, port) as node,
         run_module(__name__, str(other.path), address, str(writes)),
-        fail_on_timeout(TIMEOUT_S + writes, f"not all of {writes} writes were seen at the other node"),
+        fail_on_timeout(TIMEOUT_S + writes, f"the other node did not receive all {writes} writes"),
     ):
         async for change in node.changes(since=0):
             if "rank" in change.columns:

@@ -14,7 +14,7 @@ _PROGRAM: Final = "meshnode.bench.bulk"
 
 
 async def goodput(seconds: float) -> Goodput:
-    """Each for so many seconds, one after the other."""
+    """Measure each implementation for `seconds`, one after the other."""
     return Goodput(bare_mb_per_s=await _stream("bare", seconds), own_mb_per_s=await _stream("own", seconds))
 
 
@@ -31,14 +31,14 @@ async def _stream(kind: str, seconds: float) -> float:
         return process
 
     try:
-        async with fail_on_timeout(TIMEOUT_S + 2 * seconds, f"the bulk stream of {kind} did not end"):
+        async with fail_on_timeout(TIMEOUT_S + 2 * seconds, f"the {kind} bulk stream did not finish"):
             server = await begin("serve")
             assert server.stdout is not None
             if await server.stdout.readline():
                 await begin("dial")
                 if told := await server.stdout.readline():
                     return float(told)
-            raise StoreError(f"the bulk stream of {kind} failed: {await _last_words(processes)}")
+            raise StoreError(f"the {kind} bulk stream failed: {await _last_words(processes)}")
     finally:
         for process in processes:
             if process.returncode is None:
@@ -51,4 +51,4 @@ async def _last_words(processes: list[asyncio.subprocess.Process]) -> str:
         if process.returncode is None:
             process.kill()
     said = [(await process.communicate())[1].decode(errors="replace").strip() for process in processes]
-    return next((text.splitlines()[-1] for text in said if text), "it said nothing")
+    return next((text.splitlines()[-1] for text in said if text), "no output")

@@ -1,4 +1,4 @@
-"""Homes for the nodes of a scenario: a founder, and members that it vouched for without a ceremony."""
+"""Creates homes for benchmark nodes, admitting members directly without a pairing handshake."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, create_mesh, init
 
 
 async def create_founder_home(folder: Path) -> Home:
-    """A home with a mesh of its own, and the table."""
+    """Create a home with a new mesh and the benchmark table."""
     home = Home(folder, Config())
     home.prepare()
     await create_mesh(home, name=folder.name)
@@ -29,7 +29,7 @@ async def create_founder_home(folder: Path) -> Home:
 
 
 async def create_member_homes(founder: Home, folders: list[Path], address: str) -> list[Home]:
-    """Homes of further members, with the table, that know at which address the founder answers."""
+    """Create member homes that have the benchmark table and know the founder's address."""
     async with open_local(founder, writing=True) as node:
         homes = [await _let_in(node, folder, address) for folder in folders]
     for home in homes:
@@ -45,7 +45,7 @@ async def _let_in(node: LocalNode, folder: Path, address: str) -> Home:
     key = home.write_site_key(secrets.token_bytes(SEED_BYTES))
     records = await StoreJobs(node.storage).grant_access(key.public_key, folder.name)
     if isinstance(records, CloseCode):
-        raise StoreError(f"the member {folder.name} could not be let in: {records.name.lower()}")
+        raise StoreError(f"could not admit {folder.name}: {records.name.lower()}")
     context = node.storage.engine.context
     initialize_joined_home(
         home, key, JoinedMesh(context.mesh_id, context.founder, context.site, records, address), folder.name
@@ -54,34 +54,34 @@ async def _let_in(node: LocalNode, folder: Path, address: str) -> Home:
 
 
 def new_author() -> SiteKey:
-    """A member whose events a scenario makes itself."""
+    """Generate a key with which a scenario signs its own events."""
     return SiteKey.from_seed(secrets.token_bytes(SEED_BYTES))
 
 
 @contextmanager
 def open_read_only(path: Path) -> Iterator[sqlite3.Connection]:
-    """The database of a node that may run, for looks that cost it nothing."""
+    """Open a node's database directly, so that queries do not count as the node's work."""
     with closing(sqlite3.connect(f"{path.absolute().as_uri()}?mode=ro", uri=True, isolation_level=None)) as connection:
         yield connection
 
 
 def number(connection: sqlite3.Connection, sql: str, *values: object) -> float:
-    """One number out of it, 0 where there is none."""
+    """Return a query's single number, or 0 if there is none."""
     return float((connection.execute(sql, values).fetchone() or (0,))[0] or 0)
 
 
 def event_bytes(connection: sqlite3.Connection) -> float:
-    """How long the events at the end of its log are, on average."""
+    """Return the average size of the latest events."""
     return number(
         connection, "SELECT avg(length(event)) FROM (SELECT event FROM meshnode_log ORDER BY position DESC LIMIT 1000)"
     )
 
 
 def log_end(connection: sqlite3.Connection) -> int:
-    """The last position of its log."""
+    """Return the last log position."""
     return int(number(connection, "SELECT max(position) FROM meshnode_log"))
 
 
 def database_bytes(connection: sqlite3.Connection) -> int:
-    """Its size once the WAL is in it."""
+    """Return the database size, including pages still in the WAL."""
     return int(number(connection, "PRAGMA page_count") * number(connection, "PRAGMA page_size"))

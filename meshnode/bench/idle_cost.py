@@ -1,4 +1,4 @@
-"""What a node costs that has peers and nothing to do; and what writing to several costs over writing to one."""
+"""The cost of idle peers, and of writing to several peers compared with one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.bench.process import fine_cpu_s, memory_mb
 from meshnode.bench.results import FanOut, Idle
 from meshnode.bench.workload import write_rows
 
-SETTLE_S: Final = 1.0  # until a new link has told all that it has to tell
+SETTLE_S: Final = 1.0  # time for a new connection's initial exchange
 _SETTLED: Final = (
     "SELECT 1 WHERE ? = (SELECT count(*) FROM meshnode_outbound"
     " WHERE cursor = (SELECT max(position) FROM meshnode_log))"
@@ -19,7 +19,7 @@ _SETTLED: Final = (
 
 
 async def idle(folder: Path, peers: int, seconds: float) -> Idle:
-    """Watched for so long with one peer, then with all; the peers are in a process of their own."""
+    """Measure an idle node with one peer, then with all. The peers run in a separate process."""
     async with create_peer_group(folder, peers) as they:
         one = await _watched(they, 1, seconds)
         everybody = await _watched(they, peers, seconds)
@@ -33,7 +33,7 @@ async def idle(folder: Path, peers: int, seconds: float) -> Idle:
 
 
 async def fan_out(folder: Path, peers: int, events: int) -> FanOut:
-    """CPU of the author, in transactions of 500, from the first write until all who are there acknowledged the last."""
+    """Measure the writer's CPU time, in transactions of 500, until every peer has acknowledged the last write."""
     async with create_peer_group(folder, peers) as they:
         one = await _written(they, 1, 0, events)
         everybody = await _written(they, peers, events, events)
@@ -52,5 +52,5 @@ async def _written(they: PeerGroup, peers: int, first: int, events: int) -> floa
     await they.start_peers(peers)
     before = fine_cpu_s(they.node.pid)
     await write_rows(they.node.client, first, events)
-    await they.node.has(_SETTLED, peers)  # asking the node itself, again and again, would count as its work
+    await they.node.has(_SETTLED, peers)  # polling the node itself would count as its CPU time
     return fine_cpu_s(they.node.pid) - before

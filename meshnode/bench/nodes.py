@@ -1,4 +1,4 @@
-"""The nodes of a scenario: each a `meshnode up` of its own or embedded, on loopback, and ended with the scenario."""
+"""Starts and stops benchmark nodes on loopback, either as `meshnode up` processes or embedded."""
 
 from __future__ import annotations
 
@@ -22,43 +22,43 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.node.node import Node
 
-TIMEOUT_S: Final = 60.0  # until what a scenario waits for has failed
-LOOK_S: Final = 0.005  # between two looks at something that no bell tells of
+TIMEOUT_S: Final = 60.0
+LOOK_S: Final = 0.005  # polling interval
 LOOPBACK: Final = "127.0.0.1"
 
 
 @asynccontextmanager
 async def fail_on_timeout(seconds: float, what: str) -> AsyncIterator[None]:
-    """StoreError that says what did not happen, where the block takes longer."""
+    """Raise StoreError with the message `what` if the block times out."""
     try:
         async with asyncio.timeout(seconds):
             yield
     except TimeoutError as error:
-        raise StoreError(f"{what} within {seconds:.0f} s: this machine is too busy to be measured") from error
+        raise StoreError(f"{what} within {seconds:.0f} s: this machine is too busy to benchmark") from error
 
 
 def free_port() -> int:
-    """A UDP port on loopback that nobody uses now."""
+    """Return an unused loopback UDP port."""
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as probe:
         probe.bind((LOOPBACK, 0))
         return int(probe.getsockname()[1])
 
 
 def environment() -> dict[str, str]:
-    """What a child is started with: compiled modules are kept, as an installed program has them."""
+    """Return the environment for child processes, with bytecode caching on as in a normal installation."""
     left_out = ("MESHNODE_HOME", "PYTHONDONTWRITEBYTECODE")
     return {name: value for name, value in os.environ.items() if name not in left_out}
 
 
 def embedded(folder: Path, port: int, *addresses: str) -> Node:
-    """A node in this process, which dials these addresses."""
+    """Create an in-process node that dials the given addresses."""
     config = Config(name=folder.name, listen=LOOPBACK, port=port, mdns_enabled=False, peers=list(addresses))
     return Node(Home.load(folder), config=config)
 
 
 @asynccontextmanager
 async def run_module(module: str, *words: str) -> AsyncIterator[asyncio.subprocess.Process]:
-    """A module of the benchmark as a process, which ends when its input does."""
+    """Run a benchmark module as a process, which exits when its standard input closes."""
     pipe = asyncio.subprocess.PIPE
     process = await asyncio.create_subprocess_exec(
         sys.executable, "-m", module, *words, stdin=pipe, stdout=pipe, env=environment(), start_new_session=True
@@ -72,7 +72,7 @@ async def run_module(module: str, *words: str) -> AsyncIterator[asyncio.subproce
 
 
 async def _ended(process: asyncio.subprocess.Process) -> None:
-    """Wait for one that was asked to end, and make sure."""
+    """Wait for a process to exit, and kill it on timeout or cancellation."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             await process.wait()
@@ -84,12 +84,12 @@ async def _ended(process: asyncio.subprocess.Process) -> None:
 
 @dataclass(slots=True)
 class NodeProcess:
-    """One node; `client` reaches it while it runs."""
+    """A `meshnode up` process and its control client."""
 
     home: Home
     port: int
     peers: tuple[int, ...] = ()
-    started: float = 0.0  # when it was asked to start
+    started: float = 0.0  # perf_counter() at launch
     _process: asyncio.subprocess.Process | None = None
     _client: ControlClient | None = None
 
@@ -97,7 +97,7 @@ class NodeProcess:
         try:
             await self.start()
         except BaseException:
-            await self.stop()  # nobody else would end what was begun
+            await self.stop()  # __aexit__ does not run if __aenter__ fails
             raise
         return self
 
@@ -112,22 +112,22 @@ class NodeProcess:
 
     @property
     def pid(self) -> int:
-        """Of its process."""
+        """The process id."""
         assert self._process is not None, "the node was not started"
         return self._process.pid
 
     @property
     def begun(self) -> bool:
-        """Whether there ever was a process."""
+        """Whether the process was ever started."""
         return self._process is not None
 
     @property
     def runs(self) -> bool:
-        """Whether there is one now."""
+        """Whether the process is running."""
         return self._process is not None and self._process.returncode is None
 
     async def start(self) -> None:
-        """Returns once it answers. StoreError where it ends instead, or does not answer."""
+        """Start the node and wait until it answers. Raises StoreError if it exits or times out."""
         where = ("--no-mdns", "--listen", LOOPBACK, "--port", str(self.port), "--log-level", "error")
         dialed = [text for peer in self.peers for text in ("--peer", f"{LOOPBACK}:{peer}")]
         command = (sys.executable, "-m", "meshnode", "--home", str(self.home.path), "up", *where, *dialed)
@@ -146,7 +146,7 @@ class NodeProcess:
             await asyncio.sleep(LOOK_S)
 
     async def stop(self) -> None:
-        """Ask it to end, and make sure."""
+        """Stop the node with SIGTERM, or kill it after a timeout."""
         process, self._client = self._process, None
         if process is None or process.returncode is not None:
             return
@@ -155,34 +155,34 @@ class NodeProcess:
         await _ended(process)
 
     async def linked(self, count: int) -> None:
-        """Wait until it has so many links. StoreError where it does not get them."""
+        """Wait for `count` connections. Raises StoreError on timeout."""
         end = time.perf_counter() + TIMEOUT_S
         while sum(peer.linked for peer in await self.client.peers()) < count:
             if time.perf_counter() > end:
-                raise StoreError(f"no {count} nodes linked to each other on this machine: see `meshnode doctor`")
+                raise StoreError(f"timed out waiting for {count} local peers to connect: see `meshnode doctor`")
             await asyncio.sleep(LOOK_S)
 
     async def commits(self) -> int:
-        """How many transactions it committed."""
+        """Return the number of committed transactions."""
         metrics = {metric.name: metric for metric in await self.client.metrics()}
         samples = metrics["meshnode_commit_seconds"].samples
         return int(next(each.value for each in samples if each.suffix == "_count"))
 
     def peak_mb(self) -> float:
-        """The most that it ever had in memory, with its children; what they have in common counts for each."""
+        """Return the peak memory of the node and its children. Shared pages count once per process."""
         return sum(memory_mb(pid, peak=True) for pid in family(self.pid))
 
     def cpu_s(self) -> float:
-        """Seconds of processor so far, with its children."""
+        """Return the CPU seconds used by the node and its children."""
         return sum(map(cpu_s, family(self.pid)))
 
     async def has(self, sql: str, *values: object) -> float:
-        """When its database first answers this query with a row, by `time.perf_counter`; StoreError if it does not."""
+        """Poll until the query returns a row, and return `time.perf_counter()`. Raises StoreError on timeout."""
         with open_read_only(self.home.database_path) as database:
             end = time.perf_counter() + TIMEOUT_S
             while database.execute(sql, values).fetchone() is None:
                 if time.perf_counter() > end:
-                    raise StoreError(f"what was written at one node did not reach the other within {TIMEOUT_S:g} s")
+                    raise StoreError(f"a write did not reach the other node within {TIMEOUT_S:g} s")
                 await asyncio.sleep(LOOK_S / 2)
         return time.perf_counter()
 

@@ -1,8 +1,7 @@
-"""Several peers in one process, so that a machine of two cores has room for twenty: `python -m
-meshnode.bench.peer_group`.
+"""Runs many peers in one process, so that twenty fit on a two-core machine.
 
-Each is a whole node with a home, a port and links of its own, that dials one node alone. A line `N` on standard input
-lets the first N of them run, which is answered by a line; the end of the input ends them.
+Each peer is a full node with its own home and port, and dials only the measured node. A line `N` on standard input
+starts the first N peers and is answered with a line. End of input stops them.
 """
 
 from __future__ import annotations
@@ -27,20 +26,20 @@ class PeerGroup:
     peers: asyncio.subprocess.Process
 
     async def start_peers(self, count: int) -> None:
-        """Let so many peers run, and wait until all are linked to the node and it has settled with them."""
+        """Run `count` peers, and wait until they are connected and in sync."""
         assert self.peers.stdin is not None
         assert self.peers.stdout is not None
         self.peers.stdin.write(b"%d\n" % count)
         async with fail_on_timeout(TIMEOUT_S, f"{count} peers did not start"):
             if not await self.peers.stdout.readline():
-                raise StoreError("the process of the peers has ended: try with fewer, or more memory")
+                raise StoreError("the peer process exited: use fewer peers or more memory")
         await self.node.linked(count)
         await self.node.client.wait(timeout_s=TIMEOUT_S, live_only=True)
 
 
 @asynccontextmanager
 async def create_peer_group(folder: Path, count: int) -> AsyncIterator[PeerGroup]:
-    """A node and so many members, none of which runs yet."""
+    """Start a node and prepare `count` members, which are not yet running."""
     port = free_port()
     home = await create_founder_home(folder / "node")
     address = f"{LOOPBACK}:{port}"

@@ -1,7 +1,7 @@
-"""How much each scenario may do: by time where a rate is measured, by number where the number is the point.
+"""The duration or size of each scenario.
 
-The quick plan gives each scenario a slice of 45 s, and does less in it on a slow machine; the full one does what the
-figures of a release are taken from, five rounds of it, and takes half an hour.
+The quick plan divides 45 s between the scenarios and does less work on a slow machine. The full plan produces the
+release figures from five rounds and takes half an hour.
 """
 
 from __future__ import annotations
@@ -12,23 +12,23 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class Plan:
-    """Seconds are of one measurement; of `rounds` of them the median counts."""
+    """Durations apply to one measurement. Results are medians over `rounds`."""
 
     rounds: int
-    ceiling_s: float  # each single ceiling
-    stream_s: float  # bulk over one stream, bare aioquic and this node's endpoint each
-    author_s: float  # in transactions of 500, and the same one by one
+    ceiling_s: float  # per ceiling
+    stream_s: float  # per bulk stream implementation
+    author_s: float  # for batched writes, and again for single writes
     apply_s: float  # verified and durable
-    apply_events: int  # the most that are made for it
-    load_s: float  # writing what is caught up then
-    catch_up_events: int  # the most of them
+    apply_events: int  # upper limit
+    load_s: float  # time spent writing the catch-up backlog
+    catch_up_events: int  # upper limit of the backlog
     live_writes: int
     fan_out_events: int
     fan_out_peers: int
     idle_s: float
     idle_peers: int
     starts: int
-    growth_events: int  # of one more catch-up, for how rates change with the log; 0: the catch-up itself tells
+    growth_events: int  # size of a separate catch-up for the growth curve; 0 reuses the normal one
 
 
 QUICK: Final = Plan(

@@ -1,4 +1,4 @@
-"""How the catch-up rate changes with the log, as an SVG: one curve, and the ceiling above it."""
+"""Plots catch-up rate against log size as an SVG, with the verification ceiling."""
 
 from __future__ import annotations
 
@@ -12,19 +12,19 @@ from meshnode.bench.results import Figures, Window
 WIDTH: Final = 720
 HEIGHT: Final = 360
 LEFT, RIGHT, TOP, BOTTOM = 80, 30, 50, 50
-_GRID: Final = 5  # lines at most over the rates
+_GRID: Final = 5  # horizontal grid lines
 
 
 def svg(figures: Figures) -> str:
-    """The picture; a line of text in it says where there was nothing to draw."""
+    """Render the plot, or a message if growth was not measured."""
     ceiling = figures.ceilings.verify_per_s if figures.ceilings is not None else None
     parts = [
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH} {HEIGHT}" role="img" '
         'font-family="sans-serif" font-size="12" fill="#222">',
-        "<title>meshnode bench: catch-up between two processes by the size of the log</title>",
+        "<title>meshnode bench: catch-up between two processes by log size</title>",
         f'<rect width="{WIDTH}" height="{HEIGHT}" fill="#fff"/>',
-        _text(LEFT, 24, "Catch-up, events a second", size=15),
-        _text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 10, "events in the log of the receiver", anchor="middle"),
+        _text(LEFT, 24, "Catch-up, events per second", size=15),
+        _text((LEFT + WIDTH - RIGHT) / 2, HEIGHT - 10, "events in the receiver's log", anchor="middle"),
         *_drawn(figures.growth, ceiling),
         "</svg>",
     ]
@@ -58,12 +58,12 @@ def _drawn(growth: Sequence[Window], ceiling: float | None) -> Iterator[str]:
     path = " ".join(f"{at:.1f},{height:.1f}" for at, height in points)
     yield f'<polyline points="{path}" fill="none" stroke="#26a" stroke-width="2"/>'
     for (at, height), each in zip(points, growth, strict=True):
-        told = f"<title>{each.events:,} events: {each.per_s:,.0f} a second</title>"
+        told = f"<title>{each.events:,} events: {each.per_s:,.0f} per second</title>"
         yield f'<circle cx="{at:.1f}" cy="{height:.1f}" r="4" fill="#26a">{told}</circle>'
 
 
 def _step(least: float) -> float:
-    """The next of 1, 2, 5 and their tens."""
+    """Round up to 1, 2 or 5 times a power of ten."""
     power = 10.0 ** floor(log10(max(least, 1e-9)))
     return next(factor * power for factor in (1, 2, 5, 10) if factor * power >= least)
 

@@ -1,4 +1,4 @@
-"""What a process used: CPU and memory, by `/proc` on Linux and by `ps` elsewhere."""
+"""Reads a process's CPU and memory use from `/proc` on Linux, and from `ps` elsewhere."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _KIB: Final = 1024
 
 
 def cpu_s(pid: int) -> float:
-    """Seconds of processor so far, threads that ended included; Linux counts hundredths."""
+    """Return the CPU seconds used, including finished threads. The resolution on Linux is 10 ms."""
     if not sys.platform.startswith("linux"):
         return _clock(_ps(pid, "cputime"))
     fields = Path(f"/proc/{pid}/stat").read_text(encoding="ascii", errors="replace").rpartition(")")[2].split()
@@ -22,7 +22,7 @@ def cpu_s(pid: int) -> float:
 
 
 def family(pid: int) -> list[int]:
-    """A process and, on Linux, the children that it has now: what verifies for a node counts as the node's."""
+    """Return a process and, on Linux, its children, so that verifier processes count towards their node."""
     found = [pid]
     for children in Path(f"/proc/{pid}/task").glob("*/children"):
         with suppress(OSError):  # the thread has ended
@@ -31,7 +31,7 @@ def family(pid: int) -> list[int]:
 
 
 def fine_cpu_s(pid: int) -> float:
-    """The same to the nanosecond, of the threads that are there now: for a node that does next to nothing."""
+    """Return the CPU seconds of the live threads with nanosecond resolution, for measuring an idle node."""
     try:
         return (
             sum(
@@ -45,7 +45,7 @@ def fine_cpu_s(pid: int) -> float:
 
 
 def memory_mb(pid: int, *, peak: bool = False) -> float:
-    """Megabytes of 10^6 bytes in memory now, or the most there ever were; elsewhere than on Linux both are now."""
+    """Return current or peak resident memory in 10^6 bytes. Outside Linux, `peak` is ignored."""
     if not sys.platform.startswith("linux"):
         return int(_ps(pid, "rss")) * _KIB / 1e6
     wanted = "VmHWM:" if peak else "VmRSS:"
@@ -57,12 +57,12 @@ def memory_mb(pid: int, *, peak: bool = False) -> float:
 
 def _ps(pid: int, field: str) -> str:
     command = ["ps", "-o", f"{field}=", "-p", str(pid)]
-    shown = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  # our own words
+    shown = subprocess.run(command, capture_output=True, text=True, check=False)  # noqa: S603  # fixed arguments
     return shown.stdout.strip() or "0"
 
 
 def _clock(text: str) -> float:
-    """`[DD-]HH:MM:SS.cc` in seconds."""
+    """Convert `[DD-]HH:MM:SS.cc` to seconds."""
     days, _, rest = text.rpartition("-")
     seconds = 0.0
     for part in rest.split(":"):

@@ -1,4 +1,4 @@
-"""A run for people, row by row, and for programs, as one object; what the ratios are of stands in `figures`."""
+"""Formats benchmark results as table rows or one JSON object. The ratios are defined in `results`."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meshnode.limits import CHANGES_KEPT
 
 
 class Line(NamedTuple):
-    """One figure: of what it is, its number as text, its unit, and what makes it comparable."""
+    """One row of the report. `group` and `figure` identify it in JSONL output."""
 
     group: str
     figure: str
@@ -32,33 +32,33 @@ _RATIOS: Final = {
     "memory_mb_per_peer": ("memory of each further idle peer, MB", "≤ 0.5"),
     "growth_last_to_first": ("catch-up, largest log to 10,000", "≥ 0.8 at 1 M"),
 }
-"""What each ratio is, and what this node is meant to hold."""
+"""The label and target of each ratio."""
 
 
 def as_object(figures: Figures) -> dict[str, Any]:
-    """All of it, with the ratios first; what was not measured is left out."""
+    """Return the results with the ratios first, omitting scenarios that did not run."""
     found = {name: value for name, value in msgspec.to_builtins(figures).items() if value not in (None, (), [])}
     shown = {"ratios": ratios(figures), **found}
     return {name: _rounded(value) for name, value in shown.items()}
 
 
 def lines(figures: Figures) -> list[Line]:
-    """All of it, in the order in which it was measured; ratios last."""
+    """Return the report rows, with the ratios last."""
     return list(_lines(figures))
 
 
 def head(figures: Figures) -> str:
-    """Where and how it was measured, in a line."""
+    """Describe the machine and the run in one line."""
     machine = figures.machine
     rounds = f", medians of {figures.rounds} rounds" if figures.rounds > 1 else ""
     return (
         f"meshnode {machine.meshnode} on {machine.cores} cores ({machine.platform}), Python {machine.python}, SQLite "
-        f"{machine.sqlite}, load {machine.load:.1f} before it began; {figures.seconds:.0f} s{rounds}"
+        f"{machine.sqlite}, load {machine.load:.1f} at start; {figures.seconds:.0f} s{rounds}"
     )
 
 
 def number(value: float) -> str:
-    """Three digits, or all of those before the point."""
+    """Format a number with about three significant digits, never rounding off integer digits."""
     for digits, least in ((0, 100), (1, 10), (2, 1)):
         if abs(value) >= least:
             return f"{value:,.{digits}f}"
@@ -130,17 +130,17 @@ def _of_catch_up(found: CatchUp | None, group: str) -> Iterator[Line]:
     yield Line(group, "the same in bytes of events", number(found.mb_per_s), "MB/s", synced)
     yield Line(group, "raw verify, before and after", number(found.verify_per_s), "/s", "one core")
     cpu = f"{number(found.sender_cpu_s)} and {number(found.receiver_cpu_s)}"
-    yield Line(group, "CPU of sender and receiver", cpu, "s", "with the processes that verify")
+    yield Line(group, "CPU of sender and receiver", cpu, "s", "including verifier processes")
     peaks = f"{found.sender_peak_mb:.0f} and {found.receiver_peak_mb:.0f}"
-    yield Line(group, "most memory of sender and receiver", peaks, "MB", "likewise")
-    feed = f"the last {CHANGES_KEPT:,} changes for `watch` are in it"
+    yield Line(group, "most memory of sender and receiver", peaks, "MB", "including verifier processes")
+    feed = f"includes the last {CHANGES_KEPT:,} changes kept for `watch`"
     yield Line(group, "database, per event", number(found.database_bytes_per_event), "bytes", feed)
 
 
 def _of_live(found: Live | None, how: str) -> Iterator[Line]:
     if found is None:
         return
-    note = f"{found.writes} writes, from the call to who follows at the other node"
+    note = f"{found.writes} writes, from the call to a subscriber on the other node"
     yield Line("live", f"{how}, median", number(found.median_ms), "ms", note)
     yield Line("live", f"{how}, 99 of 100", number(found.p99_ms), "ms", f"at most {number(found.max_ms)} ms")
 
@@ -165,5 +165,5 @@ def _rounded(value: Any) -> Any:
 
 
 def rows(found: Sequence[Line]) -> list[dict[str, str]]:
-    """As a table is printed of."""
+    """Convert report rows for printing."""
     return [dict(zip(COLUMNS, each, strict=True)) for each in found]

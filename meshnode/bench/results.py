@@ -1,9 +1,7 @@
-"""Everything that a run measured, as values; what of it is a ratio is reckoned from these alone.
+"""Benchmark results, and the ratios derived from them.
 
-`fsyncs` is how often the database was brought to the disk. Nothing portable counts the calls, so they are told from
-what makes them: with `synchronous=FULL` each commit to the WAL is one; a checkpoint is one of the WAL's, one of the
-database file's, and one of the new WAL's head. Commits are counted by who makes them, checkpoints by the sequence
-number in the head of the WAL (`durability.py`).
+There is no portable way to count fsync calls, so they are estimated (`durability.py`). With `synchronous=FULL`, each
+commit costs one, and each checkpoint costs three: the WAL, the database file and the new WAL header.
 """
 
 from __future__ import annotations
@@ -15,18 +13,18 @@ from typing import Final, TypeVar
 
 import msgspec
 
-GROWTH_FROM: Final = 10_000  # events; the rate of fewer is that of a beginning
+GROWTH_FROM: Final = 10_000  # events; below this, startup dominates the rate
 
 
 class Figure(msgspec.Struct, frozen=True, kw_only=True):
-    """What one scenario found."""
+    """The result of one scenario."""
 
 
 F = TypeVar("F", bound=Figure)
 
 
 class Machine(Figure, frozen=True, kw_only=True):
-    """Where it was measured; `load` is what else ran when it began (the load average of a minute)."""
+    """The benchmark machine. `load` is the one-minute load average at the start."""
 
     cores: int
     platform: str
@@ -37,7 +35,7 @@ class Machine(Figure, frozen=True, kw_only=True):
 
 
 class Ceilings(Figure, frozen=True, kw_only=True):
-    """What the libraries do by themselves, on the very bytes and rows of the scenarios."""
+    """Raw library speeds on the same bytes and rows as the scenarios."""
 
     verify_per_s: float  # one core, Ed25519 through `nacl.bindings`
     verify_all_cores_per_s: float
@@ -51,14 +49,14 @@ class Ceilings(Figure, frozen=True, kw_only=True):
 
 
 class Goodput(Figure, frozen=True, kw_only=True):
-    """One stream of bulk on loopback, between two processes."""
+    """Throughput of one bulk stream between two processes on loopback."""
 
     bare_mb_per_s: float  # aioquic's own client and server at their defaults
     own_mb_per_s: float  # this node's endpoint
 
 
 class Author(Figure, frozen=True, kw_only=True):
-    """Rows written at a node without a network: signed and on disk."""
+    """Local writes without a network, signed and on disk."""
 
     per_s: float  # in transactions of 500
     fsyncs_per_1000: float
@@ -67,28 +65,28 @@ class Author(Figure, frozen=True, kw_only=True):
 
 
 class Apply(Figure, frozen=True, kw_only=True):
-    """Foreign events through the door, in batches: each is verified, and on disk before its ack could leave."""
+    """Remote events ingested in batches, verified and on disk."""
 
     per_s: float
-    verify_per_s: float  # of the same events, measured in turn with it: the machine may be busy
+    verify_per_s: float  # raw rate on the same events, measured in alternation to cancel out load
     fsyncs_per_1000: float
     cpu_us_per_event: float
 
 
 class Window(Figure, frozen=True, kw_only=True):
-    """A catch-up when so many events were there: how fast the last of them came."""
+    """The catch-up rate when the log reached a given size."""
 
     events: int
     per_s: float
 
 
 class CatchUp(Figure, frozen=True, kw_only=True):
-    """Two node processes: what one wrote while the other was cut off, from the link until it is readable there."""
+    """Transfer of a backlog between two node processes, from connection until the last event is readable."""
 
     events: int
     seconds: float
     per_s: float
-    verify_per_s: float  # raw, on one core, right before and after it: the machine may be busy
+    verify_per_s: float  # raw single-core rate, measured before and after to cancel out load
     mb_per_s: float  # of event bytes
     sender_cpu_s: float
     receiver_cpu_s: float
@@ -100,7 +98,7 @@ class CatchUp(Figure, frozen=True, kw_only=True):
 
 
 class Live(Figure, frozen=True, kw_only=True):
-    """Single writes, one after the other: from the call at one node to who follows the changes of another."""
+    """Latency of sequential writes, from the call on one node to a subscriber on another."""
 
     writes: int
     median_ms: float
@@ -109,14 +107,14 @@ class Live(Figure, frozen=True, kw_only=True):
 
 
 class Start(Figure, frozen=True, kw_only=True):
-    """From `meshnode up` to the first row that was written elsewhere meanwhile."""
+    """Time from `meshnode up` to the first row received from a peer."""
 
     to_up_s: float
     to_first_row_s: float
 
 
 class FanOut(Figure, frozen=True, kw_only=True):
-    """What the same writes cost their author, with one peer and with several, until all acknowledged them."""
+    """The writer's CPU time until all writes are acknowledged, with one peer and with several."""
 
     events: int
     peers: int
@@ -125,7 +123,7 @@ class FanOut(Figure, frozen=True, kw_only=True):
 
 
 class Idle(Figure, frozen=True, kw_only=True):
-    """A node while nothing happens, with one peer and with several."""
+    """The cost of an idle node, with one peer and with several."""
 
     peers: int
     one_cpu_percent: float  # of a core
@@ -135,7 +133,7 @@ class Idle(Figure, frozen=True, kw_only=True):
 
 
 class Figures(Figure, frozen=True, kw_only=True):
-    """A run; None for what was not asked for."""
+    """The results of a run. Skipped scenarios are None."""
 
     machine: Machine
     seconds: float = 0.0
@@ -147,15 +145,15 @@ class Figures(Figure, frozen=True, kw_only=True):
     start: Start | None = None
     catch_up: CatchUp | None = None
     live: Live | None = None  # between programs that embed their nodes
-    live_control: Live | None = None  # a third program asks two nodes by their control sockets
+    live_control: Live | None = None  # through the control sockets of two nodes
     fan_out: FanOut | None = None
     idle: Idle | None = None
     growth: tuple[Window, ...] = ()
-    growth_run: CatchUp | None = None  # the catch-up that `growth` is of, where it is another one
+    growth_run: CatchUp | None = None  # the separate catch-up behind `growth`, if any
 
 
 def ratios(figures: Figures) -> dict[str, float]:
-    """Own figures against ceilings of the same run, to one core; those that both sides were measured of."""
+    """Return each ratio for which this run measured both terms. Ceilings are single-core."""
     found: dict[str, float] = {}
     ceilings, apply, catch_up = figures.ceilings, figures.apply, figures.catch_up
     if apply is not None:
@@ -179,12 +177,12 @@ def ratios(figures: Figures) -> dict[str, float]:
 
 
 def safe_ratio(part: float, whole: float) -> float:
-    """Their quotient; 0 where nothing was measured below the line."""
+    """Divide, or return 0 if the denominator is 0."""
     return part / whole if whole else 0.0
 
 
 def median_result(rounds: Sequence[F]) -> F:
-    """The median of each number over the rounds."""
+    """Return the median of each numeric field over the rounds."""
     first = rounds[0]
     numbers = {name: [getattr(each, name) for each in rounds] for name in first.__struct_fields__}
     exact = {name: median(found) for name, found in numbers.items() if isinstance(found[0], int | float)}
@@ -193,13 +191,13 @@ def median_result(rounds: Sequence[F]) -> F:
 
 
 def latency_summary(taken_ms: Sequence[float]) -> Live:
-    """Of how long each write took."""
+    """Summarize write latencies."""
     return Live(
         writes=len(taken_ms), median_ms=median(taken_ms), p99_ms=percentile(taken_ms, 0.99), max_ms=max(taken_ms)
     )
 
 
 def percentile(values: Sequence[float], share: float) -> float:
-    """The value that this share of them does not exceed."""
+    """Return the nearest-rank percentile, for a `share` between 0 and 1."""
     ordered = sorted(values)
     return ordered[max(ceil(len(ordered) * share) - 1, 0)]

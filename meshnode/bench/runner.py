@@ -1,4 +1,4 @@
-"""One run: the scenarios in order, in a folder of their own, with a word on each; medians where there are rounds."""
+"""Runs the scenarios in order, each in its own folder, and takes medians over the rounds."""
 
 from __future__ import annotations
 
@@ -46,11 +46,11 @@ SCENARIOS: Final = (
 _OF_A_PAIR: Final = frozenset({"start", "catch-up", "live", "growth"})
 
 Say = Callable[[str], None]
-"""Takes a line for the person who waits."""
+"""Receives a progress message."""
 
 
 def machine() -> Machine:
-    """This one, as it is now."""
+    """Describe this machine and its current load."""
     return Machine(
         cores=os.cpu_count() or 1,
         platform=f"{platform.system()} {platform.machine()}",
@@ -62,20 +62,20 @@ def machine() -> Machine:
 
 
 def select_scenarios(only: Collection[str]) -> frozenset[str]:
-    """The scenarios of these names, or all; UsageError where one is none."""
+    """Return the named scenarios, or all if none is named. Raises UsageError for an unknown name."""
     if unknown := sorted(set(only) - set(SCENARIOS)):
-        raise UsageError(f"there is no scenario {unknown[0]!r}: name {', '.join(SCENARIOS[:-1])} or {SCENARIOS[-1]}")
+        raise UsageError(f"unknown scenario {unknown[0]!r}: choose {', '.join(SCENARIOS[:-1])} or {SCENARIOS[-1]}")
     return frozenset(only or SCENARIOS)
 
 
 async def measure(plan: Plan, only: Collection[str], folder: Path, say: Say) -> Figures:
-    """Run what was chosen; `folder` is there and keeps nothing. MeshError where a scenario fails."""
+    """Run the scenarios, with temporary files in the existing `folder`. Raises MeshError if one fails."""
     return await _Run(plan, select_scenarios(only), folder, say).all()
 
 
 @dataclass(slots=True)
 class _PairRound:
-    """What one pair of nodes showed."""
+    """The results from one pair of nodes."""
 
     start: Start | None = None
     live_control: Live | None = None
@@ -122,7 +122,7 @@ class _Run:
             return await scenario(folder)
 
     async def _pairs(self, found: Figures) -> Figures:
-        """Start, live writes and catch-up of the same two nodes, new ones in each round; then the long catch-up."""
+        """Measure startup, latency and catch-up on a fresh pair in each round, then the long catch-up."""
         plan = self.plan
         alone = self.wanted & _OF_A_PAIR == {"growth"} and plan.growth_events > 0
         rounds = [] if alone else [await self._pair_round(number) for number in self._rounds]
@@ -154,8 +154,8 @@ class _Run:
 
     @asynccontextmanager
     async def _place(self, name: str, number: int) -> AsyncIterator[Path]:
-        """A folder for one round, gone afterwards."""
-        await asyncio.sleep(0)  # an interrupted run begins no further round
+        """Announce a round and yield its temporary folder."""
+        await asyncio.sleep(0)  # allow cancellation between rounds
         which = f", round {number + 1} of {self.plan.rounds}" if self.plan.rounds > 1 else ""
         self.say(f"{time.perf_counter() - self.begun:6.1f} s  {name}{which}")
         with tempfile.TemporaryDirectory(dir=self.folder, ignore_cleanup_errors=True) as folder:

@@ -1,4 +1,4 @@
-"""Two node processes: how soon a start shows a row, how fast one catches up, how late a live write is."""
+"""Scenarios with two node processes: startup time, catch-up rate and write latency."""
 
 from __future__ import annotations
 
@@ -27,19 +27,19 @@ from meshnode.bench.workload import TABLE, TRANSACTION_ROWS, values, write_rows
 from meshnode.errors import StoreError
 from meshnode.runtime.storage import wall_ms
 
-SAMPLE_S: Final = 0.01  # between two looks at how far a catch-up is
-STALL_S: Final = 30.0  # without a single event until a catch-up has failed
-SIZES: Final = (1, 2, 5)  # and these by powers of ten: where a curve has points
+SAMPLE_S: Final = 0.01  # sampling interval during catch-up
+STALL_S: Final = 30.0  # catch-up fails after this long without progress
+SIZES: Final = (1, 2, 5)  # times powers of ten: the points of the growth curve
 FIRST_SIZE: Final = 1_000
-WINDOW_EVENTS: Final = 5_000  # at least, or half of a smaller size
+WINDOW_EVENTS: Final = 5_000  # minimum window, capped at half the log size
 
 Sample = tuple[float, int]
-"""Seconds from the link on, and the events that are there."""
+"""Seconds since connecting, and the number of events received."""
 
 
 @dataclass(slots=True)
 class Pair:
-    """`a` runs and wrote the table; `b` is a member that dials it, and does not run until it is started."""
+    """`a` is the running writer. `b` dials it, and is initially stopped."""
 
     a: NodeProcess
     b: NodeProcess
@@ -48,7 +48,7 @@ class Pair:
 
 @asynccontextmanager
 async def pair(folder: Path) -> AsyncIterator[Pair]:
-    """Homes and processes for one round."""
+    """Create the homes and processes for one round."""
     ports = free_port(), free_port()
     home = await create_founder_home(folder / "a")
     (other,) = await create_member_homes(home, [folder / "b"], f"{LOOPBACK}:{ports[0]}")
@@ -72,7 +72,7 @@ async def start(both: Pair) -> Start:
 
 
 async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> tuple[CatchUp, tuple[Window, ...]]:
-    """Cut `b` off, write at `a` for so long or so many events, let `b` catch up; `b` runs, and has all before."""
+    """Take the running node `b` offline, write a backlog on `a`, and measure how fast `b` catches up."""
     a, b = both.a, both.b
     await b.linked(1)
     await a.client.wait(timeout_s=TIMEOUT_S)
@@ -111,18 +111,18 @@ async def catch_up(both: Pair, events: int, load_s: float, ceiling_s: float) -> 
 
 
 async def live(both: Pair, writes: int) -> Live:
-    """Each write is seen by who follows the changes of `b` before the next one is made."""
+    """Measure write latency. Each write reaches a subscriber on `b` before the next one starts."""
     a, b = both.a.client, both.b.client
     await both.b.linked(1)
     taken: list[float] = []
     changes = cast("AsyncGenerator[ChangeView, None]", b.changes())
     waiting = asyncio.ensure_future(anext(changes))
     try:
-        while not waiting.done():  # until the subscription stands
+        while not waiting.done():  # until the subscription is active
             await a.put(TABLE, {"id": "warm-up"}, values(0))
             await asyncio.wait({waiting}, timeout=0.1)
         await a.wait(timeout_s=TIMEOUT_S)
-        async with fail_on_timeout(TIMEOUT_S + writes, f"not all of {writes} writes were seen at the other node"):
+        async with fail_on_timeout(TIMEOUT_S + writes, f"the other node did not receive all {writes} writes"):
             for number in range(writes):
                 key = {"id": f"live-{number}"}
                 begun = time.perf_counter()
@@ -138,7 +138,7 @@ async def live(both: Pair, writes: int) -> Live:
 
 
 def windows(samples: Sequence[Sample]) -> tuple[Window, ...]:
-    """How fast the events before each size came; the last size is all there were."""
+    """Return the catch-up rate just before each log size, ending with the total."""
     total = samples[-1][1]
     sizes = [FIRST_SIZE * factor * 10**power for power in range(4) for factor in SIZES]
     found = []
@@ -165,7 +165,7 @@ async def _load(both: Pair, events: int, load_s: float) -> None:
 
 
 async def _sampled(count: Callable[[], int], wanted: int) -> list[Sample]:
-    """How many there are, again and again, until all are. StoreError where nothing comes for STALL_S."""
+    """Sample the event count until it reaches `wanted`. Raises StoreError after STALL_S without progress."""
     begun = moved = time.perf_counter()
     samples: list[Sample] = [(0.0, 0)]
     while (done := samples[-1][1]) < wanted:
@@ -175,5 +175,5 @@ async def _sampled(count: Callable[[], int], wanted: int) -> list[Sample]:
             samples.append((now - begun, there))
             moved = now
         elif now - moved > STALL_S:
-            raise StoreError(f"the catch-up stood still at {done} of {wanted} events: see `meshnode doctor`")
+            raise StoreError(f"the catch-up stalled at {done} of {wanted} events: see `meshnode doctor`")
     return samples

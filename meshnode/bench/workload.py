@@ -1,4 +1,4 @@
-"""The rows that every scenario writes, and signed events of them: four columns and a key, about 350 bytes an event."""
+"""The workload of every scenario: rows with a key and four columns, about 350 bytes per signed event."""
 
 from __future__ import annotations
 
@@ -21,18 +21,18 @@ _TEXT: Final = "".join(Random(7).choices("abcdefghijklmnopqrstuvwxyz     ", k=40
 
 
 def key(number: int) -> dict[str, str | int | bytes]:
-    """The row that change `number` writes: each transaction is followed by one that writes the same rows again."""
+    """Return the key of change `number`. Every second transaction rewrites the rows of the previous one."""
     at = number // (2 * TRANSACTION_ROWS) * TRANSACTION_ROWS + number % TRANSACTION_ROWS
     return {"id": f"row-{at:08}"}
 
 
 def row(number: int) -> RowChange:
-    """Change `number`."""
+    """Return change `number`."""
     return RowChange(key=key(number), columns=values(number))
 
 
 def values(number: int) -> dict[str, str | int | float]:
-    """What that change writes."""
+    """Return the column values of change `number`."""
     at = number * 131 % (len(_TEXT) - _BODY)
     return {
         "title": f"note {number}",
@@ -43,7 +43,7 @@ def values(number: int) -> dict[str, str | int | float]:
 
 
 def signed_events(author: SiteKey, mesh_id: bytes, first: int, count: int, now_ms: int) -> list[bytes]:
-    """The exact bytes of the events of these changes, one after the other by their clocks."""
+    """Return the signed events of a range of changes, in clock order."""
     return [
         author_event(
             author,
@@ -59,13 +59,13 @@ def signed_events(author: SiteKey, mesh_id: bytes, first: int, count: int, now_m
 
 
 def batches(data: Sequence[bytes], size: int) -> Iterator[Sequence[bytes]]:
-    """So many at a time."""
+    """Split events into batches of `size`."""
     for start in range(0, len(data), size):
         yield data[start : start + size]
 
 
 async def add_table(node: Operations) -> None:
-    """The table, at a node."""
+    """Create the benchmark table."""
     await node.add_table(TABLE, KEY, COLUMNS)
 
 

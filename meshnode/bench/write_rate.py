@@ -1,4 +1,4 @@
-"""The author rate: rows written at a node of this process, with no network, each one signed and on disk."""
+"""Write rate of an in-process node without a network, with every row signed and on disk."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from meshnode.node.local import open_local
 
 
 async def author(folder: Path, seconds: float) -> Author:
-    """Transactions of 500 for so long, then one row at a time."""
+    """Write in transactions of 500 for `seconds`, then one row at a time for as long."""
     home = await create_founder_home(folder)
     async with open_local(home, writing=True) as node:
         commits, sequence = node.storage.meter.commits, wal_sequence(home.database_path)

@@ -1,4 +1,4 @@
-"""Text to a column's value: what `=` and the cells of a CSV file mean (SQLite's affinities, strictly)."""
+"""Converts `COLUMN=TEXT` arguments and CSV cells to values, applying SQLite's type affinities strictly."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ _TRUTHS = {"true": True, "false": False}
 
 
 def affinity(declared: str) -> str:
-    """SQLite's rules for a declared type: integer, text, blob, real, numeric, or any where nothing is declared."""
+    """Return the affinity of a declared type: integer, text, blob, real, numeric, or any if it is untyped."""
     name = declared.upper()
     if not name or name == "ANY":
         return "any"
@@ -36,7 +36,7 @@ def affinity(declared: str) -> str:
 
 
 def parse_column_value(text: str, column: ColumnView) -> Any:
-    """The text as a value of this column's type; raises UsageError where it is none."""
+    """Convert text to the column's type. Raises UsageError if it does not fit."""
     match affinity(column.type):
         case "integer":
             return _integer(text, column)
@@ -51,7 +51,7 @@ def parse_column_value(text: str, column: ColumnView) -> Any:
 
 
 def split_key(table: TableView, values: Mapping[str, Any]) -> tuple[Values, Values]:
-    """Values to (key, other columns); raises UsageError for a column that is not there or a key that is not whole."""
+    """Split values into (key, other columns). Raises UsageError for an unknown column or an incomplete key."""
     key_names = [column.name for column in table.key]
     known = {column.name for column in (*table.key, *table.columns)}
     for name in values:
@@ -61,19 +61,21 @@ def split_key(table: TableView, values: Mapping[str, Any]) -> tuple[Values, Valu
         if values.get(name) is None:
             raise UsageError(f"the key column {name!r} of table {table.table} is missing")
         if isinstance(values[name], bool | float):
-            raise UsageError(f"the key column {name!r} takes an integer, text or bytes: other keys alias in SQLite")
+            raise UsageError(
+                f"the key column {name!r} takes an integer, text or bytes: SQLite treats 1.0 and true as 1"
+            )
     key = {name: values[name] for name in key_names}
     return key, {name: value for name, value in values.items() if name not in key}
 
 
 def parse_fields(fields: list[str], table: TableView) -> Values:
-    """`column=text` and `column:=json` to values; raises UsageError, NotFoundError for a column that is not there."""
+    """Parse `column=text` and `column:=json`. Raises UsageError, or NotFoundError for an unknown column."""
     types = {column.name: column for column in (*table.key, *table.columns)}
     values: Values = {}
     for field in fields:
         name, equals, text = field.partition("=")
         if not equals or name in ("", ":"):
-            raise UsageError(f"{field!r} is no field: write COLUMN=TEXT, or COLUMN:=JSON")
+            raise UsageError(f"invalid field {field!r}: use COLUMN=TEXT or COLUMN:=JSON")
         is_json = name.endswith(":") and name not in types
         name = name[:-1] if is_json else name
         if name in values:
@@ -85,14 +87,14 @@ def parse_fields(fields: list[str], table: TableView) -> Values:
 
 
 async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableView:
-    """The registered table of this name; raises NotFoundError with the nearest one."""
+    """Return the registered table. Raises NotFoundError, suggesting the closest name."""
     wanted = table_text(*parse_table(text))
     tables = {table.table: table for table in await operations.tables()}
     if wanted not in tables:
-        hint = _nearest(wanted, tables) or "; `meshnode table list` shows them"
-        raise NotFoundError(f"no table {wanted!r} takes part in the mesh{hint}")
+        hint = _nearest(wanted, tables) or "; see `meshnode table list`"
+        raise NotFoundError(f"no table {wanted!r} in the mesh{hint}")
     if tables[wanted].unusable:
-        raise NotFoundError(f"table {wanted!r} cannot be used as it stands: {tables[wanted].unusable}")
+        raise NotFoundError(f"table {wanted!r} cannot be used: {tables[wanted].unusable}")
     return tables[wanted]
 
 
@@ -126,7 +128,7 @@ def _blob(text: str, column: ColumnView) -> bytes:
 
 
 def _numeric(text: str, column: ColumnView) -> Any:
-    """Dates, decimals and booleans are NUMERIC to SQLite: a number where it is one, else the text as it is."""
+    """Parse a number if possible, else keep the text: dates, decimals and booleans all have NUMERIC affinity."""
     if _INTEGER.fullmatch(text):
         return _integer(text, column)
     if _REAL.fullmatch(text):

@@ -1,4 +1,4 @@
-"""Reaches a node for one verb: the running one through its control socket, else its store directly."""
+"""Connects a command to the running node through its control socket, or else opens the database directly."""
 
 from __future__ import annotations
 
@@ -28,40 +28,40 @@ T = TypeVar("T")
 
 
 def home_path(options: argparse.Namespace) -> Path:
-    """`--home`, else the default."""
+    """Return `--home` or the default home."""
     if options.home == "":
-        raise UsageError("--home is empty: name a folder, or leave it out")
+        raise UsageError("--home is empty: specify a folder or omit the option")
     return Path(options.home) if options.home else default_home()
 
 
 def resolve_home(options: argparse.Namespace) -> Home:
-    """That home, whether or not a node lives there."""
+    """Return the home, which may not contain a node yet."""
     return Home(
         home_path(options), passphrase=passphrase_from_options(options), encrypt=getattr(options, "encrypt", False)
     )
 
 
 def loaded_home(options: argparse.Namespace) -> Home:
-    """That home, with a node."""
+    """Load the home of an existing node."""
     return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
 def _unread_home(options: argparse.Namespace) -> Home:
-    """That home, with a node, whatever its settings say: a running one answers though they cannot be used any more."""
+    """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
     home.refuse_empty()
     return home
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Run a verb's coroutine to its end; what the package warns of meanwhile goes to standard error."""
+    """Run a command's coroutine, sending logged warnings to standard error."""
     with _warnings_on_stderr():
         return asyncio.run(work)
 
 
 @contextmanager
 def _warnings_on_stderr() -> Iterator[None]:
-    """As Python does it where nobody says otherwise; `up` says otherwise."""
+    """Use Python's last-resort log handler unless logging is configured, as it is by `up`."""
     logger, handler = logging.getLogger("meshnode"), logging.lastResort
     if handler is None or logging.getLogger().handlers:
         yield
@@ -75,7 +75,7 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 @asynccontextmanager
 async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | ReadOnlyNode]:
-    """A node to read from: takes no lock."""
+    """Yield the running node or a read-only one. Takes no lock."""
     running = await _running(_unread_home(options))
     if running is not None:
         yield running
@@ -88,7 +88,7 @@ async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Control
 
 @asynccontextmanager
 async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Operations]:
-    """The same, where more than the store is read."""
+    """Yield a node for read operations that need more than the database. Takes no lock."""
     running = await _running(_unread_home(options))
     if running is not None:
         yield running
@@ -103,7 +103,7 @@ async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Oper
 async def open_for_writing(
     options: argparse.Namespace, verb: str, *, taking_back: bool = False
 ) -> AsyncIterator[Operations]:
-    """A node to write to: waits for the home's lock, looking for the control socket of a starting node meanwhile."""
+    """Yield a writable node. While waiting for the home's lock, watch for the control socket of a starting node."""
     from meshnode.control.client import ControlClient
 
     home = _unread_home(options)
@@ -127,7 +127,7 @@ async def _warn_about_clock(operations: Operations) -> None:
 
 
 async def _running(home: Home) -> ControlClient | None:
-    """The node that runs here; nothing is loaded for asking where none left an address."""
+    """Connect to the running node, if any. The client is imported only if a control address exists."""
     if control_address(home) is None:
         return None
     from meshnode.control.client import ControlClient
@@ -139,9 +139,9 @@ async def _running(home: Home) -> ControlClient | None:
 async def open_for_config(
     options: argparse.Namespace, verb: str | None
 ) -> AsyncIterator[tuple[Home, Operations | None]]:
-    """A home for its settings, which may be what has to be mended, and its node if one runs.
+    """Yield the home, without reading its possibly invalid config, and the running node if there is one.
 
-    With a verb, whoever else changes something here is waited for.
+    If `command` is given and no node is running, take the home's lock.
     """
     from meshnode.control.client import ControlClient
 
@@ -160,7 +160,7 @@ async def open_for_config(
 
 @asynccontextmanager
 async def lock_stopped_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
-    """A home, locked: no node runs there, and none starts meanwhile."""
+    """Lock the home so that no node can run during the block."""
     home = loaded_home(options)
     with await acquire_lock(home.lock_path, verb):
         yield home
@@ -168,10 +168,10 @@ async def lock_stopped_home(options: argparse.Namespace, verb: str) -> AsyncIter
 
 @asynccontextmanager
 async def new_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
-    """A home in which no node lives yet, locked while a mesh is founded or joined in it."""
+    """Lock an empty home while a node is created in it."""
     home = resolve_home(options)
     home.refuse_founded()
     home.prepare()
     with await acquire_lock(home.lock_path, verb):
-        home.refuse_founded()  # somebody else may have been faster
+        home.refuse_founded()  # another process may have won the race
         yield home

@@ -1,4 +1,4 @@
-"""How a running node writes its log to standard error: a line an event, as text or JSON, at a bounded rate."""
+"""Rate-limited logging to standard error, with one line of text or JSON per event."""
 
 from __future__ import annotations
 
@@ -14,28 +14,28 @@ from meshnode.util.log_events import LogEvent, LogLine, redact_invites, sanitize
 
 FORMATS: Final = ("text", "json")
 LEVELS: Final = ("debug", "info", "warning", "error")
-LINES: Final = 60  # of one event and peer in PAUSE_S: a member can link and leave without end
+LINES: Final = 60  # per event and peer in PAUSE_S, since a peer can reconnect endlessly
 PAUSE_S: Final = 60.0
-SUBJECTS: Final = 1024  # (event, peer) pairs told apart; beyond them all share one
+SUBJECTS: Final = 1024  # (event, peer) pairs tracked; further pairs share one limit
 
 
 def log_to_stderr(*, level: str = "info", form: str = "text") -> None:
-    """Send the node's events there; libraries speak up for warnings alone."""
+    """Log the node's events to standard error. Libraries log only warnings and errors."""
     handler = logging.StreamHandler(sys.stderr)
     handler.setFormatter(JsonLines() if form == "json" else TextLines())
     handler.addFilter(Limit())
     logging.basicConfig(handlers=[handler], level=logging.WARNING, force=True)
     logging.getLogger("meshnode").setLevel(level.upper())
-    # It warns with a traceback of every network that went away; discovery says in its state what that means.
+    # zeroconf logs a traceback whenever a network goes away, which the discovery state already reports.
     logging.getLogger("zeroconf").setLevel(logging.ERROR)
 
 
 class Limit(logging.Filter):
-    """Passes so many lines of one event and peer a minute; the next one that passes says how many did not."""
+    """Limits lines per event and peer. The first line of the next interval reports how many were dropped."""
 
     def __init__(self) -> None:
         super().__init__()
-        self._seen: dict[tuple[str, str], tuple[float, int]] = {}  # since when, and how many lines
+        self._seen: dict[tuple[str, str], tuple[float, int]] = {}  # interval start and line count
 
     def filter(self, record: logging.LogRecord) -> bool:
         line = line_of(record)
@@ -51,14 +51,14 @@ class Limit(logging.Filter):
 
 
 def line_of(record: logging.LogRecord) -> LogLine:
-    """The event of a record; what a library says is one too."""
+    """Return a record's event, wrapping a library's message as a LIBRARY event."""
     if isinstance(record.args, tuple) and len(record.args) == 1 and isinstance(record.args[0], LogLine):
         return record.args[0]
     return LogLine(LogEvent.LIBRARY, {"source": record.name, "text": record.getMessage()})
 
 
 class TextLines(logging.Formatter):
-    """`2026-12-01T09:30:00.125Z INFO link-up peer=1eed29b1 address=192.0.2.7:4747`; a traceback stands indented."""
+    """`2026-12-01T09:30:00.125Z INFO link-up peer=1eed29b1 address=192.0.2.7:4747`; tracebacks are indented."""
 
     def format(self, record: logging.LogRecord) -> str:
         left_out = f" left_out={_left_out(record)}" if _left_out(record) else ""
@@ -67,7 +67,7 @@ class TextLines(logging.Formatter):
 
 
 class JsonLines(logging.Formatter):
-    """An object a line: `time`, `level`, `event`, then the values of the event, `left_out` and `trace`."""
+    """One object per line: `time`, `level`, `event`, the event's values, `left_out` and `trace`."""
 
     def format(self, record: logging.LogRecord) -> str:
         line = line_of(record)
@@ -83,14 +83,14 @@ class JsonLines(logging.Formatter):
 
 
 def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> Sequence[str]:
-    """The lines of a traceback: messages in it may be a peer's words."""
+    """Return the traceback lines, which may contain untrusted text."""
     if not record.exc_info:
         return ()
     return [redact_invites(line) for line in formatter.formatException(record.exc_info).split("\n")]
 
 
 def _left_out(record: logging.LogRecord) -> int:
-    """How many lines like this one were left out before it."""
+    """Return how many similar lines were dropped before this one."""
     return int(getattr(record, "left_out", 0))
 
 

@@ -1,8 +1,6 @@
-"""The `meshnode` program: finds the verb, imports that verb's module alone, and turns errors into one line and a code.
+"""The `meshnode` entry point: imports only the requested command, and turns errors into one line and an exit code.
 
-Exit codes: 0 done; 1 an error, a failed check, or what was named (a row, a member, a file) is not there; 2 the command
-line cannot be used (and, for `wait`, somebody is behind); 3 (`doctor`) there is something to look at, (`service
-status`) it does not run; 4 (`service status`) there is no service; 130 interrupted.
+The exit codes are listed in `help/reference.py`.
 """
 
 from __future__ import annotations
@@ -88,19 +86,19 @@ _NO_NUMBER = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$", 
 
 
 def _no_number(found: re.Match[str]) -> str:
-    """What argparse says of a value in terms of Python's types."""
+    """Reword an argparse error that names a Python type."""
     return f"{found[1]} takes {'a whole number' if found[2] == 'int' else 'a number'}, not {found[3]}"
 
 
 class Parser(argparse.ArgumentParser):
-    """argparse with errors of one line."""
+    """An argument parser that raises one-line errors."""
 
     def error(self, message: str) -> NoReturn:
         said = _NO_NUMBER.sub(_no_number, message)
-        raise UsageError(f"{said} (`{self.prog} --help` says more)")
+        raise UsageError(f"{said} (see `{self.prog} --help`)")
 
     def format_help(self) -> str:
-        """With all that is loaded only where somebody asks for help."""
+        """Format the help, importing the formatter on first use."""
         from meshnode.cli.help.formatter import add_help_sections
 
         add_help_sections(self, _COMMANDS)
@@ -108,7 +106,7 @@ class Parser(argparse.ArgumentParser):
 
 
 def main(arguments: Sequence[str] | None = None) -> int:
-    """Run one command line; returns its exit code."""
+    """Run one command line and return its exit code."""
     _use_utf8()
     _leave_no_core()
     words = list(sys.argv[1:] if arguments is None else arguments)
@@ -117,7 +115,7 @@ def main(arguments: Sequence[str] | None = None) -> int:
         sys.stdout.flush()
         return code
     except MembershipError as error:
-        return _complain(error, FAILED)  # the command line is fine, this device may not
+        return _complain(error, FAILED)  # a permission failure, not a bad command line
     except UsageError as error:
         return _complain(error, MISUSED)
     except MeshError as error:
@@ -125,14 +123,14 @@ def main(arguments: Sequence[str] | None = None) -> int:
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
-        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # or the interpreter complains at its exit
+        os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids a second error at exit
         return FAILED
     except Exception as error:
         if isinstance(error, UnicodeEncodeError) and (wrong := _not_unicode(words)) is not None:
-            return _complain(UsageError(f"{wrong} is not UTF-8, as names and texts have to be"), MISUSED)
+            return _complain(UsageError(f"{wrong} is not UTF-8; names and text must be valid UTF-8"), MISUSED)
         if os.environ.get(DEBUG_VARIABLE):
             raise
-        return _complain(MeshError(f"{_one_line(error)} (with {DEBUG_VARIABLE}=1 it says where)"), FAILED)
+        return _complain(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
 
 
 def _run(arguments: list[str]) -> int:
@@ -141,18 +139,18 @@ def _run(arguments: list[str]) -> int:
 
 
 def parsed(arguments: list[str]) -> tuple[ModuleType, argparse.Namespace]:
-    """The verb of a command line and what it is told; UsageError where it cannot be used."""
+    """Return the command's module and its options. Raises UsageError for an invalid command line."""
     head, verb, tail = _split(arguments)
     options = main_parser().parse_args(head)
     if verb is None:
-        raise UsageError("which verb? `meshnode --help` lists them")
+        raise UsageError("no command given; see `meshnode --help`")
     module, parser = command_parser(verb)
     parser.parse_args(tail, options)
     return module, options
 
 
 def command_parser(verb: str) -> tuple[ModuleType, Parser]:
-    """The module of a verb and what reads its words; UsageError where there is no such verb."""
+    """Return a command's module and parser. Raises UsageError for an unknown command."""
     module = _command_module(verb)
     parser = Parser(prog=f"meshnode {verb}", description=module.__doc__, allow_abbrev=False)
     module.configure(parser)
@@ -166,7 +164,7 @@ def list_commands() -> tuple[tuple[str, str, str], ...]:
 
 
 def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
-    """Options before the verb, the verb, and the rest: only then is it known whose parser reads the rest."""
+    """Split the arguments into leading options, the command name, and the command's own arguments."""
     at = 0
     while at < len(arguments) and arguments[at].startswith("-"):
         at += 2 if arguments[at] in _WITH_VALUE else 1
@@ -176,12 +174,12 @@ def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
 
 
 def main_parser() -> Parser:
-    """What reads the words before the verb, and shows the help of the program itself."""
+    """Build the parser for the top-level help and the options before the command."""
     parser = Parser(
         prog="meshnode",
-        usage="meshnode [--home DIR] VERB … [--output table|json|jsonl]",
+        usage="meshnode [--home DIR] COMMAND … [--output table|json|jsonl]",
         description="A peer-to-peer mesh node: plain SQLite tables that sync.",
-        epilog="`meshnode VERB --help`, or `meshnode help VERB`, explains one verb.",
+        epilog="See `meshnode COMMAND --help` or `meshnode help COMMAND` for details of a command.",
         allow_abbrev=False,
     )
     parser.add_argument("--version", action=_Version, nargs=0, help="show the version and exit")
@@ -199,8 +197,8 @@ def _command_module(verb: str) -> ModuleType:
     modules = {name: module for name, module, _ in _COMMANDS}
     if verb not in modules:
         near = difflib.get_close_matches(verb, modules, n=1)
-        hint = f", did you mean {near[0]!r}?" if near else "; `meshnode --help` lists them"
-        raise UsageError(f"there is no verb {verb!r}{hint}")
+        hint = f", did you mean {near[0]!r}?" if near else "; see `meshnode --help`"
+        raise UsageError(f"unknown command {verb!r}{hint}")
     return importlib.import_module(f"meshnode.cli.commands.{modules[verb]}")
 
 
@@ -213,18 +211,18 @@ def _complain(error: MeshError, code: int) -> int:
 
 
 def _not_unicode(words: Sequence[str]) -> str | None:
-    """The first word of a command line whose bytes were no UTF-8: Python has half surrogates in their place."""
+    """Return the first argument that is not valid UTF-8. Python decodes invalid bytes as lone surrogates."""
     return next((word for word in words if any("\ud800" <= each <= "\udfff" for each in word)), None)
 
 
 def _one_line(error: Exception) -> str:
     if isinstance(error, OSError):
         return ": ".join(filter(None, (str(error.filename or ""), reason_of(error))))
-    return f"this is a fault of meshnode itself: {type(error).__name__}: {error}"
+    return f"internal error: {type(error).__name__}: {error}"
 
 
 def _use_utf8() -> None:
-    """JSON and names are UTF-8 whatever the locale says."""
+    """Write UTF-8 regardless of the locale."""
     for stream in (sys.stdout, sys.stderr):
         reconfigure = getattr(stream, "reconfigure", None)
         if reconfigure is not None:
@@ -232,8 +230,8 @@ def _use_utf8() -> None:
 
 
 def _leave_no_core() -> None:
-    """A core file would hold keys that are under a passphrase on the disk, and rows of an encrypted database."""
-    with suppress(ImportError):  # Windows has none
+    """Disable core dumps, which would expose decrypted keys and rows."""
+    with suppress(ImportError):  # not available on Windows
         import resource
 
         resource.setrlimit(resource.RLIMIT_CORE, (0, resource.getrlimit(resource.RLIMIT_CORE)[1]))

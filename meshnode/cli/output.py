@@ -1,4 +1,4 @@
-"""Prints results as a table for people, or as JSON: what peers chose never reaches a terminal as control characters."""
+"""Prints results as tables or JSON, escaping control characters so that peers cannot manipulate the terminal."""
 
 from __future__ import annotations
 
@@ -10,25 +10,25 @@ from typing import Any
 
 from meshnode.api.json_values import to_json_builtins
 
-_STEERING = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, and what turns a line around
+_STEERING = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, bidi and zero-width
 _UNSAFE = re.compile(f"[\x00-\x1f{_STEERING}]")
-_JSON_UNSAFE = re.compile(f"[{_STEERING}]")  # the other control characters JSON escapes itself
+_JSON_UNSAFE = re.compile(f"[{_STEERING}]")  # json.dumps escapes C0 itself
 Row = Mapping[str, Any]
 
 
 def printable(text: str) -> str:
-    """The text with whatever could steer a terminal, or turn the line around, written as escapes."""
+    """Escape terminal control characters and bidirectional overrides."""
     return _UNSAFE.sub(_escape, text).encode("utf-8", "backslashreplace").decode()
 
 
 def json_line(value: Any) -> str:
-    """One line of JSON that a terminal can show."""
+    """Encode a value as one line of terminal-safe JSON."""
     text = json.dumps(to_json_builtins(value), ensure_ascii=False, separators=(",", ":"))
     return _JSON_UNSAFE.sub(_json_escape, text)
 
 
 def print_one(value: Any, output: str | None) -> None:
-    """One object: name and value a line, or JSON."""
+    """Print an object as name and value lines, or as JSON."""
     if output in ("json", "jsonl"):
         print(json_line(value))
         return
@@ -45,7 +45,7 @@ def print_warnings(warnings: Sequence[str]) -> None:
 
 
 def print_many(values: Sequence[Any], output: str | None, columns: Sequence[str] = ()) -> None:
-    """A list: a table with these columns, a JSON array, or a line of JSON each."""
+    """Print a list as a table, a JSON array or JSON lines."""
     if output == "json":
         print(json_line(values))
     elif output == "jsonl":
@@ -56,7 +56,7 @@ def print_many(values: Sequence[Any], output: str | None, columns: Sequence[str]
 
 
 def print_with_summary(value: Any, lines: str, output: str) -> None:
-    """One object that is mostly a list: JSON, or a line for each of its `lines`, then one with all the rest."""
+    """Print an object as JSON. For JSONL, print each item of its field `lines`, then the rest as a summary."""
     if output == "json":
         print(json_line(value))
         return
@@ -67,7 +67,7 @@ def print_with_summary(value: Any, lines: str, output: str) -> None:
 
 
 def print_table(rows: Sequence[Row], columns: Sequence[str] = ()) -> None:
-    """Aligned columns; drawn ones on a terminal."""
+    """Print aligned columns, with borders on a terminal."""
     names = list(columns) or list(dict.fromkeys(name for row in rows for name in row))
     cells = [[cell(row[name]) if name in row else "" for name in names] for row in rows]
     if sys.stdout.isatty():
@@ -79,7 +79,7 @@ def print_table(rows: Sequence[Row], columns: Sequence[str] = ()) -> None:
 
 
 def cell(value: Any) -> str:
-    """One value as a person reads it."""
+    """Format a value for display."""
     if value is None:
         return "null"
     if isinstance(value, bool):
@@ -92,14 +92,14 @@ def cell(value: Any) -> str:
 
 
 class JsonRows:
-    """Prints rows as they come, as one JSON array or as lines."""
+    """Streams rows as a JSON array or as JSON lines."""
 
     def __init__(self, output: str) -> None:
         self._array = output == "json"
         self._any = False
 
     def add(self, rows: Iterable[Any]) -> None:
-        """Print some more."""
+        """Print more rows."""
         for row in rows:
             lead = (",\n" if self._any else "[") if self._array else ""
             sys.stdout.write(lead + json_line(row) + ("" if self._array else "\n"))
@@ -112,14 +112,14 @@ class JsonRows:
 
 
 class TableRows:
-    """Prints rows as aligned columns as they come; a column grows where a later row needs it."""
+    """Streams rows as aligned columns, which widen as needed."""
 
     def __init__(self, columns: Sequence[str] = ()) -> None:
-        self._columns = columns  # for the header where there is no row
+        self._columns = columns  # the header of an empty table
         self._widths: dict[str, int] = {}
 
     def add(self, rows: Iterable[Row]) -> None:
-        """Print some more; every row has the same names."""
+        """Print more rows. All rows must have the same keys."""
         lines = [{name: cell(value) for name, value in row.items()} for row in rows]
         if lines and not self._widths:
             lines.insert(0, {name: printable(name) for name in lines[0]})
@@ -130,7 +130,7 @@ class TableRows:
             print("  ".join(f"{text:{self._widths[name]}}" for name, text in line.items()).rstrip())
 
     def close(self) -> None:
-        """Where there was no row, the header tells that, as in every table."""
+        """Print the header if there were no rows."""
         if not self._widths and self._columns:
             print_table([], self._columns)
 

@@ -1,4 +1,4 @@
-"""Where a verb gets the passphrase of the home from: an open descriptor, or the terminal, where it is not shown."""
+"""Reads passphrases from a file descriptor or a hidden terminal prompt."""
 
 from __future__ import annotations
 
@@ -14,26 +14,26 @@ from contextlib import contextmanager
 from meshnode.errors import UsageError, reason_of
 from meshnode.home.passphrase import Passphrase
 
-_GIVEN = "given_passphrase"  # in the options, once it is known where it comes from
-_BYTES = 4096  # of a line on a descriptor: more than a passphrase may have
+_GIVEN = "given_passphrase"  # attribute that caches the Passphrase on the options
+_BYTES = 4096  # line limit, above the maximum passphrase length
 
 
 def add_protection_flags(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags of every verb that makes a home."""
+    """Declare the flags of commands that create a home."""
     parser.add_argument(
         "--passphrase",
         action="store_true",
-        help="put the keys under a passphrase, which is asked for twice (with --passphrase-fd: read there)",
+        help="protect the keys with a passphrase, entered twice or read from --passphrase-fd",
     )
     parser.add_argument(
-        "--encrypt", action="store_true", help="encrypt the database, under a key that comes from the site key"
+        "--encrypt", action="store_true", help="encrypt the database with a key derived from the site key"
     )
 
 
 def passphrase_from_options(options: argparse.Namespace) -> Passphrase:
-    """What opens the home that the options name, and what the keys of one that is made go under.
+    """Return the passphrase source for opening or creating the home's keys.
 
-    It is the same one each time: a verb that asks before it writes opens the home twice, and is given it once.
+    It is cached, because a command that asks for confirmation opens the home twice but must read the passphrase once.
     """
     given: Passphrase | None = getattr(options, _GIVEN, None)
     if given is None:
@@ -52,35 +52,35 @@ def _passphrase(options: argparse.Namespace) -> Passphrase:
 
 
 def read_descriptor(number: int, flag: str) -> str:
-    """The first line that comes out of an open descriptor."""
+    """Read one line from a file descriptor."""
     line = b""
     try:
         while len(line) < _BYTES and not line.endswith(b"\n"):
-            byte = os.read(number, 1)  # no more than the line: the next one may be somebody else's
+            byte = os.read(number, 1)  # do not consume the next line, which may be for another reader
             if not byte:
                 break
             line += byte
     except (OSError, OverflowError) as error:
-        raise UsageError(f"{flag} {number}: no open descriptor to read from: {reason_of(error)}") from error
+        raise UsageError(f"{flag} {number}: cannot read the file descriptor: {reason_of(error)}") from error
     if not line.rstrip(b"\r\n"):
-        raise UsageError(f"{flag} {number}: there is no passphrase to read")
+        raise UsageError(f"{flag} {number}: the passphrase is empty")
     return line.rstrip(b"\r\n").decode("utf-8", "surrogateescape")
 
 
 def new_passphrase() -> str:
-    """Ask for one that is new, twice: nobody sees what they type."""
+    """Prompt twice for a new passphrase."""
     first = prompt_hidden("New passphrase: ")
     if first is None:
-        raise UsageError("there is no terminal to ask for a passphrase at: give one by `--passphrase-fd N`")
-    if first != prompt_hidden("The same again: "):
-        raise UsageError("the two passphrases are not the same: nothing was changed")
+        raise UsageError("no terminal to prompt for a passphrase: use `--passphrase-fd N`")
+    if first != prompt_hidden("Repeat passphrase: "):
+        raise UsageError("the passphrases do not match; nothing was changed")
     return first
 
 
 def prompt_hidden(question: str) -> str | None:
-    """Ask at the terminal, without showing the answer; None where there is no terminal."""
+    """Prompt without echo. Return None if there is no terminal."""
     with warnings.catch_warnings(), _interruptible():
-        warnings.simplefilter("error", getpass.GetPassWarning)  # it would be shown
+        warnings.simplefilter("error", getpass.GetPassWarning)  # getpass warns when it would echo
         try:
             return getpass.getpass(question)
         except (getpass.GetPassWarning, EOFError, OSError):
@@ -89,7 +89,7 @@ def prompt_hidden(question: str) -> str | None:
 
 @contextmanager
 def _interruptible() -> Iterator[None]:
-    """Ctrl-C ends the question, also while an event loop handles signals by itself."""
+    """Let Ctrl-C interrupt a prompt even when an event loop handles signals."""
     if threading.current_thread() is not threading.main_thread():
         yield
         return

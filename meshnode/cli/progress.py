@@ -1,4 +1,4 @@
-"""How far a long verb is: a bar on a terminal, nothing elsewhere."""
+"""A progress bar for long commands, shown only on a terminal."""
 
 from __future__ import annotations
 
@@ -9,12 +9,12 @@ from contextlib import contextmanager
 from meshnode.cli.output import printable
 
 Advance = Callable[[int, int | None, int], None]
-"""How much of how much, in bytes or positions, and how many things that is."""
+"""Takes the completed and total work, in bytes or positions, and the item count."""
 
 
 @contextmanager
 def progress(what: str, things: str) -> Iterator[Advance]:
-    """Show it until the block ends."""
+    """Show a progress bar until the block ends."""
     if not sys.stderr.isatty():
         yield lambda _completed, _total, _count: None
         return

@@ -1,7 +1,7 @@
-"""Asks the person at the terminal, yes or no, while other things go on.
+"""Yes-or-no prompts.
 
-The answer is read on a thread that nothing waits for, and straight from the descriptor: where the question became
-pointless meanwhile, the program ends without somebody having to press Enter.
+An asynchronous prompt reads the raw descriptor on a daemon thread. If the question becomes irrelevant, the program can
+exit without waiting for Enter.
 """
 
 from __future__ import annotations
@@ -14,32 +14,30 @@ import threading
 
 from meshnode.errors import UsageError
 
-LAST_AUTHORITY_WARNING = (
-    "It is the only one that can let others in or retire them: after that only the recovery key can."
-)
-_LINE_BYTES = 1000  # of an answer
+LAST_AUTHORITY_WARNING = "It is the last authority: afterwards only the recovery key can add or retire devices."
+_LINE_BYTES = 1000  # maximum length of an answer
 
 
 def add_yes(parser: argparse.ArgumentParser) -> None:
-    """The flag that answers the question beforehand."""
-    parser.add_argument("--yes", action="store_true", help="take yes for the answer, and do not ask")
+    """Declare --yes."""
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
 
 
 def require_yes(options: argparse.Namespace, question: str) -> None:
-    """UsageError unless --yes was given or the person says yes; without a terminal nobody is asked."""
+    """Raise UsageError unless --yes was given or the user confirms at a terminal."""
     if options.yes or (sys.stdin.isatty() and ask(question)):
         return
-    raise UsageError("nothing was done: say yes, or give --yes")
+    raise UsageError("nothing was done: confirm at the prompt or pass --yes")
 
 
 def ask(question: str) -> bool | None:
-    """Whether the answer on standard input is yes; None where that has ended, so that nobody can answer."""
+    """Return whether the user answers yes, or None at end of input."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     return _answer(_read_line())
 
 
 async def ask_async(question: str) -> bool | None:
-    """The same, without holding anything up; cancelled, it leaves the question where it is."""
+    """Ask without blocking the event loop. Cancellation leaves the question on screen."""
     print(f"{question} [y/N] ", end="", file=sys.stderr, flush=True)
     loop = asyncio.get_running_loop()
     answered: asyncio.Future[bytes] = loop.create_future()
@@ -76,7 +74,7 @@ def _read_line() -> bytes:
 
 def _answer(line: bytes) -> bool | None:
     if not line or not sys.stdin.isatty():
-        print(file=sys.stderr)  # no Enter has ended the line of the question
+        print(file=sys.stderr)  # no echoed Enter ended the prompt's line
     if not line:
         return None
     return line.strip().lower() in (b"y", b"yes")

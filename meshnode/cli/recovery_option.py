@@ -1,4 +1,4 @@
-"""The recovery key as verbs are given it: a file, which may be under a passphrase of its own (profile §9)."""
+"""The --recovery option: a recovery key file, which may have its own passphrase (profile §9)."""
 
 from __future__ import annotations
 
@@ -14,27 +14,27 @@ _FLAG = "--recovery-passphrase-fd"
 
 
 class Recovery(TypedDict):
-    """By which file the recovery key signs, as the operations take it."""
+    """The keyword arguments that make an operation sign with the recovery key."""
 
     recovery: str | None
     passphrase: str | None
 
 
 def add_recovery_flag(parser: argparse.ArgumentParser) -> None:
-    """The flag by which the recovery key signs instead of this device's own key."""
+    """Declare the flags for signing with the recovery key instead of the device key."""
     parser.add_argument(
-        "--recovery", metavar="FILE", help="sign with the recovery key instead: its file, or one with its words"
+        "--recovery", metavar="FILE", help="sign with the recovery key; FILE holds the key or its words"
     )
     parser.add_argument(
         _FLAG,
         type=int,
         metavar="N",
-        help="open descriptor on which the passphrase of that file is read (default: ask at the terminal)",
+        help="read the recovery key's passphrase from this file descriptor (default: prompt)",
     )
 
 
 def recovery_from_options(options: argparse.Namespace) -> Recovery:
-    """The file, named so that a node which runs in another folder finds it, and what it is under, if anything."""
+    """Return the key's path and passphrase. The path is absolute because the node may run in another folder."""
     if options.recovery is None:
         return {"recovery": None, "passphrase": None}
     path = Path(options.recovery).expanduser().absolute()
@@ -48,7 +48,7 @@ def _passphrase(path: Path, descriptor: int | None) -> str | None:
         return read_descriptor(descriptor, _FLAG)
     if keyring_entry_name(path) is not None:
         return None  # the keyring has it
-    answer = prompt_hidden(f"Passphrase of {path}: ")
+    answer = prompt_hidden(f"Passphrase for {path}: ")
     if answer is None:
         raise passphrase_required_error(path, "", _FLAG)
     return answer

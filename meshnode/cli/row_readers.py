@@ -1,6 +1,6 @@
-"""Rows from CSV, TSV and JSONL files, one at a time: a bad one is an error with its line, and the next one is read on.
+"""Streams rows from CSV, TSV and JSONL files. A bad row is reported with its line number, and reading continues.
 
-The bytes of a file are untrusted: lines are bounded, bytes that are not of the encoding spoil their own row alone.
+Files are untrusted: line length is bounded, and undecodable bytes invalidate only their own row.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ from meshnode.cli.columns import affinity, parse_column_value, split_key
 from meshnode.errors import UsageError, reason_of
 from meshnode.limits import EVENT_BYTES
 
-LINE_CHARACTERS = 8 * EVENT_BYTES  # of one line; a row of more could not be an event whatever its quoting
+LINE_CHARACTERS = 8 * EVENT_BYTES  # a longer line cannot fit in an event, however it is quoted
 FORMATS = ("csv", "tsv", "jsonl")
 _SUFFIXES = {".csv": "csv", ".tsv": "tsv", ".tab": "tsv", ".jsonl": "jsonl", ".ndjson": "jsonl", ".json": "jsonl"}
 _DELIMITERS = {"csv": ",", "tsv": "\t"}
@@ -25,7 +25,7 @@ _UTF16_MARKS = (b"\xff\xfe", b"\xfe\xff")
 
 
 class UnreadableError(UsageError):
-    """The rest of a file cannot be read as rows; `line` is where that was found, from 1."""
+    """The rest of the file cannot be read. `line` is the 1-based line of the error."""
 
     def __init__(self, line: int, message: str) -> None:
         super().__init__(message)
@@ -34,15 +34,15 @@ class UnreadableError(UsageError):
 
 @dataclass(frozen=True, slots=True)
 class ParsedRow:
-    """One row read, or why the row at this line is none."""
+    """A parsed row, or the reason why it is invalid."""
 
-    line: int  # where the row begins, from 1
+    line: int  # 1-based line on which the row starts
     row: RowChange | None = None
     problem: str = ""
 
 
 def detect_format(name: str, first_bytes: bytes) -> str:
-    """By the file's name, else by its first character: JSONL begins with a brace."""
+    """Detect the format from the file extension, or else from a leading brace."""
     for suffix, kind in _SUFFIXES.items():
         if name.lower().endswith(suffix):
             return kind
@@ -50,27 +50,27 @@ def detect_format(name: str, first_bytes: bytes) -> str:
 
 
 def read_rows(binary: BinaryIO, kind: str, encoding: str, table: TableView) -> Iterator[ParsedRow]:
-    """The rows of a file; raises UnreadableError where it cannot be read on."""
+    """Yield the rows of a file. Raises UnreadableError if reading cannot continue."""
     text = io.TextIOWrapper(binary, encoding=encoding, errors="surrogateescape", newline="")
     try:
         lines = _Lines(text)
         yield from _jsonl_rows(lines, table) if kind == "jsonl" else _csv_rows(lines, _DELIMITERS[kind], table)
     finally:
-        text.detach()  # the file stays its opener's
+        text.detach()  # the caller owns the file
 
 
 def check_bom(first_bytes: bytes, encoding: str) -> None:
-    """Refuse what a spreadsheet saved as UTF-16, with what to do about it."""
+    """Reject unexpected UTF-16, which spreadsheets often write."""
     if first_bytes.startswith(_UTF16_MARKS) and not encoding.lower().startswith("utf-16"):
-        raise UnreadableError(1, "the file is UTF-16: save it as UTF-8, or give --encoding utf-16")
+        raise UnreadableError(1, "the file is UTF-16: save it as UTF-8, or pass --encoding utf-16")
 
 
 class _TooLongError(Exception):
-    """A line beyond the bound; the rest of it was skipped."""
+    """A line exceeded the limit and was skipped."""
 
 
 class _Lines:
-    """Counts and bounds lines; going on after an error is fine."""
+    """Counts lines and limits their length. Iteration can continue after an error."""
 
     def __init__(self, text: TextIO) -> None:
         self._text = text
@@ -87,8 +87,8 @@ class _Lines:
                 while (rest := self._text.readline(LINE_CHARACTERS)) and not rest.endswith("\n"):
                     pass
                 raise _TooLongError
-        except (UnicodeError, OSError) as error:  # an encoding with more than bytes to be wrong, or the disk
-            raise UnreadableError(self.number + 1, f"cannot be read on: {reason_of(error)}") from error
+        except (UnicodeError, OSError) as error:  # a disk error, or a decoding error beyond surrogateescape
+            raise UnreadableError(self.number + 1, f"cannot read the rest of the file: {reason_of(error)}") from error
         if not line:
             raise StopIteration
         return line.removeprefix("\ufeff") if self.number == 1 else line
@@ -116,17 +116,17 @@ def _csv_rows(lines: _Lines, delimiter: str, table: TableView) -> Iterator[Parse
 
 
 def _header(reader: Iterator[list[str]], lines: _Lines, table: TableView) -> list[ColumnView]:
-    """The columns that the first line names."""
+    """Read and validate the header."""
     try:
         names = next(reader)
     except StopIteration:
-        raise UnreadableError(1, "the file is empty: its first line names the columns") from None
+        raise UnreadableError(1, "the file is empty: its first line must name the columns") from None
     except (csv.Error, _TooLongError) as error:
         raise UnreadableError(1, f"no header: {error or 'the line is too long'}") from error
     known = {column.name: column for column in (*table.key, *table.columns)}
     for name in names:
         if name not in known:
-            raise UnreadableError(lines.number, f"the header names {_shown(name)}, no column of {table.table}")
+            raise UnreadableError(lines.number, f"header {_shown(name)} is not a column of {table.table}")
         if names.count(name) > 1:
             raise UnreadableError(lines.number, f"the header names the column {name!r} twice")
     for column in table.key:
@@ -136,9 +136,9 @@ def _header(reader: Iterator[list[str]], lines: _Lines, table: TableView) -> lis
 
 
 def _cells(cells: list[str], columns: list[ColumnView]) -> Values:
-    """The cells of one CSV row as values; an empty one is empty text in a text column, and null in another."""
+    """Convert CSV cells to values. An empty cell is empty text in a text column, otherwise null."""
     if len(cells) != len(columns):
-        raise UsageError(f"{len(cells)} fields where the header names {len(columns)}")
+        raise UsageError(f"{len(cells)} fields, but the header has {len(columns)}")
     values: Values = {}
     for cell, column in zip(cells, columns, strict=True):
         _check_encoding(cell, column.name)
@@ -165,7 +165,7 @@ def _object(line: str) -> Values:
     _check_encoding(line, None)
     values: Any = parse_json(line)
     if not isinstance(values, dict):
-        raise UsageError("not a JSON object: its keys name the columns")
+        raise UsageError("not a JSON object: each line must map column names to values")
     for name, value in values.items():
         try:
             validate_value(value)
@@ -183,18 +183,18 @@ def _read(line: int, parse: Any, table: TableView) -> ParsedRow:
 
 
 def _check_encoding(text: str, column: str | None) -> None:
-    """`surrogateescape` left marks where bytes were none of the encoding."""
+    """Reject text in which `surrogateescape` marked undecodable bytes."""
     for character in text if not text.isascii() else "":
         if "\udc80" <= character <= "\udcff":
             where = "" if column is None else f" in column {column!r}"
             byte = ord(character) - 0xDC00
-            raise UsageError(f"byte 0x{byte:02x}{where} is not of this encoding: save as UTF-8, or give --encoding")
+            raise UsageError(f"cannot decode byte 0x{byte:02x}{where}: save as UTF-8, or pass --encoding")
 
 
 def _csv_problem(text: str) -> str:
     if text == "unexpected end of data":
         return "a quoted field begins here and never ends"
-    return f"quoted wrongly: {text}"
+    return f"invalid quoting: {text}"
 
 
 def _shown(name: str) -> str:

@@ -1,1 +1,1 @@
-"""`meshnode completion`: scripts by which shells complete words, and the words that only the node's database knows."""
+"""Shell completion scripts, and the candidates that they read from the node's database."""

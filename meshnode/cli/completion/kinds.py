@@ -1,4 +1,4 @@
-"""What may stand at each place of a command line: words, names from the database, files, folders or anything."""
+"""Decides how to complete each argument: fixed words, names from the database, files, folders or nothing."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from meshnode.cli.help.command_tree import Command, Option
 
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
 ASKED = ("tables", "members", "conflicts", "notices")
-"""Those for which the program is asked."""
+"""Kinds for which the script calls `meshnode completion --words`."""
 _BY_NAME = {
     "FILE": FILES,
     "DIR": FOLDERS,
@@ -18,7 +18,7 @@ _BY_NAME = {
     "PEER": "members",
     "SITE|NAME": "members",
 }
-_BY_PLACE = {  # where the name alone does not tell
+_BY_PLACE = {  # for ambiguous metavars
     ("conflicts", "--table"): "tables",
     ("request-sync", "--table"): "tables",
     ("verify", "--table"): "tables",
@@ -31,22 +31,22 @@ _BY_PLACE = {  # where the name alone does not tell
 
 @dataclass(frozen=True, slots=True)
 class CompletionKind:
-    """`name` is one of those above, or `words`, which are in `words`."""
+    """One of the kinds above, or the kind "words" with a fixed list of candidates."""
 
     name: str
     words: tuple[str, ...] = ()
 
 
 def argument_kinds(command: Command, verbs: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
-    """Of each argument by its place; and whether the last goes on."""
+    """Return the kind of each positional argument, and whether the last one repeats."""
     found = [_kind(command, each.name, each.choices, verbs) for each in command.arguments]
     if command.name == "config set":
-        return (found[0], CompletionKind(ANYTHING)), True  # the first setting, then what it is to be
+        return (found[0], CompletionKind(ANYTHING)), True  # a setting, then its value
     return tuple(found), bool(command.arguments) and command.arguments[-1].many
 
 
 def option_kind(command: Command, option: Option, verbs: Sequence[str]) -> CompletionKind | None:
-    """Of the value of an option; None where it takes none."""
+    """Return the kind of an option's value, or None if it takes no value."""
     if option.value is None:
         return None
     place = _BY_PLACE.get((command.name, option.flags[-1]))
@@ -63,7 +63,7 @@ def _kind(command: Command, name: str, choices: tuple[str, ...], verbs: Sequence
 
 
 def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:
-    """Names that the program knows, and its parsers leave to it."""
+    """Return fixed candidates that the parser does not declare as choices."""
     from meshnode.features.doctor.checks import CHECKS
     from meshnode.home.config import POLICY, SETTINGS
     from meshnode.model.policy import TableClass
@@ -73,6 +73,6 @@ def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:
     known: dict[str, Sequence[str]] = {
         "CLASS": list(TableClass),
         "CHECK": [check.name for check in CHECKS],
-        "VERB": verbs,
+        "COMMAND": verbs,
     }
     return [str(word) for word in known.get(name, ())]

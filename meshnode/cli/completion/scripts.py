@@ -1,6 +1,6 @@
-"""The scripts: what is known of each command as a table of its shell, above the code that looks it up.
+"""Generates completion scripts by inserting a table of commands into each shell's template.
 
-Words that peers chose reach a shell as lines of text: none of the three evaluates them, each quotes what it inserts.
+Names chosen by peers reach the shell as lines of text. The scripts quote them and never evaluate them.
 """
 
 from __future__ import annotations
@@ -12,12 +12,12 @@ from importlib.resources import files
 from meshnode.cli.completion.kinds import CompletionKind, argument_kinds, option_kind
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 
-_ABOUT = 60  # characters of what is said beside a word
+_ABOUT = 60  # maximum length of a candidate's description
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One command, as a script knows it."""
+    """Completion data for one command."""
 
     name: str
     verbs: tuple[tuple[str, str], ...]
@@ -28,14 +28,14 @@ class Entry:
 
 
 def script(shell: str) -> str:
-    """The script of one shell."""
+    """Return the completion script for a shell."""
     table = "\n".join(line for entry in entries(build_command_tree()) for line in RENDERERS[shell](entry))
     template = files("meshnode.cli.completion").joinpath(f"template.{shell}").read_text(encoding="utf-8")
     return template.replace("@TABLE@", table)
 
 
 def entries(whole: Command) -> Iterator[Entry]:
-    """Every command, the program first."""
+    """Yield an entry for the program, then one for each command."""
     verbs = [each.name for each in whole.commands]
     for command in all_commands(whole):
         values = [(flag, option_kind(command, option, verbs)) for option in command.options for flag in option.flags]

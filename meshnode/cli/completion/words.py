@@ -1,7 +1,7 @@
-"""Words from the node's database while somebody types: at once or not at all, and without a trace.
+"""Reads completion candidates from the node's database, without waiting and without side effects.
 
-Of a file that no program has open nothing is locked or made (`immutable`). An encrypted one is left alone: its key may
-be under a passphrase.
+A database that is not in use is opened `immutable`, so nothing is locked or created. An encrypted database is skipped,
+because its key may need a passphrase.
 """
 
 from __future__ import annotations
@@ -17,7 +17,7 @@ _HEADER = b"SQLite format 3\x00"
 
 
 def completion_words(kind: str, home: str | None) -> list[str]:
-    """Those that there are; none where anything is not as it should be: nobody asked for an answer by name."""
+    """Return the candidates of one kind, or an empty list on any error."""
     try:
         path = _database(Path(home).expanduser().absolute() if home else default_home())
         with path.open("rb") as file:
@@ -26,12 +26,12 @@ def completion_words(kind: str, home: str | None) -> list[str]:
         alone = "" if path.with_name(f"{path.name}-wal").exists() else "&immutable=1"
         with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro{alone}", uri=True, timeout=0)) as connection:
             return list_names(connection, kind)
-    except Exception:  # a damaged file, a strange setting, a word that is no kind: a shell waits, and shows nothing
+    except Exception:  # damaged file, bad setting or unknown kind: completion must fail silently
         return []
 
 
 def _database(home: Path) -> Path:
-    """As the settings say, which are only read where they may."""
+    """Return the database path, parsing config.toml only if it mentions `database`."""
     text = (home / "config.toml").read_text(encoding="utf-8") if (home / "config.toml").exists() else ""
     named = ""
     if "database" in text:

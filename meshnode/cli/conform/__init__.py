@@ -1,1 +1,1 @@
-"""Test vectors through the production code: one function per vector file, for us and for other implementers."""
+"""Runs protocol test vectors against the production code, with one function per vector file."""

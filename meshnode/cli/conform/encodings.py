@@ -13,7 +13,7 @@ from meshnode.model.site import SiteKey, mesh_tag, parse_site, short_text, site_
 
 
 def run_cbor(vectors: dict[str, Any], report: Report) -> None:
-    """Encode gives exactly the bytes, decode gives back the value, and everything else is one family of errors."""
+    """Check exact encodings, round trips, and that invalid input raises CodecError."""
     for case in vectors["encode"]:
         with report.case(f"encode {case['hex'][:40]}"):
             value, data = decode_value(case["value"]), bytes.fromhex(case["hex"])
@@ -39,7 +39,7 @@ def _built(case: dict[str, Any]) -> bytes:
 
 
 def run_identity(vectors: dict[str, Any], report: Report) -> None:
-    """Site ids, their text forms, and the mesh tag."""
+    """Check site ids, their text forms and the mesh tag."""
     with report.case("mesh tag"):
         expect("the mesh tag", mesh_tag(bytes.fromhex(vectors["mesh_id"])).hex(), vectors["mesh_tag"])
     for site in vectors["sites"]:
@@ -53,7 +53,7 @@ def run_identity(vectors: dict[str, Any], report: Report) -> None:
 
 
 def run_hlc(vectors: dict[str, Any], report: Report) -> None:
-    """Tick, observe, the total order, and the skew bound."""
+    """Check tick, observe, the total order and the skew bound."""
     for number, case in enumerate(vectors["cases"]):
         with report.case(f"{case['op']} {number}"):
             last, now = decode_hlc(case["last"]), case["now"]
@@ -74,7 +74,7 @@ def run_hlc(vectors: dict[str, Any], report: Report) -> None:
 
 
 def run_signatures(vectors: dict[str, Any], report: Report) -> None:
-    """Verification as libsodium does it."""
+    """Check that signature verification matches libsodium."""
     for case in vectors["cases"]:
         with report.case(case["name"]):
             key, message, signature = (bytes.fromhex(case[part]) for part in ("public_key", "message", "signature"))

@@ -1,4 +1,4 @@
-"""A fresh node for one vector case: the production engine on a database in memory, with a given clock and keyring."""
+"""A fresh engine for one vector case, with an in-memory database and the vector's clock and keyring."""
 
 from __future__ import annotations
 
@@ -22,15 +22,15 @@ from meshnode.model.verdict import ValidationResult
 from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Database
 
-_BEFORE_ALL = Hlc(-1, 0)  # below every HLC there is: a role that starts there is in force at each
+_BEFORE_ALL = Hlc(-1, 0)  # below every HLC, so a role that starts here always applies
 _OWN_SEED = blake3_256(b"meshnode conform: this node")
 _FOUNDER = SiteKey.from_seed(blake3_256(b"meshnode conform: founder"))
-_PEER = bytes(16)  # who delivers
+_PEER = bytes(16)  # the sender of every batch
 
 
 @contextmanager
 def fresh_engine(vectors: dict[str, Any]) -> Iterator[Engine]:
-    """An engine with the file's mesh, clock and keyring, and no table."""
+    """Create an engine with the file's mesh, clock and keyring, and no tables."""
     membership = _membership(vectors["keyring"])
     draws = itertools.count()
     env = Environment(
@@ -54,7 +54,7 @@ def fresh_engine(vectors: dict[str, Any]) -> Iterator[Engine]:
 
 
 def deliver(engine: Engine, events: Sequence[bytes], scope: Scope) -> list[ValidationResult]:
-    """Both steps of the door, as for a batch from a peer."""
+    """Verify and commit events as a batch from a peer."""
     checked = engine.verify(events)
     context = engine.context
     return context.transact(
@@ -63,7 +63,7 @@ def deliver(engine: Engine, events: Sequence[bytes], scope: Scope) -> list[Valid
 
 
 def _membership(keyring: list[dict[str, Any]]) -> Membership:
-    """The roles and cutoffs that the file states, without the records that would make them so."""
+    """Build the membership directly from the file's roles and cutoffs, without signed records."""
     members = [_member(entry) for entry in keyring]
     return Membership(_FOUNDER.site, _FOUNDER.public_key, frozenset(), {member.site: member for member in members})
 

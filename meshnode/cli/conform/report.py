@@ -1,4 +1,4 @@
-"""What a vector file's run comes to: how many cases passed, and one line for each that did not."""
+"""Collects the passed and failed cases of a vector file."""
 
 from __future__ import annotations
 
@@ -8,12 +8,12 @@ from typing import Any
 
 import msgspec
 
-FAILURES_SHOWN = 100  # of one file; the rest is counted
-_SHOWN_CHARACTERS = 120  # of one value in a failure
+FAILURES_SHOWN = 100  # per file; the rest are only counted
+_SHOWN_CHARACTERS = 120  # per value in a failure message
 
 
 class FileResult(msgspec.Struct, frozen=True):
-    """The result of one file as it is printed."""
+    """The result of one vector file."""
 
     passed: int
     failed: int
@@ -21,11 +21,11 @@ class FileResult(msgspec.Struct, frozen=True):
 
 
 class CaseFailedError(Exception):
-    """A case did not come out as its vector says."""
+    """A result differs from its vector."""
 
 
 class Report:
-    """Collects the cases of one file; a case that raises anything is a failed case, not the end of the run."""
+    """Collects the cases of one file. An exception fails its case, and the run continues."""
 
     def __init__(self) -> None:
         self._passed = 0
@@ -34,12 +34,12 @@ class Report:
 
     @contextmanager
     def case(self, name: str) -> Iterator[None]:
-        """Everything inside is one case."""
+        """Run the block as one case."""
         try:
             yield
         except CaseFailedError as failure:
             self.fail(f"{name}: {failure}")
-        except Exception as error:  # whatever production code raises out of turn is what a vector is to find
+        except Exception as error:  # unexpected exceptions are what vectors exist to find
             self.fail(f"{name}: {type(error).__name__}: {error}")
         else:
             self._passed += 1
@@ -51,7 +51,7 @@ class Report:
             self._failures.append(text)
 
     def result(self) -> FileResult:
-        """The run so far."""
+        """Return the result so far."""
         return FileResult(self._passed, self._failed, list(self._failures))
 
 
@@ -62,7 +62,7 @@ def expect(what: str, found: Any, wanted: Any) -> None:
 
 
 def expect_raises(what: str, kind: type[Exception], run: Callable[[], Any]) -> None:
-    """Fail the case unless exactly this family of errors is raised."""
+    """Fail the case unless `run` raises `kind`."""
     try:
         found = run()
     except kind:

@@ -1,4 +1,4 @@
-"""Runs `merge.json`: a scenario's events in many orders, with repeats, all give the rows that it names (profile §5)."""
+"""Runs `merge.json`: any order or repetition of a scenario's events must give the same rows (profile §5)."""
 
 from __future__ import annotations
 
@@ -17,13 +17,13 @@ from meshnode.runtime.engine import Engine
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import quote
 
-_ORDERS_WHOLE = 3  # events up to which every order is run
-_ORDERS_DRAWN = 8  # orders drawn beyond that, each with some events repeated
+_ORDERS_WHOLE = 3  # try every permutation of up to this many events
+_ORDERS_DRAWN = 8  # additional random orders, with some events repeated
 _TABLE = "t"
 
 
 def run_merge(vectors: dict[str, Any], report: Report) -> None:
-    """Every scenario in its orders, each on a node of its own, by turns as one batch and event by event."""
+    """Run each order on a fresh engine, alternating between one batch and single events."""
     for scenario in vectors["scenarios"]:
         with report.case(scenario["name"]):
             for number, order in enumerate(_orders(scenario)):
@@ -54,7 +54,7 @@ def _apply(engine: Engine, scenario: dict[str, Any], order: list[bytes], *, as_o
 
 
 def _check(engine: Engine, scenario: dict[str, Any]) -> None:
-    """The SQL rows are those that exist, with their values; each row's clocks say the state of each column."""
+    """Check the SQL rows, their values, and the state of each column."""
     names = [*scenario["key"], *scenario["columns"]]
     selected = ", ".join(quote(name) for name in names)
     context = engine.context
@@ -66,7 +66,7 @@ def _check(engine: Engine, scenario: dict[str, Any]) -> None:
             key_bytes = cbor.encode(key)
             stored = row_states.load(tx, table_no, [key_bytes]).get(key_bytes)
             if stored is None:
-                raise CaseFailedError(f"nothing is known of the row {key}")
+                raise CaseFailedError(f"no state is stored for row {key}")
             states = {name: _state(stored[0], name) for name in scenario["columns"]}
             expect(f"the states of {key}", states, {name: each["state"] for name, each in row["columns"].items()})
             matching = [values for values in found if all(same_value(values[name], key[name]) for name in key)]
@@ -86,7 +86,7 @@ def _check_values(values: dict[str, Any], columns: dict[str, Any]) -> None:
 
 
 def _state(state: Any, name: str) -> str:
-    """`profile §5`: a surviving winner, else cleared where there was any delete, else unmaterialized."""
+    """Return a column's state as defined in profile §5."""
     if name in state.columns:
         return "value"
     return "cleared" if state.tombstone is not None else "unmaterialized"

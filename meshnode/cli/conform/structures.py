@@ -19,11 +19,11 @@ from meshnode.wire import frames
 from meshnode.wire.frame_decoder import decode_control_untrusted, decode_events_untrusted, decode_pairing_untrusted
 
 _EVENT_STREAM = frozenset({"open", "batch", "records", "answered"})
-_ORDERS = 3  # orders in which a membership scenario is walked
+_ORDERS = 3  # random orders per membership scenario
 
 
 def run_records(vectors: dict[str, Any], report: Report) -> None:
-    """Each record opens, is what its payload says, and has its id. The signers' keys are those that the file shows."""
+    """Check each record's signature, payload and id, using the public keys found in the file."""
     mesh_id = bytes.fromhex(vectors["mesh_id"])
     keys = dict(_shown_keys(vectors["records"]))
     for number, case in enumerate(vectors["records"]):
@@ -49,7 +49,7 @@ def _plain(value: Any) -> Any:
 
 
 def run_frames(vectors: dict[str, Any], report: Report) -> None:
-    """Each frame has its bytes and its digest, comes off the stream whole, and decodes to what encodes the same."""
+    """Check each frame's encoding, digest, framing and round trip."""
     for case in vectors["frames"]:
         with report.case(case["name"]):
             data, wire = bytes.fromhex(case["cbor"]), bytes.fromhex(case["wire"])
@@ -72,7 +72,7 @@ def _check_frame(value: dict[str, Any], data: bytes) -> None:
 
 
 def run_pairing(vectors: dict[str, Any], report: Report) -> None:
-    """The transcript, every proof, the frames and the invite's text."""
+    """Check the transcript, proofs, frames and invite text."""
     part = {name: bytes.fromhex(text) for name, text in vectors.items() if name not in ("about", "frames", "invite")}
     inviter, joiner = SiteKey.from_seed(part["inviter"]), SiteKey.from_seed(part["joiner"])
     ends = proofs.PairingParties(
@@ -102,7 +102,7 @@ def run_pairing(vectors: dict[str, Any], report: Report) -> None:
 
 
 def run_membership(vectors: dict[str, Any], report: Report) -> None:
-    """Each scenario's counting records and verdicts, whatever the order of arrival."""
+    """Check that the effective records and verdicts do not depend on arrival order."""
     mesh_id, founder_key = bytes.fromhex(vectors["mesh_id"]), bytes.fromhex(vectors["founder_public_key"])
     with report.case("founder"):
         expect("the founder's site", site_id_of(founder_key).hex(), vectors["founder"])
@@ -114,7 +114,7 @@ def run_membership(vectors: dict[str, Any], report: Report) -> None:
                 shuffle(records)
                 membership = evaluate_membership(records, founder_key)
                 counted = sorted(record_id.hex() for record_id in membership.counted)
-                expect("what counts", counted, sorted(scenario["counted"]))
+                expect("the set of effective records", counted, sorted(scenario["counted"]))
                 for probe in scenario["probes"]:
                     site, at = bytes.fromhex(probe["site"]), decode_hlc(probe["hlc"])
                     verdict = membership.judge(site, at) or "acceptable"
@@ -122,7 +122,7 @@ def run_membership(vectors: dict[str, Any], report: Report) -> None:
 
 
 def _opened(records: list[bytes], mesh_id: bytes, founder_key: bytes) -> list[Record]:
-    """Every record whose signer's key some vouch here shows: what a store holds as verified (profile §9)."""
+    """Return the records whose signer's key appears in a vouch, as a store would verify them (profile §9)."""
     keys = {site_id_of(founder_key): founder_key}
     opened: dict[bytes, Record] = {}
     while True:
@@ -131,7 +131,7 @@ def _opened(records: list[bytes], mesh_id: bytes, founder_key: bytes) -> list[Re
             try:
                 record = open_record_untrusted(data, mesh_id=mesh_id, key_of=keys.get)
             except EnvelopeError:
-                continue  # its signer may be vouched for by one that opens later, or nowhere
+                continue  # a later record may vouch for its signer
             opened[record.record_id] = record
             if isinstance(record.body, Vouch) and site_id_of(record.body.public_key) == record.body.site:
                 keys[record.body.site] = record.body.public_key

@@ -1,4 +1,4 @@
-"""The vectors' own notation of values: `["int","1"]`, `["float","0x1.8p+0"]`, `["map",[[k,v],…]]` and the like."""
+"""The value notation of the vectors, such as `["int","1"]`, `["float","0x1.8p+0"]` and `["map",[[k,v],…]]`."""
 
 from __future__ import annotations
 
@@ -8,7 +8,7 @@ from meshnode.model.hlc import Hlc
 
 
 def decode_value(noted: list[Any]) -> Any:
-    """The value that the notation stands for."""
+    """Convert vector notation to a Python value."""
     kind, *rest = noted
     if kind == "null":
         return None
@@ -27,11 +27,11 @@ def decode_value(noted: list[Any]) -> Any:
         case "map":
             return {decode_value(name): decode_value(item) for name, item in body}
         case _:
-            raise ValueError(f"{kind!r} is no kind of value in the vectors' notation")
+            raise ValueError(f"unknown value kind {kind!r} in vector")
 
 
 def same_value(left: Any, right: Any) -> bool:
-    """Whether two values are one to CBOR: 1, 1.0 and true differ, and so do 0.0 and -0.0."""
+    """Compare values as CBOR does: 1, 1.0 and true differ, and so do 0.0 and -0.0."""
     if type(left) is not type(right):
         return False
     if isinstance(left, float):
@@ -45,5 +45,5 @@ def same_value(left: Any, right: Any) -> bool:
 
 
 def decode_hlc(pair: list[int]) -> Hlc:
-    """`[physical, logical]`."""
+    """Convert `[physical, logical]` to an HLC."""
     return Hlc(pair[0], pair[1])

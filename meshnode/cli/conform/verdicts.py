@@ -1,4 +1,4 @@
-"""Runs `events.json`: each event, given to a fresh node, gets the verdict that the vector names (profile §4 to §6)."""
+"""Runs `events.json`: a fresh engine must give each event the expected verdict (profile §4 to §6)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ _SCOPE = ("main.*", "!main.secrets")  # as the file's `about` says
 
 
 def run_events(vectors: dict[str, Any], report: Report) -> None:
-    """Every case on a node of its own."""
+    """Run each case on a fresh engine."""
     scope = parse_scope_untrusted(list(_SCOPE))
     for case in vectors["cases"]:
         with report.case(case["name"]), fresh_engine(vectors) as engine:
@@ -50,7 +50,7 @@ def _change(engine: Engine, table: dict[str, Any], horizon: Any, forgotten: Any)
 
 
 def _built(case: dict[str, Any], vectors: dict[str, Any]) -> bytes:
-    """An event that the file describes instead of spelling out; one beyond the limits too."""
+    """Build an event from the file's description. It may exceed the size limit."""
     build = case["build"]
     key = SiteKey.from_seed(bytes.fromhex(build["signer_seed"]))
     payload = {

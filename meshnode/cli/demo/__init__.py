@@ -1,4 +1,4 @@
-"""The body of `meshnode demo`: a folder for three homes, the story in it, and what is printed of it."""
+"""Runs `meshnode demo`: creates three homes, plays the scenario and prints the result."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.errors import UsageError
 
 
 def demonstrate(*, keep: str | None, as_json: bool) -> int:
-    """Run the demo; returns 0 only if all nodes end with equal rows."""
+    """Run the demo. Return 0 only if all nodes end with the same rows."""
     console = None if as_json else Console()
     folder = _folder(keep)
     try:
@@ -35,11 +35,11 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
 
 
 async def _played(story: Scenario) -> Result:
-    """Play it; when this process is told to end, end the node processes with it."""
+    """Run the scenario, and stop its nodes if this process is signalled."""
     task = asyncio.ensure_future(story.run())
     for name in ("SIGTERM", "SIGHUP"):
         if hasattr(signal, name):
-            with suppress(NotImplementedError):  # Windows has no signals to end a loop by
+            with suppress(NotImplementedError):  # Windows event loops have no signal handlers
                 asyncio.get_running_loop().add_signal_handler(getattr(signal, name), task.cancel)
     try:
         return await task
@@ -52,9 +52,9 @@ def _folder(keep: str | None) -> Path:
         return Path(tempfile.mkdtemp(prefix="meshnode-demo-"))
     folder = Path(keep).absolute()
     if folder.exists() and any(folder.iterdir()):
-        raise UsageError(f"{folder} is not empty: name a new folder to keep the demo's homes in")
+        raise UsageError(f"{folder} is not empty: pass a new or empty folder to --keep")
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise UsageError(f"cannot make {folder}: {error.strerror}") from error
+        raise UsageError(f"cannot create {folder}: {error.strerror}") from error
     return folder

@@ -1,4 +1,4 @@
-"""The demo's actors: node processes, each with a home of its own, driven with the ordinary verbs and control socket."""
+"""The demo's node processes, driven through the ordinary commands and the control socket."""
 
 from __future__ import annotations
 
@@ -16,13 +16,13 @@ from meshnode.control.client import ControlClient
 from meshnode.errors import MeshError, StoreError
 from meshnode.home.directory import Home
 
-START_S = 20.0  # seconds a node process has to answer on its control socket
-LOOK_S = 0.05  # seconds between looks at a starting process
+START_S = 20.0  # startup timeout
+LOOK_S = 0.05  # polling interval during startup
 
 
 @dataclass(slots=True)
 class DemoDevice:
-    """One device of the story: its name, its home, and its running process, if any."""
+    """One demo device: its name, home and process."""
 
     name: str
     home: Path
@@ -41,7 +41,7 @@ class DemoDevice:
         return self._node
 
     async def verb(self, *arguments: str, stdin: str = "") -> str:
-        """Run one verb to its end and return what it printed; raises StoreError with its error line."""
+        """Run a command and return its output. Raises StoreError if it fails."""
         process = await asyncio.create_subprocess_exec(
             *self._command(*arguments),
             stdin=asyncio.subprocess.PIPE,
@@ -54,7 +54,7 @@ class DemoDevice:
         return out.decode()
 
     async def command_json(self, *arguments: str, stdin: str = "") -> object:
-        """Run one verb with `--output json` and return its value."""
+        """Run a command with `--output json` and return the parsed result."""
         return json.loads(await self.verb(*arguments, "--output", "json", stdin=stdin))
 
     async def start(self) -> None:
@@ -68,20 +68,20 @@ class DemoDevice:
             async with asyncio.timeout(START_S):
                 while not await self._answers():
                     if self.process.returncode is not None:
-                        raise StoreError(f"the node {self.name} ended while starting: {self._last_words()}")
+                        raise StoreError(f"the node {self.name} exited while starting: {self._last_words()}")
                     await asyncio.sleep(LOOK_S)
         except TimeoutError as error:
             raise StoreError(f"the node {self.name} did not answer within {START_S:g} s: see {self.log}") from error
 
     async def kill(self) -> int:
-        """SIGKILL: no goodbye, nothing flushed. Returns the process id."""
+        """Kill the node with SIGKILL and return its process id."""
         assert self.process is not None
         self.process.kill()
         await self.process.wait()
         return self.process.pid
 
     async def stop(self) -> None:
-        """Ask a running node to end, and make sure."""
+        """Stop the node with SIGTERM, or kill it after a timeout."""
         if self.process is None or self.process.returncode is not None:
             return
         self.process.send_signal(signal.SIGTERM)
@@ -93,11 +93,11 @@ class DemoDevice:
 
     @property
     def running(self) -> bool:
-        """Whether its process lives."""
+        """Whether the process is running."""
         return self.process is not None and self.process.returncode is None
 
     async def status(self) -> Status | None:
-        """How it is; None while it does not answer."""
+        """Return the node's status, or None if it does not answer."""
         if self._node is None or not self.running:
             return None
         try:
@@ -117,4 +117,4 @@ class DemoDevice:
 
     def _last_words(self) -> str:
         lines = self.log.read_text(errors="replace").strip().splitlines()
-        return lines[-1] if lines else "it said nothing"
+        return lines[-1] if lines else "no output"

@@ -1,4 +1,4 @@
-"""What `meshnode demo --json` prints."""
+"""The result of `meshnode demo --json`."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import msgspec
 
 
 class NodeResult(msgspec.Struct, frozen=True):
-    """One node at the end."""
+    """The final state of one node."""
 
     name: str
     site: str
@@ -17,7 +17,7 @@ class NodeResult(msgspec.Struct, frozen=True):
 
 
 class Result(msgspec.Struct, frozen=True):
-    """What `demo --json` prints."""
+    """The outcome of the demo."""
 
     converged: bool
     nodes: list[NodeResult]

@@ -1,4 +1,4 @@
-"""The demo's story: three devices pair, share a table, lose each other in every way, and end equal."""
+"""The demo scenario: three devices pair, share a table, suffer a partition and a crash, and converge."""
 
 from __future__ import annotations
 
@@ -15,16 +15,16 @@ from meshnode.cli.demo.result import NodeResult, Result
 from meshnode.cli.demo.screen import Screen
 from meshnode.cli.demo.zones import COLUMNS, KEY, TABLE, zone_rows
 
-WAIT_S = 60.0  # seconds the nodes have to become equal at each step
-HERE = ("--listen", "127.0.0.1")  # all three are on this machine: nothing is said to its network
-LOOK_S = 0.05  # seconds between two looks at the links
+WAIT_S = 60.0  # timeout for convergence at each step
+HERE = ("--listen", "127.0.0.1")  # keep all traffic on loopback
+LOOK_S = 0.05  # polling interval for connections
 SHARED_EDITS = 40  # rows that all three edit
 BURST = 60  # single writes under way when a node is killed
 
 
 @dataclass(slots=True)
 class Scenario:
-    """The cast and what is measured on the way."""
+    """The devices and measurements of one demo run."""
 
     folder: Path
     screen: Screen
@@ -34,7 +34,7 @@ class Scenario:
     cast: list[DemoDevice] = field(default_factory=list)
 
     async def run(self) -> Result:
-        """Play it; raises MeshError where a step fails."""
+        """Run the scenario. Raises MeshError if a step fails."""
         laptop, phone, nas = self.cast = [
             DemoDevice(name, self.folder / name, HERE) for name in ("laptop", "phone", "nas")
         ]
@@ -43,13 +43,13 @@ class Scenario:
                 await self._pair(laptop, phone, nas)
                 await self._load(laptop)
                 await self._edit_apart(laptop, phone, nas)
-                await self._settle("all three talk again")
+                await self._settle("all three are connected again")
                 return await self._result()
         finally:
             await asyncio.gather(*(actor.stop() for actor in self.cast))
 
     async def _pair(self, laptop: DemoDevice, *joiners: DemoDevice) -> None:
-        self.screen.say("[bold]laptop[/bold] founds a mesh")
+        self.screen.say("[bold]laptop[/bold] creates a mesh")
         await laptop.verb("init", "--name", "laptop")
         await laptop.start()
         for joiner in joiners:
@@ -57,12 +57,12 @@ class Scenario:
             self.screen.say(f"[bold]{joiner.name}[/bold] joins with an invite")
             await joiner.verb("join", "-", "--yes", "--name", joiner.name, stdin=invite.invite)
             await joiner.start()
-        self.screen.say("every node links to every other")
+        self.screen.say("every node connects to every other")
         await asyncio.gather(*(self._linked(actor, len(joiners)) for actor in self.cast))
 
     async def _linked(self, actor: DemoDevice, peers: int) -> None:
         async with asyncio.timeout(WAIT_S):
-            while await self._links(actor) < peers:  # noqa: ASYNC110  # links are no change that could be followed
+            while await self._links(actor) < peers:  # noqa: ASYNC110  # there is no event to wait for
                 await asyncio.sleep(LOOK_S)
 
     async def _links(self, actor: DemoDevice) -> int:
@@ -81,7 +81,7 @@ class Scenario:
         rows = zone_rows()[:SHARED_EDITS]
         cut_at = time.monotonic()
         await phone.node.set_online(False)
-        self.screen.say("[bold]phone[/bold] is [yellow]cut off[/yellow], and goes on editing")
+        self.screen.say("[bold]phone[/bold] is [yellow]offline[/yellow] and keeps editing")
         self.screen.say(f"the same {len(rows)} rows are edited on all three")
         await asyncio.gather(
             laptop.node.import_rows(TABLE, [_note(row, "laptop") for row in rows]),
@@ -91,13 +91,13 @@ class Scenario:
         await self._kill_while_writing(nas, rows)
         await laptop.node.import_rows(TABLE, [_note(row, "laptop again") for row in rows[: len(rows) // 2]])
         await nas.start()
-        self.screen.say("[bold]nas[/bold] is [green]started again[/green]")
+        self.screen.say("[bold]nas[/bold] is [green]restarted[/green]")
         await phone.node.set_online(True)
         self.cut_s = time.monotonic() - cut_at
         self.screen.say(f"[bold]phone[/bold] is [green]back[/green] after {self.cut_s:.1f} s")
 
     async def _kill_while_writing(self, nas: DemoDevice, rows: list[RowChange]) -> None:
-        """Kill between two writes of a burst: what was acknowledged to the writer must be there afterwards."""
+        """Kill the node during a burst of writes. Acknowledged writes must survive."""
         written: list[str] = []
         half = asyncio.Event()
 
@@ -120,7 +120,7 @@ class Scenario:
             result = await actor.node.wait(timeout_s=WAIT_S)
             if not result.complete:
                 behind = ", ".join(f"{peer.name} ({peer.reason})" for peer in result.behind) or result.reason
-                self.screen.say(f"[red]{actor.name} still waits for {behind}[/red]")
+                self.screen.say(f"[red]{actor.name} is still waiting for {behind}[/red]")
         self.screen.say(what)
 
     async def _result(self) -> Result:

@@ -1,4 +1,4 @@
-"""What a person sees of the demo: a live table of nodes, rows and lag, and what just happened; then a summary."""
+"""The demo's display: a live table of nodes, a log of steps and a final summary."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from meshnode.api.views.common import Status
 from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.result import Result
 
-LOOKS_PER_S = 4  # refreshes a second
-LINES = 12  # lines of the story kept in view
+LOOKS_PER_S = 4  # refresh rate
+LINES = 12  # log lines kept in view
 
 
 class Screen:
-    """Prints the story; with a terminal also a table that follows the nodes."""
+    """Prints the demo's steps and, on a terminal, a live table of the nodes."""
 
     def __init__(self, console: Console | None) -> None:
         self._console = console
@@ -30,7 +30,7 @@ class Screen:
         self._states: dict[str, Status | None] = {}
 
     def say(self, line: str) -> None:
-        """Tell what happens now."""
+        """Log a step."""
         stamped = f"[dim]{time.monotonic() - self._started:5.1f} s[/dim]  {line}"
         self._lines.append(stamped)
         if self._console is not None and not self._console.is_terminal:
@@ -38,7 +38,7 @@ class Screen:
 
     @contextlib.asynccontextmanager
     async def following(self, actors: list[DemoDevice]) -> AsyncIterator[None]:
-        """Keep the table fresh while the story runs."""
+        """Refresh the table until the block ends."""
         if self._console is None or not self._console.is_terminal:
             yield
             return
@@ -64,7 +64,7 @@ class Screen:
 
     def _picture(self, actors: list[DemoDevice]) -> Group:
         table = Table(box=None, pad_edge=False, header_style="bold")
-        for heading in ("node", "site", "state", "links", "rows", "events", "lag"):
+        for heading in ("node", "site", "state", "peers", "rows", "events", "lag"):
             table.add_column(heading, justify="right" if heading in ("rows", "events", "lag") else "left")
         for actor in actors:
             table.add_row(*_cells(actor, self._states.get(actor.name)))
@@ -78,12 +78,12 @@ def _cells(actor: DemoDevice, status: Status | None) -> tuple[str, ...]:
         return (actor.name, "", state, "", "", "", "")
     linked = [peer.name for peer in status.peers if peer.linked]
     lag = sum(peer.behind for peer in status.peers if not peer.retired)
-    state = "[green]up[/green]" if status.online else "[yellow]cut off[/yellow]"
+    state = "[green]up[/green]" if status.online else "[yellow]offline[/yellow]"
     return (actor.name, status.short, state, ", ".join(linked), str(status.rows), str(status.events), str(lag))
 
 
 def summary(console: Console, result: Result, keep: str | None) -> None:
-    """What came out of it."""
+    """Print the final state of the nodes."""
     table = Table(box=None, pad_edge=False, header_style="bold")
     for heading in ("node", "site", "rows", "events", "state digest"):
         table.add_column(heading)
@@ -94,8 +94,8 @@ def summary(console: Console, result: Result, keep: str | None) -> None:
     console.print(table)
     console.print(
         f"\nAll three nodes are {verdict}: {result.rows} rows from {result.events} events in {result.seconds:.1f} s, "
-        f"with one node killed (pid {', '.join(map(str, result.killed))}) and one cut off for "
+        f"with one node killed (pid {', '.join(map(str, result.killed))}) and one offline for "
         f"{result.cut_seconds:.1f} s."
     )
     if keep is not None:
-        console.print(f"Look around: meshnode --home {keep}/laptop status")
+        console.print(f"Try: meshnode --home {keep}/laptop status")

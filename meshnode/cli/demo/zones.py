@@ -13,7 +13,7 @@ COLUMNS = {"countries": "TEXT", "coordinates": "TEXT", "comments": "TEXT", "note
 
 
 def zone_rows() -> list[RowChange]:
-    """Every zone: country codes, coordinates, name and, where there are any, comments (tab-separated)."""
+    """Read each zone's country codes, coordinates, name and optional comments."""
     try:
         text = (resources.files("tzdata") / "zoneinfo" / "zone1970.tab").read_text(encoding="utf-8")
     except (ModuleNotFoundError, OSError) as error:

@@ -1,6 +1,6 @@
-"""Every verb with its sub-verbs, options and arguments as frozen values, taken from the parsers that read them.
+"""Commands, options and arguments as frozen values, extracted from the argparse parsers.
 
-Manual pages and the completion of words are made of it, so that they know what the program knows.
+Manual pages and completion scripts are built from this tree, so they cannot drift from the program.
 """
 
 from __future__ import annotations
@@ -18,18 +18,18 @@ MANY = ("*", "+")
 
 @dataclass(frozen=True, slots=True)
 class Option:
-    """`value` is what stands for its value in help; None where it takes none."""
+    """An option. `value` is its metavar, or None if it takes no value."""
 
     flags: tuple[str, ...]
     value: str | None
     choices: tuple[str, ...]
     about: str
-    shared: bool  # by all verbs
+    shared: bool  # a global option
 
 
 @dataclass(frozen=True, slots=True)
 class Argument:
-    """A word by its place."""
+    """A positional argument."""
 
     name: str
     choices: tuple[str, ...]
@@ -40,7 +40,7 @@ class Argument:
 
 @dataclass(frozen=True, slots=True)
 class Command:
-    """The program itself, a verb, or a verb of a verb; `words` are those that name it."""
+    """The program, a command or a subcommand. `words` is its path, such as ("table", "add")."""
 
     words: tuple[str, ...]
     about: str
@@ -53,19 +53,19 @@ class Command:
 
     @property
     def name(self) -> str:
-        """Its words; empty for the program."""
+        """The full command name; empty for the program itself."""
         return " ".join(self.words)
 
 
 def build_command_tree() -> Command:
-    """All of it: this loads the module of every verb."""
+    """Build the whole tree. This imports every command module."""
     found = tuple(_command(command_parser(verb)[1], (verb,), does) for verb, _, does in list_commands())
     parser = main_parser()
     return _command(parser, (), parser.description or "", found)
 
 
 def all_commands(command: Command) -> Iterator[Command]:
-    """This one and all that are below it."""
+    """Yield a command and all its descendants."""
     yield command
     for each in command.commands:
         yield from all_commands(each)
@@ -75,7 +75,7 @@ def _command(
     parser: argparse.ArgumentParser, words: tuple[str, ...], about: str, commands: tuple[Command, ...] = ()
 ) -> Command:
     notes = parser.epilog or ""
-    parser.format_help()  # completes what help says: titles, and how usage is written
+    parser.format_help()  # installs the formatter that format_usage() needs
     options, arguments = [], []
     shared = _shared(parser)
     for action in parser._actions:
@@ -93,7 +93,7 @@ def _command(
 
 
 def _shared(parser: argparse.ArgumentParser) -> set[int]:
-    """The options that every verb has, by identity: argparse tells apart nothing else."""
+    """Return the object ids of the global options."""
     groups = [group for group in parser._action_groups if group.title == GLOBAL_OPTIONS_TITLE]
     helps = [action for action in parser._actions if isinstance(action, argparse._HelpAction)]
     return {id(action) for action in (*helps, *(each for group in groups for each in group._group_actions))}

@@ -1,6 +1,6 @@
-"""How help looks, and what it says besides arguments: groups of verbs, exit codes, files, variables, examples.
+"""Formats `--help`: command groups, exit codes, files, environment variables and examples.
 
-It is loaded where somebody asks for help, and by what is made of it: manual pages and completion.
+Imported only for help, manual pages and completion, to keep startup fast.
 """
 
 from __future__ import annotations
@@ -14,14 +14,14 @@ from meshnode.cli.help.examples import examples_of
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
 
 PROGRAM = "meshnode"
-WIDEST = 100  # characters of a line: longer ones are hard to read, whatever the terminal has
-GLOBAL = ("home", "output", "passphrase_fd", "help")  # not in each usage: they are the same everywhere
-_ENTRY = 2  # spaces before an entry of a list
+WIDEST = 100  # columns; longer lines are hard to read
+GLOBAL = ("home", "output", "passphrase_fd", "help")  # omitted from usage lines
+_ENTRY = 2  # indentation of a list entry
 _HANGING = re.compile(r" *(\S+ {2,})?")
 
 
 class Paragraphs(argparse.HelpFormatter):
-    """Paragraphs stay apart, indented lines stay lines; nothing is broken at a hyphen, and usage tells what differs."""
+    """A formatter that preserves paragraphs and indented lines, and never wraps at a hyphen."""
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, max_help_position=26)
@@ -34,7 +34,7 @@ class Paragraphs(argparse.HelpFormatter):
         groups: Iterable[argparse._MutuallyExclusiveGroup],
         prefix: str | None = None,
     ) -> None:
-        """Without what every verb takes."""
+        """Add the usage line without the global options."""
         super().add_usage(usage, [each for each in actions if each.dest not in GLOBAL], groups, prefix)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
@@ -45,7 +45,7 @@ class Paragraphs(argparse.HelpFormatter):
 
 
 def filled(text: str, width: int) -> list[str]:
-    """The lines of a text: a paragraph is wrapped as a whole, an indented line for itself."""
+    """Wrap each paragraph as a whole and each indented line separately."""
     lines: list[str] = []
     for paragraph in text.strip().split("\n\n"):
         lines += [""] if lines else []
@@ -58,7 +58,7 @@ def filled(text: str, width: int) -> list[str]:
             running = []
             hanging = _HANGING.match(line)
             assert hanging is not None
-            deeper = 0 if hanging[1] or len(hanging[0]) > _ENTRY else 4  # what is below an entry is text already
+            deeper = 0 if hanging[1] or len(hanging[0]) > _ENTRY else 4  # body text gets no extra indent
             lines += _wrapped(line, width, " " * (len(hanging[0]) + deeper))
         lines += _wrapped(" ".join(running), width)
     return lines
@@ -71,9 +71,9 @@ def _wrapped(text: str, width: int, hanging: str = "") -> list[str]:
 
 
 def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str, str, str]]) -> None:
-    """Give a parser, just before it shows its help, all that this says."""
+    """Attach the formatter and the extra sections to a parser that is about to show its help."""
     if parser.formatter_class is Paragraphs:
-        return  # it was shown before
+        return  # already attached
     name = parser.prog.removeprefix(PROGRAM).strip()
     parser.formatter_class = Paragraphs
     parser._positionals.title = "arguments"
@@ -88,7 +88,7 @@ def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str
 
 
 def sections(name: str) -> list[str]:
-    """What stands below the options of a command; the empty name is the program itself."""
+    """Return the sections that follow a command's options. An empty name means the program itself."""
     exits = EXITS.get(name, {})
     shown = examples_of(name)
     heading = "example" if len(shown) == 1 else "examples"
@@ -101,7 +101,7 @@ def sections(name: str) -> list[str]:
 
 
 def first_clause(parser: argparse.ArgumentParser) -> str:
-    """What a command does, for a list of commands."""
+    """Return the first clause of a parser's description, for use as a summary."""
     text = " ".join((parser.description or "").split())
     clause = re.split(r"[.;:](?= |$)", text, maxsplit=1)[0]
     return clause[:1].lower() + clause[1:]

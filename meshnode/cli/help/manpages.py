@@ -1,4 +1,4 @@
-"""Manual pages, in the man(7) macros, of the same texts that `--help` shows."""
+"""Generates man(7) pages from the `--help` texts."""
 
 from __future__ import annotations
 
@@ -15,29 +15,29 @@ from meshnode.cli.main import list_commands
 from meshnode.errors import ConfigError, reason_of
 
 SECTION = "1"
-DATED = "2026-12-01"  # of the release: two builds of it make the same pages
-_LINE = 60  # characters of a source line, which escapes make longer
+DATED = "2026-12-01"  # the release date, fixed so that builds are reproducible
+_LINE = 60  # source line width before escaping
 
 
 def write_pages(folder: Path) -> int:
-    """Write every page; returns how many."""
+    """Write all pages and return their number."""
     whole = build_command_tree()
     try:
         folder.mkdir(parents=True, exist_ok=True)
         for command in (whole, *whole.commands):
             (folder / f"{page_name(command)}.{SECTION}").write_text(page(command, whole), encoding="utf-8")
     except OSError as error:
-        raise ConfigError(f"cannot write manual pages into {folder}: {reason_of(error)}") from error
+        raise ConfigError(f"cannot write manual pages to {folder}: {reason_of(error)}") from error
     return 1 + len(whole.commands)
 
 
 def page_name(command: Command) -> str:
-    """`meshnode`, or `meshnode-VERB`."""
+    """Return `meshnode` or `meshnode-COMMAND`."""
     return "-".join(("meshnode", *command.words[:1]))
 
 
 def page(command: Command, whole: Command) -> str:
-    """One page: verbs of a verb stand on that verb's."""
+    """Render the page of a command, including its subcommands."""
     name = page_name(command)
     about = "a peer-to-peer mesh node: plain SQLite tables that sync" if not command.words else command.about
     lines = [
@@ -58,7 +58,7 @@ def page(command: Command, whole: Command) -> str:
         lines += [f'.SH "{_text(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
         lines += _own(sub)
     shared = [option for option in command.options if option.shared]
-    lines += [".SH OPTIONS OF EVERY VERB", *(line for option in shared for line in _option(option))]
+    lines += [".SH GLOBAL OPTIONS", *(line for option in shared for line in _option(option))]
     lines += _notes(command)
     others = [page_name(each) for each in whole.commands] if not command.words else ["meshnode"]
     lines += [".SH SEE ALSO", ",\n".join(f"\\fB{_text(other)}\\fR(1)" for other in others)]
@@ -68,19 +68,19 @@ def page(command: Command, whole: Command) -> str:
 def _synopsis(command: Command) -> list[str]:
     verb, rest = " ".join(("meshnode", *command.words)), command.usage
     if not command.words:
-        return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fIVERB\\fR ..."]
+        return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fICOMMAND\\fR ..."]
     return [f"\\fB{_text(verb)}\\fR {_text(rest.removeprefix(verb).strip())}".rstrip()]
 
 
 def _own(command: Command) -> list[str]:
-    """Arguments and options that are this command's."""
+    """Render the arguments and the non-global options."""
     shown = [line for argument in command.arguments for line in _argument(argument)]
     shown += [line for option in command.options if not option.shared for line in _option(option)]
     return [".SS Arguments and options", *shown] if shown else []
 
 
 def _notes(command: Command) -> Iterator[str]:
-    """Exit codes, files, variables and examples, of its own verbs too."""
+    """Render exit codes, files, variables and examples, including those of subcommands."""
     for title, table in (("EXIT STATUS", EXITS), ("FILES", FILES), ("ENVIRONMENT", ENVIRONMENT)):
         told = [
             line
@@ -117,7 +117,7 @@ def _entry(term: str, text: str) -> list[str]:
 
 
 def _paragraphs(text: str, *, first: bool = True) -> list[str]:
-    """Paragraphs, and indented lines as they are."""
+    """Render paragraphs, leaving indented lines verbatim."""
     lines: list[str] = []
     for number, paragraph in enumerate(text.strip().split("\n\n")):
         lines += [".PP"] if number or not first else []
@@ -129,13 +129,12 @@ def _paragraphs(text: str, *, first: bool = True) -> list[str]:
 
 
 def _filled(text: str) -> list[str]:
-    """Running text, in lines of a length that people edit."""
     lines = textwrap.wrap(" ".join(text.split()), _LINE, break_long_words=False, break_on_hyphens=False)
     return [_text(line) for line in lines]
 
 
 def _text(text: str) -> str:
-    """Text that roff reads as such: no escape, no request at the start of a line, hyphens that can be copied."""
+    """Escape text for roff, so that no line starts a request and hyphens can be copied."""
     escaped = (
         text.replace("\\", "\\e").replace("-", "\\-").replace("'", "\\(aq").replace("`", "\\(ga").replace("…", "...")
     )

@@ -1,4 +1,4 @@
-"""What help says of verbs besides their arguments: in which group each is, exit codes, files, variables."""
+"""Exit codes, files and environment variables, by command name. The empty name means the program itself."""
 
 from __future__ import annotations
 
@@ -18,65 +18,65 @@ GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
 
 EXITS: Final[Mapping[str, Mapping[int, str]]] = {
     "": {
-        0: "it is done",
-        1: "an error, a check that failed, or that what was named is not there",
-        2: "a command line or a setting that cannot be used, or (wait) somebody is behind",
-        3: "(doctor) something is to be looked at, (service status) the service does not run",
-        4: "(service status) there is no service",
+        0: "success",
+        1: "an error, a failed check, or the named item does not exist",
+        2: "invalid command line or setting; (wait) a member is behind",
+        3: "(doctor) warnings; (service status) the service is not running",
+        4: "(service status) the service is not installed",
         130: "interrupted",
     },
-    "check": {0: "rows, clocks and watermarks are what the log says", 1: "something differs, and is named"},
-    "conform": {0: "every vector holds", 1: "a vector fails, or no runner knows a file"},
-    "config check": {0: "the file can be used", 1: "it cannot"},
-    "doctor": {0: "every check passes", 1: "a check fails", 3: "a check warns, and the node goes on"},
-    "events": {0: "no fault", 1: "with --verify: an event is not what its author signed"},
-    "get": {0: "there is such a row", 1: "there is none"},
-    "import": {0: "every row was written", 1: "some were left out, one line of standard error each"},
-    "import-events": {0: "everything was taken in", 1: "something was rejected, and comes again with the next bundle"},
-    "rm": {0: "the row is deleted", 1: "there is no such row"},
+    "check": {0: "rows, clocks and watermarks match the log", 1: "differences were found"},
+    "conform": {0: "all vectors passed", 1: "a vector failed, or a file is not recognized"},
+    "config check": {0: "the file is valid", 1: "the file is invalid"},
+    "doctor": {0: "all checks passed", 1: "a check failed", 3: "warnings only; the node can run"},
+    "events": {0: "success", 1: "with --verify: an event failed verification"},
+    "get": {0: "the row exists", 1: "the row does not exist"},
+    "import": {0: "every row was written", 1: "some rows were refused; they are listed on standard error"},
+    "import-events": {0: "everything was imported", 1: "some items were rejected; the next bundle repeats them"},
+    "rm": {0: "the row was deleted", 1: "the row does not exist"},
     "service status": {
-        0: "the service runs",
-        3: "it is installed, and does not run",
-        4: "it is not installed",
+        0: "the service is running",
+        3: "the service is installed but not running",
+        4: "the service is not installed",
     },
     "up": {
-        0: "it was told to stop",
-        1: "the node cannot run, or another process holds its home",
-        2: "a command line or a setting that cannot be used",
+        0: "the node was stopped by a signal",
+        1: "the node failed, or another process has locked its home",
+        2: "invalid command line or setting",
     },
     "verify": {
-        0: "equal, or all that differs is explained",
-        1: "a fault is left, or there is no such member or table, or the comparison was cut off",
-        2: "no node runs, the member is not linked, or the command line cannot be used",
+        0: "both sides are equal, or every difference is explained",
+        1: "a fault remains, no node is running, the member or table is unknown, or the comparison was interrupted",
+        2: "the member is not connected, or the command line is invalid",
     },
-    "wait": {0: "everybody has everything", 2: "somebody is behind at the end of the time"},
+    "wait": {0: "all members are up to date", 2: "a member was still behind at the timeout"},
 }
 
 _HOME: Final = {
-    "site.key": "the key that is this device",
-    "recovery.key": "the key above every device; move it to a safe place",
+    "site.key": "this device's private key",
+    "recovery.key": "the mesh's recovery key; move it to a safe place",
     "config.toml": "settings",
-    "meshnode.db": "tables and log, where `database` of config.toml names no other file",
-    "control.sock": "through which verbs reach a node that runs",
+    "meshnode.db": "tables and event log, unless `database` in config.toml names another file",
+    "control.sock": "socket through which commands reach the running node",
 }
 FILES: Final[Mapping[str, Mapping[str, str]]] = {
     "": _HOME,
     "up": {name: _HOME[name] for name in ("site.key", "config.toml", "meshnode.db", "control.sock")},
     "init": {name: _HOME[name] for name in ("site.key", "recovery.key", "config.toml", "meshnode.db")},
-    "config": {"config.toml": "in the node's home; a line for each setting"},
+    "config": {"config.toml": "the settings, in the node's home"},
     "service": {
-        "~/.config/systemd/user/meshnode.service": "the unit, of systemd; meshnode@….service for another home",
-        "~/Library/LaunchAgents/meshnode.plist": "the agent, of launchd",
-        "service.xml": "in the node's home: the task, of Windows",
+        "~/.config/systemd/user/meshnode.service": "systemd unit; meshnode@….service for a non-default home",
+        "~/Library/LaunchAgents/meshnode.plist": "launchd agent",
+        "service.xml": "Windows task, in the node's home",
     },
 }
 ENVIRONMENT: Final[Mapping[str, Mapping[str, str]]] = {
     "": {
-        "MESHNODE_HOME": "the node's home, where --home is not said",
-        "MESHNODE_DEBUG": "if set, a fault of the program itself shows where it is",
+        "MESHNODE_HOME": "the node's home, unless --home is given",
+        "MESHNODE_DEBUG": "if set, internal errors show a traceback",
     },
     "up": {
-        "MESHNODE_HOME": "the node's home, where --home is not said",
-        "NOTIFY_SOCKET": "where a manager of services is told READY=1 and STOPPING=1 (sd_notify)",
+        "MESHNODE_HOME": "the node's home, unless --home is given",
+        "NOTIFY_SOCKET": "service manager socket that receives READY=1 and STOPPING=1 (sd_notify)",
     },
 }

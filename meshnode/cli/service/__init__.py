@@ -1,1 +1,1 @@
-"""`meshnode service`: has the system run the node, by systemd, launchd or the Windows Task Scheduler."""
+"""Runs the node as a service under systemd, launchd or the Windows Task Scheduler."""

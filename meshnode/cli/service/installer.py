@@ -1,4 +1,4 @@
-"""Installs, removes and looks at a service: the manager says what to write and to call, this does it."""
+"""Installs, removes and inspects a service, using the files and commands that a Manager specifies."""
 
 from __future__ import annotations
 
@@ -15,12 +15,12 @@ from meshnode.cli.service.manager import Manager, Step, ToolResult, ToolRunner
 from meshnode.errors import ConfigError, MeshError, UsageError, reason_of
 from meshnode.util.private_files import open_file, write_private
 
-_FILE_BYTES = 1024 * 1024  # far more than any file of ours has; against something else in its place
+_FILE_BYTES = 1024 * 1024  # read limit, in case another file has replaced ours
 
 
 @dataclass(frozen=True, slots=True)
 class Done:
-    """What was done, as lines for a person."""
+    """The actions taken, as lines for the user."""
 
     manager: str
     service: str
@@ -31,7 +31,7 @@ class Done:
 
 @dataclass(frozen=True, slots=True)
 class ServiceStatus:
-    """How a service stands; None is what the manager does not tell."""
+    """The status of a service. None means that the manager did not report the value."""
 
     manager: str
     service: str
@@ -47,53 +47,53 @@ class ServiceStatus:
 
 
 def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -> Done:
-    """Write the file and have it taken up; MeshError says what is left to do where the manager does not."""
+    """Write and enable the service. If the manager fails, raise MeshError with the remaining steps."""
     path, text = manager.path(service), manager.text(service)
     written = _read(path) != text
     if written:
         try:
             path.parent.mkdir(parents=True, exist_ok=True)
         except OSError as error:
-            raise ConfigError(f"cannot make the folder {path.parent}: {reason_of(error)}") from error
+            raise ConfigError(f"cannot create folder {path.parent}: {reason_of(error)}") from error
         write_private(path, text)
     did = [f"{'Wrote' if written else 'Nothing to change in'} {path}."]
-    did += _take(manager.start(service, now=now), run, f"{path} is written, and the service does not run")
-    starts = "The node runs now, and at each login." if now else "The node runs from the next login on."
+    did += _take(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
+    starts = "The node is running and will start at each login." if now else "The node will start at the next login."
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
 
 
 def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
-    """Stop it and take the file away; nothing is called where there is no file."""
+    """Stop the service and delete its file. Do nothing if it is not installed."""
     path = manager.path(service)
     done = Done(manager.name, manager.label(service), str(path), ())
-    if _read(path) is None and not path.is_symlink():  # a link that leads nowhere is a file of it all the same
-        return replace(done, did=(f"There is no service of {service.home}.",))
+    if _read(path) is None and not path.is_symlink():  # a dangling symlink must be removed too
+        return replace(done, did=(f"No service is installed for {service.home}.",))
     did, refused = [], None
     try:
-        did += _take(manager.stop(service), run, f"{path} is removed, and the service may still run")
+        did += _take(manager.stop(service), run, f"removed {path}, but the service may still be running")
     except MeshError as error:
-        refused = error  # it does not start again all the same
+        refused = error  # still remove the files, so that it does not start again
     for file in manager.files(service):
         try:
             file.unlink(missing_ok=True)
         except OSError as error:
             raise ConfigError(f"cannot remove {file}: {reason_of(error)}") from error
-    did += [f"Removed {path}.", *_take(manager.gone(service), run, f"{path} is removed")]
+    did += [f"Removed {path}.", *_take(manager.gone(service), run, f"removed {path}")]
     if refused is not None:
         raise refused
     return replace(done, did=tuple(did))
 
 
 def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatus:
-    """How it stands, asking the manager and comparing the file; changes nothing."""
+    """Query the manager and compare the installed file, without changing anything."""
     path = manager.path(service)
     text = _read(path)
     if text is None:
         todo = "`meshnode service install`"
         return ServiceStatus(
             *(manager.name, manager.label(service), str(path), False, False, False),
-            *("there is no such file", service.home, None, None, todo),
+            *("no service file", service.home, None, None, todo),
         )
     said, state = manager.read(text, usual=service.usual), manager.state(service, run)
     same = said is not None and _renewed(said, service, manager) == text
@@ -107,12 +107,12 @@ def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatu
 
 
 def service_status(value: Done | ServiceStatus) -> dict[str, Any]:
-    """As it is printed."""
+    """Convert a result for printing."""
     return asdict(value)
 
 
 def _renewed(said: Service, service: Service, manager: Manager) -> bytes | None:
-    """The installed one as this program would write it; None where it would not, since another hand changed it."""
+    """Render the installed service as this version would, or return None if an edit made it invalid."""
     try:
         return manager.text(replace(said, program=service.program, environment=service.environment))
     except UsageError:
@@ -121,10 +121,10 @@ def _renewed(said: Service, service: Service, manager: Manager) -> bytes | None:
 
 def _todo(said: Service | None) -> str:
     if said is None:
-        return "the file is of another hand: `meshnode service install` puts its own in place"
+        return "the file was not written by meshnode: run `meshnode service install` to replace it"
     if said.program and not os.access(said.program[0], os.X_OK):
-        return f"the program is gone from {said.program[0]}: `meshnode service install` names the one that runs now"
-    return "this version would write another file: `meshnode service install` does"
+        return f"the program {said.program[0]} is missing: run `meshnode service install` to use the current one"
+    return "the file is out of date: run `meshnode service install` to update it"
 
 
 def _read(path: Path) -> bytes | None:
@@ -138,7 +138,7 @@ def _read(path: Path) -> bytes | None:
 
 
 def _take(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
-    """Call one after the other; where one fails, say by which calls it can be gone on with."""
+    """Run the steps in order. If a required step fails, raise an error that lists the remaining commands."""
     left = list(steps)
     did = []
     while left:
@@ -154,7 +154,7 @@ def _take(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
 def _refused(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
     said = " ".join((ran.said or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
-    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {said}. Go on, in a session of yours, with `{calls}`")
+    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {said}. To finish, run `{calls}` in a login session")
 
 
 def _line(step: Step) -> str:

@@ -1,4 +1,4 @@
-"""The LaunchAgent of macOS. What it writes is tested; that launchd takes it is not."""
+"""The macOS LaunchAgent. The generated file is tested, but not against launchd itself."""
 
 from __future__ import annotations
 
@@ -10,29 +10,29 @@ from typing import Any
 from meshnode.cli.service.description import Service, check_serializable, parse_service
 from meshnode.cli.service.manager import State, Step, ToolRunner
 
-RESTART_S = 30  # seconds between two starts: launchd goes on for ever, whatever the exit code was
+RESTART_S = 30  # delay between restarts; launchd retries any failure forever
 
 
 class Launchd:
-    """`launchctl`, and agents in the person's library."""
+    """Manages a per-user agent with `launchctl`."""
 
     name = "launchd"
-    untested = "untested on macOS: the file is what launchd's manual asks for, and nobody has seen it run"
+    untested = "untested on macOS: the file follows the launchd documentation but has never been run"
 
     def __init__(self, person: Path, user_id: int) -> None:
         self._folder = person / "Library" / "LaunchAgents"
         self._domain = f"gui/{user_id}"
 
     def label(self, service: Service) -> str:
-        """With the digest of the home behind it."""
+        """Return the agent's label."""
         return f"meshnode.{service.instance}" if service.instance else "meshnode"
 
     def path(self, service: Service) -> Path:
-        """In `~/Library/LaunchAgents`."""
+        """Return the agent's path in `~/Library/LaunchAgents`."""
         return self._folder / f"{self.label(service)}.plist"
 
     def text(self, service: Service) -> bytes:
-        """The property list; no log file, which nothing would keep small."""
+        """Render the property list. It sets no log file, because nothing would rotate it."""
         check_serializable(service)
         said: dict[str, Any] = {
             "Label": self.label(service),
@@ -51,18 +51,18 @@ class Launchd:
         return plistlib.dumps(said, sort_keys=False)
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """The reverse."""
+        """Parse a property list."""
         try:
             said = plistlib.loads(text)
             command = [str(word) for word in said["ProgramArguments"]]
             environment = [(str(name), str(value)) for name, value in said.get("EnvironmentVariables", {}).items()]
             passphrase_file = None if said.get("StandardInPath") is None else str(said["StandardInPath"])
-        except Exception:  # a file of another hand: the parser raises whatever it meets
+        except Exception:  # plistlib raises many exception types for malformed input
             return None
         return parse_service(command, usual=usual, passphrase_file=passphrase_file, environment=environment)
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
-        """What is loaded starts, so it is left to the next login otherwise."""
+        """Enable the agent. Load it only if `now`, because loading starts it."""
         target = f"{self._domain}/{self.label(service)}"
         enable = Step(("launchctl", "enable", target))
         if not now:
@@ -71,19 +71,19 @@ class Launchd:
         return [Step(("launchctl", "bootout", target), optional=True), enable, load]
 
     def stop(self, service: Service) -> Sequence[Step]:
-        """One that is not loaded cannot be unloaded, which is no harm."""
+        """Unload the agent. This fails harmlessly if it is not loaded."""
         return [Step(("launchctl", "bootout", f"{self._domain}/{self.label(service)}"), optional=True)]
 
     def files(self, service: Service) -> Sequence[Path]:
-        """The one."""
+        """Return the files to delete."""
         return [self.path(service)]
 
     def gone(self, service: Service) -> Sequence[Step]:
-        """Nothing."""
+        """Return no steps: no cleanup is needed."""
         return []
 
     def state(self, service: Service, run: ToolRunner) -> State:
-        """As `launchctl print` has it: a service that it does not know is not loaded."""
+        """Query `launchctl print`, which fails if the agent is not loaded."""
         ran = run(("launchctl", "print", f"{self._domain}/{self.label(service)}"))
         if ran.code:
             return State(False, False, ran.said)
@@ -91,8 +91,5 @@ class Launchd:
         return State(True, running, "loaded")
 
     def advice(self, service: Service) -> str:
-        """What launchd does not do."""
-        return (
-            "It runs while you are logged in, and its log is kept nowhere: where it does not start, `meshnode up` at a "
-            "terminal says why."
-        )
+        """Return a note about logging."""
+        return "It runs while you are logged in and keeps no log. If it does not start, run `meshnode up` to see why."

@@ -1,4 +1,4 @@
-"""What every system's manager of services can do, and how its tool is run."""
+"""The interface of a service manager, and the runner for its command-line tool."""
 
 from __future__ import annotations
 
@@ -10,15 +10,13 @@ from typing import Protocol
 
 from meshnode.cli.service.description import Service
 
-ANSWER_S = (
-    90.0  # seconds that a tool has: `systemctl start` returns once the node answers, which its database may delay
-)
-_MISSING, _SLOW = 127, 124  # as a shell says them
+ANSWER_S = 90.0  # `systemctl start` waits for the node, which a large database can delay
+_MISSING, _SLOW = 127, 124  # conventional shell exit codes
 
 
 @dataclass(frozen=True, slots=True)
 class ToolResult:
-    """How one call of a tool ended."""
+    """The exit code, standard output and standard error of a tool."""
 
     code: int
     out: str = ""
@@ -26,12 +24,12 @@ class ToolResult:
 
 
 ToolRunner = Callable[[Sequence[str]], ToolResult]
-"""Runs a tool of the system to its end."""
+"""Runs a system tool to completion."""
 
 
 @dataclass(frozen=True, slots=True)
 class Step:
-    """One call that changes something; one that is `optional` may fail without harm."""
+    """A command that changes the service. Failure of an `optional` step is ignored."""
 
     command: tuple[str, ...]
     optional: bool = False
@@ -39,7 +37,7 @@ class Step:
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """What the manager says of a service; None where it does not tell."""
+    """A service's state according to its manager. None means unknown."""
 
     enabled: bool | None
     running: bool | None
@@ -47,52 +45,52 @@ class State:
 
 
 class Manager(Protocol):
-    """Where the file goes, what is in it, and what to call."""
+    """The service file and commands of one platform."""
 
     name: str
     untested: str
 
     def label(self, service: Service) -> str:
-        """The name by which the system's tool knows it."""
+        """Return the service's name in the manager."""
 
     def path(self, service: Service) -> Path:
-        """The file."""
+        """Return the path of the service file."""
 
     def text(self, service: Service) -> bytes:
-        """What is in it; UsageError for what this system cannot do."""
+        """Render the service file. Raises UsageError if the platform cannot express the service."""
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """The service that a file is of; None for a file of another hand."""
+        """Parse a service file, or return None if meshnode did not write it."""
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
-        """Calls after the file was written."""
+        """Return the steps to run after writing the file."""
 
     def stop(self, service: Service) -> Sequence[Step]:
-        """Calls before the file is removed."""
+        """Return the steps to run before deleting the file."""
 
     def files(self, service: Service) -> Sequence[Path]:
-        """What is taken away."""
+        """Return the files to delete."""
 
     def gone(self, service: Service) -> Sequence[Step]:
-        """Calls after that."""
+        """Return the steps to run after deleting the files."""
 
     def state(self, service: Service, run: ToolRunner) -> State:
-        """What it says of the service."""
+        """Query the service's state."""
 
     def advice(self, service: Service) -> str:
-        """What to know once it is installed."""
+        """Return a note to show after installation."""
 
 
 def run_tool(command: Sequence[str]) -> ToolResult:
-    """Run a tool of the system, without a terminal to ask at."""
+    """Run a system tool non-interactively."""
     try:
-        done = subprocess.run(  # noqa: S603 - words of our own, no shell
+        done = subprocess.run(  # noqa: S603 - our own arguments, no shell
             command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_S, check=False
         )
     except FileNotFoundError:
-        return ToolResult(_MISSING, said=f"there is no `{command[0]}` here")
+        return ToolResult(_MISSING, said=f"`{command[0]}` not found")
     except subprocess.TimeoutExpired:
-        return ToolResult(_SLOW, said=f"it did not end within {ANSWER_S:.0f} s")
+        return ToolResult(_SLOW, said=f"timed out after {ANSWER_S:.0f} s")
     except OSError as error:
         return ToolResult(_MISSING, said=str(error))
     return ToolResult(

@@ -1,4 +1,4 @@
-"""The unit of a systemd user manager."""
+"""The systemd user unit."""
 
 from __future__ import annotations
 
@@ -11,9 +11,9 @@ from meshnode.cli.service.manager import State, Step, ToolRunner
 from meshnode.errors import UsageError
 
 _USER = ("systemctl", "--user")
-# Restarts stop after ten in ten minutes, and at once after 2: a command line or settings that cannot be used.
-# Of the sandbox only what needs no namespace: those of a user manager need unprivileged user namespaces, which many
-# systems forbid, and the unit would not start. Netlink is for changes of the network, Unix sockets for the verbs.
+# Restarts stop after ten in ten minutes, or immediately on exit code 2 (invalid command line or settings). Sandbox
+# options that need unprivileged user namespaces are omitted: many systems forbid those, and the unit would not start.
+# Netlink is needed for network changes, and Unix sockets for the control API.
 _UNIT = """\
 [Unit]
 Description=meshnode (node in {about})
@@ -42,12 +42,12 @@ SystemCallArchitectures=native
 WantedBy=default.target
 """
 _QUOTED = re.compile(r'"((?:[^"\\]|\\.)*)"')
-_REFUSED = re.compile(r"[\"'\\]")  # in the path of a program, by systemd itself, however it is escaped
+_REFUSED = re.compile(r"[\"'\\]")  # systemd rejects these in a program path, even when escaped
 _INPUT = "StandardInput=file:"
 
 
 class Systemd:
-    """`systemctl --user`, and units in the folder of the user's own."""
+    """Manages a user unit with `systemctl --user`."""
 
     name = "systemd"
     untested = ""
@@ -58,23 +58,23 @@ class Systemd:
         self._folder = configuration / "systemd" / "user"
 
     def label(self, service: Service) -> str:
-        """`meshnode.service`, or an instance."""
+        """Return `meshnode.service` or an instance name."""
         return f"meshnode@{service.instance}.service" if service.instance else "meshnode.service"
 
     def path(self, service: Service) -> Path:
-        """In `~/.config/systemd/user`."""
+        """Return the unit's path in `~/.config/systemd/user`."""
         return self._folder / self.label(service)
 
     def text(self, service: Service) -> bytes:
-        """The unit. The colon before the program is systemd's: no variable is looked for in any word."""
+        """Render the unit. The colon before the program turns off variable expansion."""
         check_serializable(service)
         if service.passphrase_file is not None and service.passphrase_file[-1:] in (" ", "\\"):
             raise UsageError(
-                f"a unit cannot name {service.passphrase_file!r}, for how it ends: call the file otherwise"
+                f"systemd cannot use {service.passphrase_file!r}, which ends in a space or backslash: rename it"
             )
         first, *rest = service.command
         if _REFUSED.search(first):
-            raise UsageError(f"systemd runs no program with quotes or backslashes in its path, such as {first!r}")
+            raise UsageError(f"systemd cannot run a program with quotes or backslashes in its path: {first!r}")
         besides = [f"Environment={_quoted(f'{name}={value}')}" for name, value in service.environment]
         if service.passphrase_file is not None:
             besides.append(_INPUT + _percent(service.passphrase_file))
@@ -83,7 +83,7 @@ class Systemd:
         return _UNIT.format(about=_percent(service.home), command=command, besides=lines).encode()
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """The reverse."""
+        """Parse a unit file."""
         command: list[str] = []
         environment: list[tuple[str, str]] = []
         passphrase_file = None
@@ -100,29 +100,29 @@ class Systemd:
         return parse_service(words, usual=usual, passphrase_file=passphrase_file, environment=environment)
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
-        """`restart` starts one that stands still, and gives one that runs what the file says now."""
+        """Enable the unit. `restart` starts a stopped service and applies the new file to a running one."""
         unit = self.label(service)
         steps = [Step((*_USER, "daemon-reload")), Step((*_USER, "enable", unit))]
         return [*steps, Step((*_USER, "restart", unit))] if now else steps
 
     def stop(self, service: Service) -> Sequence[Step]:
-        """Not now, and no more at login: the link that says so is one of the files."""
+        """Stop and disable the unit. Disabling may fail, since `files` includes the link anyway."""
         unit = self.label(service)
         return [Step((*_USER, "stop", unit)), Step((*_USER, "disable", unit), optional=True)]
 
     def files(self, service: Service) -> Sequence[Path]:
-        """The unit, and the link by which it was enabled."""
+        """Return the unit and the link that enables it."""
         return [self.path(service), self._folder / "default.target.wants" / self.label(service)]
 
     def gone(self, service: Service) -> Sequence[Step]:
-        """Forget the unit, and that it may have failed."""
+        """Make systemd forget the unit and any failed state."""
         return [
             Step((*_USER, "daemon-reload"), optional=True),
             Step((*_USER, "reset-failed", self.label(service)), optional=True),
         ]
 
     def state(self, service: Service, run: ToolRunner) -> State:
-        """As `systemctl show` has it."""
+        """Query `systemctl show`."""
         ran = run((*_USER, "show", "--property=UnitFileState,ActiveState,Result", self.label(service)))
         if ran.code:
             return State(None, None, ran.said)
@@ -132,10 +132,10 @@ class Systemd:
         return State(told.get("UnitFileState", "").startswith("enabled"), active == "active", active + why)
 
     def advice(self, service: Service) -> str:
-        """Where it ends, and where its log is."""
+        """Return a note about lingering and the journal."""
         return (
-            "It runs while you are logged in; `loginctl enable-linger` lets it run from the start of this device on. "
-            f"Its log: `journalctl --user --unit {self.label(service)}`."
+            "It runs while you are logged in; use `loginctl enable-linger` to start it at boot. "
+            f"Logs: `journalctl --user --unit {self.label(service)}`."
         )
 
 
@@ -144,7 +144,7 @@ def _percent(text: str) -> str:
 
 
 def _quoted(word: str) -> str:
-    """One word of `ExecStart` or `Environment`: C escapes within quotes, and no specifier (systemd.syntax(7))."""
+    """Quote a word for `ExecStart` or `Environment`, escaping specifiers (systemd.syntax(7))."""
     return '"' + _percent(word.replace("\\", "\\\\").replace('"', '\\"')) + '"'
 
 

@@ -1,4 +1,4 @@
-"""The task of the Windows Task Scheduler, at logon. What it writes is tested; that Windows takes it is not."""
+"""The Windows logon task. The generated file is tested, but not against the Task Scheduler itself."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from meshnode.cli.service.manager import State, Step, ToolRunner
 from meshnode.errors import UsageError
 
 _NAMESPACE = "http://schemas.microsoft.com/windows/2004/02/mit/task"
-_EXPANDED = re.compile(r"%[^%]+%|\$\(")  # by the scheduler, before the program sees them, and there is no escape
+_EXPANDED = re.compile(r"%[^%]+%|\$\(")  # the scheduler expands these, and they cannot be escaped
 _TASK = """\
 <?xml version="1.0" encoding="UTF-16"?>
 <Task version="1.2" xmlns="{namespace}">
@@ -53,52 +53,52 @@ _TASK = """\
 
 
 class Windows:
-    """`schtasks`; the file stays in the node's home, so that it can be compared with what is wanted."""
+    """Manages a task with `schtasks`. Its file stays in the node's home so that `status` can compare it."""
 
     name = "windows"
-    untested = "untested on Windows: the file is what the Task Scheduler's schema asks for, and nobody has seen it run"
+    untested = "untested on Windows: the file follows the Task Scheduler schema but has never been run"
 
     def __init__(self, environment: Mapping[str, str]) -> None:
         domain, person = environment.get("USERDOMAIN", ""), environment.get("USERNAME", "")
         self._person = f"{domain}\\{person}" if domain else person
 
     def label(self, service: Service) -> str:
-        """In a folder of its own."""
+        """Return the task's name in the meshnode task folder."""
         return f"\\meshnode\\node-{service.instance}" if service.instance else "\\meshnode\\node"
 
     def path(self, service: Service) -> Path:
-        """Beside the settings."""
+        """Return the task file's path in the node's home."""
         return Path(service.home) / "service.xml"
 
     def text(self, service: Service) -> bytes:
-        """The task, in UTF-16 with its mark, as `schtasks` reads it."""
+        """Render the task as UTF-16 with a byte order mark, as `schtasks` requires."""
         check_serializable(service)
         if service.passphrase_file is not None:
             raise UsageError(
-                "the Task Scheduler gives a program no file to read: use `meshnode identity protect --keyring`"
+                "the Task Scheduler cannot supply a passphrase file: use `meshnode identity protect --keyring`"
             )
         if service.environment:
             name = service.environment[0][0]
-            raise UsageError(f"the Task Scheduler sets no variables: install meshnode, and unset {name}")
+            raise UsageError(f"the Task Scheduler cannot set environment variables: install meshnode and unset {name}")
         program, *rest = service.command
         for word in service.command:
             if _EXPANDED.search(word):
-                raise UsageError(f"the Task Scheduler would expand what stands in {word!r}: choose another folder")
+                raise UsageError(f"the Task Scheduler would expand variables in {word!r}: choose another folder")
         text = _TASK.format(
             namespace=_NAMESPACE,
             about=escape(f"meshnode (node in {service.home})"),
             person=f"      <UserId>{escape(self._person)}</UserId>\n"
             if self._person
-            else "",  # else: whoever registers it
+            else "",  # defaults to the user who registers the task
             command=escape(program),
             arguments=escape(subprocess.list2cmdline(rest)),
         )
         return text.replace("\n", "\r\n").encode("utf-16")
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
-        """The reverse; a file of another hand may be anything, and is never more than compared."""
+        """Parse a task file. The result is only compared, never run."""
         try:
-            task = ElementTree.fromstring(text.decode("utf-16").partition("?>")[2])  # noqa: S314 - the person's own file
+            task = ElementTree.fromstring(text.decode("utf-16").partition("?>")[2])  # noqa: S314 - the user's own file
         except (ElementTree.ParseError, UnicodeError):
             return None
         found = task.find(f".//{{{_NAMESPACE}}}Exec")
@@ -109,7 +109,7 @@ class Windows:
         return parse_service([program, *rest], usual=usual, passphrase_file=None, environment=())
 
     def start(self, service: Service, *, now: bool) -> Sequence[Step]:
-        """`/F` puts it in the place of an earlier one; one that runs ends first, or the new one would be ignored."""
+        """Create or replace the task. End a running instance first, or the new one would be ignored."""
         label = self.label(service)
         create = Step(("schtasks", "/Create", "/TN", label, "/XML", str(self.path(service)), "/F"))
         if not now:
@@ -118,31 +118,31 @@ class Windows:
         return [create, end, Step(("schtasks", "/Run", "/TN", label))]
 
     def stop(self, service: Service) -> Sequence[Step]:
-        """End it, then take it out."""
+        """End and delete the task."""
         label = self.label(service)
         end = Step(("schtasks", "/End", "/TN", label), optional=True)
         return [end, Step(("schtasks", "/Delete", "/TN", label, "/F"))]
 
     def files(self, service: Service) -> Sequence[Path]:
-        """The one."""
+        """Return the files to delete."""
         return [self.path(service)]
 
     def gone(self, service: Service) -> Sequence[Step]:
-        """Nothing."""
+        """Return no steps: no cleanup is needed."""
         return []
 
     def state(self, service: Service, run: ToolRunner) -> State:
-        """Whether there is such a task; whether it runs is said in the language of the system, so it is not read."""
+        """Check whether the task exists. Its run state is localized text, so it is not parsed."""
         ran = run(("schtasks", "/Query", "/TN", self.label(service)))
         return State(ran.code == 0, None, ran.said)
 
     def advice(self, service: Service) -> str:
-        """What shows of it."""
-        return "It runs while you are logged in, in a console window of its own."
+        """Return a note about the console window."""
+        return "It runs while you are logged in, in its own console window."
 
 
 def split_words(line: str) -> list[str]:
-    """The words of a command line as a C program of Windows gets them: backslashes count only before a quote."""
+    """Split a command line as the Windows C runtime does: backslashes are special only before a quote."""
     words: list[str] = []
     word: str | None = None
     quoted = False

@@ -1,7 +1,7 @@
-"""Explain one verb, as its `--help` does, or the program; or write all of it as manual pages.
+"""Show help for a command, or write the manual pages.
 
-`--man DIR` writes a page for the program and one for each verb, made of the same texts. Where DIR is the folder `man1`
-of a place that `man` looks in, as ~/.local/share/man/man1, `man meshnode` and `man meshnode-up` show them.
+`--man DIR` writes one page for the program and one per command. If DIR is a `man1` folder on the man path, such as
+~/.local/share/man/man1, read them with `man meshnode` or `man meshnode-up`.
 """
 
 from __future__ import annotations
@@ -15,32 +15,34 @@ from meshnode.errors import UsageError
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the arguments."""
-    parser.add_argument("words", nargs="*", metavar="VERB", help="the verb, and one of its own (default: the program)")
-    parser.add_argument("--man", metavar="DIR", type=Path, help="write the manual pages into this folder instead")
+    parser.add_argument(
+        "words", nargs="*", metavar="COMMAND", help="command and optional subcommand (default: overview)"
+    )
+    parser.add_argument("--man", metavar="DIR", type=Path, help="write the manual pages to this folder")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it, or write the pages."""
+    """Print the help or write the pages."""
     if options.man is not None:
         if options.words:
-            raise UsageError("--man writes every page: name no verb beside it")
+            raise UsageError("--man writes all pages and cannot be combined with a command")
         from meshnode.cli.help.manpages import write_pages
 
-        print(f"Wrote {write_pages(options.man)} manual pages into {options.man}.")
+        print(f"Wrote {write_pages(options.man)} manual pages to {options.man}.")
         return 0
     print(parser_of(options.words).format_help(), end="")
     return 0
 
 
 def parser_of(words: list[str]) -> argparse.ArgumentParser:
-    """What reads a verb, or a verb of a verb; UsageError where there is none."""
+    """Return the parser of a command or subcommand. Raises UsageError if it does not exist."""
     if not words:
         return main_parser()
     parser: argparse.ArgumentParser = command_parser(words[0])[1]
     for word in words[1:]:
         subs = [each for each in parser._actions if isinstance(each, argparse._SubParsersAction)]
         if not subs or word not in subs[0].choices:
-            known = f"it has {', '.join(subs[0].choices)}" if subs else "it has none"
-            raise UsageError(f"`{parser.prog}` has no verb {word!r}: {known}")
+            known = f"choose from {', '.join(subs[0].choices)}" if subs else "it has none"
+            raise UsageError(f"`{parser.prog}` has no subcommand {word!r}: {known}")
         parser = subs[0].choices[word]
     return parser

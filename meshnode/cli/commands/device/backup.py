@@ -58,7 +58,7 @@ def add_passphrase_flag(parser: argparse.ArgumentParser) -> None:
         "--backup-passphrase-fd",
         type=int,
         metavar="N",
-        help="open descriptor to read the backup's passphrase from (default: as --passphrase-fd)",
+        help="read the backup's passphrase from this file descriptor (default: same as --passphrase-fd)",
     )
 
 

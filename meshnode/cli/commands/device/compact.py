@@ -17,11 +17,11 @@ from meshnode.cli.output import print_one, print_warnings
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("table", metavar="TABLE", nargs="?", help="the table (default: every one)")
+    parser.add_argument("table", metavar="TABLE", nargs="?", help="the table (default: all tables)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Compact."""
+    """Compact the log and print the report."""
     if options.table is not None:
         parse_table(options.table)
     print_report(connect.run(_compact(options)), options.output)

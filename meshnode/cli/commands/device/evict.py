@@ -1,9 +1,11 @@
-"""Freeze a table below a time and take the older events out of its log; every row stays as it is.
+"""Drop a table's history before a given time. No row changes.
 
-Events that arrive later and are older than that count as applied and change nothing. Each row's winning events stay, so
-that a device which joins later gets today's rows, unless --all takes them too: then the values are in the table alone,
-and a row that its table's constraints take out of it for a while comes back without them. `rehydrate` undoes it.
-With --all, a warning names the members that have not confirmed the dropped events: run `wait --all` first.
+Older events that arrive later count as applied but have no effect. Each row's winning events are kept, so that new
+devices still receive the current rows. Use `rehydrate` to undo an eviction.
+
+--all drops the winning events too. The values then exist only in the table, and a row that is temporarily withheld by a
+constraint returns without them. A warning names the members that have not confirmed the dropped events: run `wait
+--all` first.
 """
 
 from __future__ import annotations
@@ -24,13 +26,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "--before",
         required=True,
         metavar="TIME",
-        help="below this: 2026-11-30, 2026-11-30T17:00 (UTC unless it names an offset), or milliseconds since 1970",
+        help="the cutoff: 2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970",
     )
-    parser.add_argument("--all", action="store_true", dest="everything", help="take out the rows' winning events too")
+    parser.add_argument("--all", action="store_true", dest="everything", help="also drop each row's winning events")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Evict."""
+    """Evict the events and print the report."""
     parse_table(options.table)
     before_ms = time_ms(options.before)
     print_report(connect.run(_evict(options, before_ms)), options.output)
@@ -38,19 +40,19 @@ def run(options: argparse.Namespace) -> int:
 
 
 def time_ms(text: str) -> int:
-    """A time as milliseconds since 1970; UsageError where it is none."""
+    """Parse a time into milliseconds since 1970. Raises UsageError if it is invalid."""
     if text.isascii() and text.isdigit() and len(text) > 8:  # shorter ones are dates
         return _bounded(int(text), text)
     try:
         time = datetime.fromisoformat(text)
     except ValueError:
-        raise UsageError(f"{text!r} is no time: write 2026-11-30, 2026-11-30T17:00+01:00, or milliseconds") from None
+        raise UsageError(f"invalid time {text!r}: use 2026-11-30, 2026-11-30T17:00+01:00 or milliseconds") from None
     return _bounded(int((time if time.tzinfo else time.replace(tzinfo=UTC)).timestamp() * 1000), text)
 
 
 def _bounded(value: int, text: str) -> int:
     if not 0 <= value < 2**63:
-        raise UsageError(f"{text!r} is no time that an event can have")
+        raise UsageError(f"time {text!r} is out of range: it must be from 1970 onward and below 2^63 ms")
     return value
 
 

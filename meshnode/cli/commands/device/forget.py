@@ -1,7 +1,7 @@
-"""Take one row away on this device and erase it from the database files; nothing of it that comes later is kept.
+"""Erase a row from this device's database files and discard later events for it.
 
-Other devices keep the row. With --undo, events of the row are taken again, and the other devices are asked for them.
-What an application copied elsewhere, backups and the free space of the disk are not reached.
+Other devices keep the row. --undo accepts its events again and requests them from peers. Backups, copies made by
+applications and free disk space are not erased.
 """
 
 from __future__ import annotations
@@ -18,14 +18,12 @@ from meshnode.errors import UsageError
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
-    parser.add_argument(
-        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="the columns of the key, all of them"
-    )
-    parser.add_argument("--undo", action="store_true", help="take events of the row again")
+    parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
+    parser.add_argument("--undo", action="store_true", help="accept the row's events again")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Forget it."""
+    """Forget the row and print the report."""
     print_one(connect.run(_forget(options)), options.output)
     return 0
 
@@ -35,5 +33,5 @@ async def _forget(options: argparse.Namespace) -> ForgetReport:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:
-            raise UsageError(f"a row is forgotten by its key; {', '.join(others)} is not part of it")
+            raise UsageError(f"forget takes key columns only; not part of the key: {', '.join(others)}")
         return await operations.forget(table.table, key, undo=options.undo)

@@ -1,15 +1,13 @@
-"""How this device keeps its keys, and which copy of a database this is.
+"""Protect this device's keys, move the device, or resolve a duplicated identity.
 
-`protect` puts the keys under a passphrase, or under another one; `unprotect` takes it off.
+`protect` sets or changes the passphrase of the keys, and `unprotect` removes it.
 
-`export FILE` moves the device into one file under a passphrase: its keys, its settings and its database. From then on
-this home writes and sends nothing. `import FILE`, in a home where no node lives, makes the device go on there. Until
-then `resume` takes it back.
+`export FILE` moves the device's keys, settings and database into one encrypted file. This home then stops writing and
+sending. Run `import FILE` in an empty home to continue there. Until then, `resume` cancels the move.
 
-Where two copies ran as one device, or a database was copied or restored alone, a node offers nothing to others until
-its owner chose. `resume`: this one is the device and goes on; what it lacks of its own events is asked of every peer.
-`renew INVITE`: this one becomes another device of the same mesh, with a key of its own; its rows stay, and what it had
-not delivered yet goes out.
+If two copies ran as one device, or a database was copied or restored on its own, the node stops sending until you
+choose. `resume` keeps this copy as the device and requests its missing events from every peer. `renew INVITE` makes
+this copy a new device in the same mesh, with a new key; it keeps its rows and sends its undelivered writes.
 """
 
 from __future__ import annotations
@@ -31,35 +29,31 @@ def configure(parser: argparse.ArgumentParser) -> None:
         dest="action", metavar="protect|unprotect|export|import|resume|renew", required=True
     )
     protect = actions.add_parser(
-        "protect", description="Put the keys under a passphrase, or under another one; stop the node first."
+        "protect", description="Set or change the passphrase of the keys. Stop the node first."
     )
     protect.add_argument(
-        "--keyring", action="store_true", help="let the system's keyring have it too, so that nobody is asked for it"
+        "--keyring", action="store_true", help="also store the passphrase in the system keyring, to avoid prompts"
     )
     protect.add_argument(
         "--new-passphrase-fd",
         type=int,
         metavar="N",
-        help="open descriptor on which the new passphrase is read (default: ask at the terminal)",
+        help="read the new passphrase from this file descriptor (default: prompt)",
     )
-    unprotect = actions.add_parser("unprotect", description="Take the passphrase off the keys; stop the node first.")
+    unprotect = actions.add_parser("unprotect", description="Remove the passphrase of the keys. Stop the node first.")
     leaving = actions.add_parser(
-        "export", description="Move the device into a file, for `import` on another one; stop the node first."
+        "export", description="Export this device to move it to another machine. Stop the node first."
     )
-    leaving.add_argument("file", metavar="FILE", type=Path, help="the file to write, under a passphrase")
-    coming = actions.add_parser("import", description="Make this the device that `export` put into a file.")
+    leaving.add_argument("file", metavar="FILE", type=Path, help="the file to write, encrypted with a passphrase")
+    coming = actions.add_parser("import", description="Import an exported device into this home.")
     coming.add_argument("file", metavar="FILE", type=Path, help="the file that `export` wrote")
-    coming.add_argument("--encrypt", action="store_true", help="encrypt its database, where it is not yet")
-    resume = actions.add_parser(
-        "resume", description="Go on with this copy: it is the device, or the move of it did not happen."
-    )
+    coming.add_argument("--encrypt", action="store_true", help="encrypt the database if it is not already encrypted")
+    resume = actions.add_parser("resume", description="Keep this copy as the device, or cancel an export.")
     renew = actions.add_parser(
-        "renew", description="Become another device of the mesh, by an invite; stop the node first."
+        "renew", description="Rejoin the mesh as a new device, using an invite. Stop the node first."
     )
     renew.add_argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
-    renew.add_argument(
-        "--name", default="", help="what other people see this device called from now on (default: as before)"
-    )
+    renew.add_argument("--name", default="", help="new device name (default: unchanged)")
     renew.add_argument(
         "--timeout", type=float, default=60.0, metavar="S", help="seconds to look for the inviter (default: 60)"
     )
@@ -68,7 +62,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Do it, and say what is so now."""
+    """Run the subcommand and print its result."""
     action = {
         "protect": _protect,
         "unprotect": _unprotect,
@@ -87,8 +81,8 @@ def run(options: argparse.Namespace) -> int:
 
 def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
     keys = connect.run(_protected(options))
-    kept = ", which the keyring of this system keeps for you" if keys.keyring else ""
-    return keys, f"Under the passphrase now{kept}: {', '.join(keys.files)}."
+    kept = ", stored in the system keyring" if keys.keyring else ""
+    return keys, f"Protected with a passphrase{kept}: {', '.join(keys.files)}."
 
 
 async def _protected(options: argparse.Namespace) -> KeysView:
@@ -98,15 +92,15 @@ async def _protected(options: argparse.Namespace) -> KeysView:
     async with connect.lock_stopped_home(options, "identity protect") as home:
         number, flag = options.new_passphrase_fd, "--new-passphrase-fd"
         if number is None and not is_protected(home.site_key_path):
-            number, flag = options.passphrase_fd, "--passphrase-fd"  # there is no other that it could be
-        home.site_key()  # the present passphrase is asked for before the new one
+            number, flag = options.passphrase_fd, "--passphrase-fd"  # there is no old passphrase to read
+        home.site_key()  # ask for the current passphrase before the new one
         passphrase = new_passphrase() if number is None else read_descriptor(number, flag)
         return protect(home, passphrase, keyring=options.keyring)
 
 
 def _unprotect(options: argparse.Namespace) -> tuple[KeysView, str]:
     keys = connect.run(_unprotected(options))
-    return keys, f"Under no passphrase now, readable by this account alone: {', '.join(keys.files)}."
+    return keys, f"Passphrase removed. Only file permissions now protect: {', '.join(keys.files)}."
 
 
 async def _unprotected(options: argparse.Namespace) -> KeysView:
@@ -119,9 +113,9 @@ async def _unprotected(options: argparse.Namespace) -> KeysView:
 def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
     moved = connect.run(_exported(options))
     return moved, (
-        f"{printable(moved.name)!r} (site {moved.short}) is in {moved.file} now, and this home writes and sends "
-        "nothing any more.\nOn the new device: `meshnode identity import FILE`, then `meshnode up`. Until that has "
-        "run, `meshnode identity resume` takes the device back."
+        f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
+        "sends.\nOn the new device, run `meshnode identity import FILE`, then `meshnode up`. Until then, `meshnode "
+        "identity resume` cancels the move."
     )
 
 
@@ -140,8 +134,8 @@ async def _exported(options: argparse.Namespace) -> MovedView:
 def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
     moved = connect.run(_imported(options))
     return moved, (
-        f"This device is {printable(moved.name)!r} now, site {moved.short}, in {moved.home}.\n"
-        f"Next: `meshnode up` runs the node. Then remove {moved.file}: who opens it is this device too."
+        f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\nNext: run `meshnode up`, then "
+        f"delete {moved.file}. Anyone who can open it can act as this device."
     )
 
 
@@ -154,8 +148,8 @@ async def _imported(options: argparse.Namespace) -> MovedView:
 
 def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
     identity = connect.run(_resumed(options))
-    says = f"This copy goes on as {printable(identity.name)!r} (site {identity.short})."
-    return identity, says + (f" It asks {identity.asked} other devices for its own events." if identity.asked else "")
+    says = f"This copy continues as {printable(identity.name)!r} (site {identity.short})."
+    return identity, says + (f" Peers asked to resend its events: {identity.asked}." if identity.asked else "")
 
 
 async def _resumed(options: argparse.Namespace) -> IdentityView:
@@ -166,11 +160,11 @@ async def _resumed(options: argparse.Namespace) -> IdentityView:
 def _renew(options: argparse.Namespace) -> tuple[IdentityView, str]:
     check_timeout(options)
     identity = connect.run(_renewed(options, invite_text(options)[0]))
-    says = f"This copy is another device now: {printable(identity.name)!r}, site {identity.short}."
+    says = f"This copy is now a new device: {printable(identity.name)!r}, site {identity.short}."
     if identity.former:
         says += (
-            f"\nOthers wait for the one that it was, {identity.former[:8]}: where no other copy goes on as that, "
-            f"`meshnode retire {identity.former[:8]}` ends it."
+            f"\nIts former identity, {identity.former[:8]}, is still a member. If no other copy uses it, run "
+            f"`meshnode retire {identity.former[:8]}`."
         )
     return identity, says
 

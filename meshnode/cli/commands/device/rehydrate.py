@@ -1,4 +1,4 @@
-"""Drop the horizon that `evict` set, and ask the other devices for the table's history; it comes as they answer."""
+"""Undo `evict` and request the table's history from peers. The events arrive as peers respond."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask."""
+    """Request the history."""
     parse_table(options.table)
     print_one(connect.run(_rehydrate(options)), options.output)
     return 0

@@ -1,8 +1,8 @@
-"""Measure this machine's ceilings and this node's own figures on it, in one run, and tell the ratios between them.
+"""Benchmark meshnode and compare the results with this machine's raw limits (ceilings).
 
-It takes 45 s. `--full` measures what the figures of a release are taken from, five rounds and a million events, which
-takes half an hour on a machine that does nothing else. Nodes are processes on loopback with homes in a temporary
-folder: no node of this device is touched, and nothing is said to the network. What else runs shows in the figures.
+A run takes 45 s. `--full` runs the release benchmark, with five rounds and a million events, and takes half an hour on
+an idle machine. The nodes run on loopback in a temporary folder; your own node and the network are not touched. Other
+load on the machine affects the results.
 """
 
 from __future__ import annotations
@@ -26,20 +26,20 @@ if TYPE_CHECKING:
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--full", action="store_true", help="five rounds, and up to a million events")
+    parser.add_argument("--full", action="store_true", help="run five rounds, with up to a million events")
     parser.add_argument(
         "--only",
         action="append",
         default=[],
         metavar="NAME",
-        help="this scenario alone (repeatable): ceilings, goodput, author, apply, start, catch-up, live, fan-out, idle "
+        help="scenario to run (repeatable): ceilings, goodput, author, apply, start, catch-up, live, fan-out, idle "
         "or growth",
     )
     parser.add_argument(
-        "--dir", metavar="DIR", help="folder for the files, whose disk is measured (default: temporary)"
+        "--dir", metavar="DIR", help="working folder, on the disk to measure (default: a temporary folder)"
     )
-    parser.add_argument("--svg", metavar="FILE", help="draw how the rate changes with the log into this file")
-    parser.add_argument("--json", action="store_true", help="the same as --output json: one line")
+    parser.add_argument("--svg", metavar="FILE", help="write a plot of catch-up rate against log size to this file")
+    parser.add_argument("--json", action="store_true", help="same as --output json")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -63,11 +63,11 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _to_its_end(work: Coroutine[Any, Any, Figures]) -> Figures:
-    """When this process is told to end, its nodes end with it: they are in sessions of their own."""
+    """Cancel the run on a signal. The nodes have their own sessions and would otherwise outlive it."""
     task = asyncio.ensure_future(work)
     for name in ("SIGTERM", "SIGHUP"):
         if hasattr(signal, name):
-            with suppress(NotImplementedError):  # Windows has no signals to end a loop by
+            with suppress(NotImplementedError):  # Windows event loops have no signal handlers
                 asyncio.get_running_loop().add_signal_handler(getattr(signal, name), task.cancel)
     try:
         return await task
@@ -98,13 +98,13 @@ def _folder(named: str | None) -> Path | None:
     try:
         folder.mkdir(parents=True, exist_ok=True)
     except OSError as error:
-        raise UsageError(f"cannot make the folder {folder}: {reason_of(error)}") from error
+        raise UsageError(f"cannot create folder {folder}: {reason_of(error)}") from error
     return folder
 
 
 def _writable(named: str) -> Path:
-    """A file that can be written, looked at before anything is measured."""
+    """Check the output path before the benchmark starts."""
     path = Path(named).absolute()
     if path.is_dir() or not path.parent.is_dir():
-        raise UsageError(f"cannot write {path}: name a file in a folder that is there")
+        raise UsageError(f"cannot write {path}: specify a file in an existing folder")
     return path

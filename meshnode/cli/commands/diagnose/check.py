@@ -1,4 +1,4 @@
-"""Recompute rows, clocks and watermarks from the log, verify signatures, name what differs.
+"""Check rows, clocks and watermarks against the event log, verify signatures, and list any differences.
 
 `--repair` corrects rows, clocks, watermarks and counters from the log, and restarts damaged streams. It rebuilds a
 corrupt or missing database as the same device, and keeps the damaged file. Lost events are requested from peers; rows
@@ -28,7 +28,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print what was found."""
+    """Check or repair the database and print the report."""
     if options.rejoin and not options.repair:
         raise UsageError("--rejoin needs --repair")
     report = connect.run(_repair(options, _invite(options)) if options.repair else _check(options))
@@ -44,7 +44,7 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
 
     for each in report.mendings:
         line = f"{' '.join(filter(None, (each.table, each.where)))}: {each.what}"
-        print(printable(line if each.where == NOT_SALVAGED else f"mended: {line}"), file=sys.stderr)
+        print(printable(line if each.where == NOT_SALVAGED else f"repaired: {line}"), file=sys.stderr)
     if report.mended > len(report.mendings):
         print(f"and {report.mended - len(report.mendings)} more", file=sys.stderr)
     if report.differences:
@@ -53,14 +53,14 @@ def _print(report: CheckReport, *, repaired: bool) -> None:
         print(f"and {report.count - len(report.differences)} more", file=sys.stderr)
     verdict = "clean" if not report.count else pluralize(report.count, "difference")
     if report.mended:
-        verdict = f"{report.mended} mended, {verdict}"
-    given = f"; taken as given of clocks, values and watermarks: {report.given:,}" if report.given else ""
+        verdict = f"{report.mended} repaired, {verdict}"
+    given = f"; clocks, values and watermarks assumed correct: {report.given:,}" if report.given else ""
     events, rows = pluralize(report.events, "event"), pluralize(report.rows, "row")
     print(printable(f"{verdict}: {events}, {rows} of {pluralize(report.tables, 'table')}{given}"))
     if report.mendable and repaired:
         print("peers resend lost events while the node runs; then run `meshnode check` again", file=sys.stderr)
     elif report.mendable:
-        print("`meshnode check --repair` mends what the log tells, and asks the members for the rest", file=sys.stderr)
+        print("run `meshnode check --repair` to repair from the log and fetch the rest from peers", file=sys.stderr)
 
 
 def _invite(options: argparse.Namespace) -> str:

@@ -1,6 +1,6 @@
-"""Run the test vectors found in a folder through this program's production code.
+"""Run a folder of protocol test vectors against this implementation.
 
-For our own tests and for other implementers: the vectors' notation is explained beside them.
+Intended for meshnode's tests and for other implementers. The notation is documented alongside the vectors.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from meshnode.cli.conform.report import FileResult, Report
 from meshnode.cli.output import json_line, print_table, printable
 from meshnode.errors import UsageError, unreadable_file
 
-_RUNNERS = {  # file to the module and function that run it; imported when the file is there
+_RUNNERS = {  # file name to (module, function), imported on demand
     "cbor.json": ("encodings", "run_cbor"),
     "identity.json": ("encodings", "run_identity"),
     "hlc.json": ("encodings", "run_hlc"),
@@ -37,7 +37,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run them all."""
+    """Run the vectors and print the results."""
     results = run_folder(Path(options.folder))
     if options.output in ("json", "jsonl"):
         print(json_line(results))
@@ -53,21 +53,21 @@ def run(options: argparse.Namespace) -> int:
 
 
 def run_folder(folder: Path) -> dict[str, FileResult]:
-    """The result of every .json file in a folder, by name; UsageError where there is none."""
+    """Run every .json file in a folder and return the results by name. Raises UsageError if there are none."""
     try:
         files = sorted(file for file in folder.iterdir() if file.suffix == ".json")
     except OSError as error:
         raise unreadable_file(folder, error) from error
     if not files:
-        raise UsageError(f"there are no vector files in {folder}")
+        raise UsageError(f"no vector files in {folder}")
     return {file.name: run_file(file) for file in files}
 
 
 def run_file(file: Path) -> FileResult:
-    """The result of one vector file."""
+    """Run one vector file."""
     report = Report()
     if file.name not in _RUNNERS:
-        report.fail(f"no runner for this file; known are {', '.join(_RUNNERS)}")
+        report.fail(f"no runner for this file; supported files: {', '.join(_RUNNERS)}")
         return report.result()
     module, name = _RUNNERS[file.name]
     runner: Runner = getattr(import_module(f"meshnode.cli.conform.{module}"), name)
@@ -75,5 +75,5 @@ def run_file(file: Path) -> FileResult:
         vectors = json.loads(file.read_bytes())
         runner(vectors, report)
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
-        report.fail(f"not a vector file of this kind: {type(error).__name__}: {error}")
+        report.fail(f"invalid vector file: {type(error).__name__}: {error}")
     return report.result()

@@ -1,4 +1,4 @@
-"""Show the digest of tables: two nodes print the same where they hold the same rows."""
+"""Show table digests. Nodes with the same rows print the same digest."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ from meshnode.cli.output import print_many
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("table", metavar="TABLE", nargs="?", help="this table alone (default: every one)")
+    parser.add_argument("table", metavar="TABLE", nargs="?", help="only this table (default: all tables)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Print them."""
+    """Print the digests."""
     print_many(connect.run(_digest(options)), options.output, ("table", "digest", "rows"))
     return 0
 

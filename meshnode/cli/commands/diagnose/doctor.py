@@ -1,7 +1,7 @@
-"""Find out what is wrong with this node, and what to do about it: named checks, each of which passes, warns or fails.
+"""Diagnose problems with this node and suggest fixes. Each check passes, warns or fails.
 
-It changes nothing, and works with a node that runs, with none, with a home that is damaged and with none at all. Exit
-codes: 0 all pass; 3 something warns, and goes on; 1 something fails. A database is read for 5 s at most.
+Nothing is changed. The node may be running or stopped, and its home may be damaged or missing. The database is read for
+at most 5 s.
 """
 
 from __future__ import annotations
@@ -29,17 +29,17 @@ from meshnode.home.directory import Home
 from meshnode.model.formatting import pluralize
 
 CODES = {PASS: 0, WARN: 3, FAIL: 1}
-ANSWER_S = 30.0  # seconds that a running node has to say all that it knows
+ANSWER_S = 30.0  # timeout for a running node's report
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the arguments."""
     names = ", ".join(check.name for check in CHECKS)
-    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"these checks alone: {names} (default: all)")
+    parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"run only these checks: {names} (default: all)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Look, and say what was found."""
+    """Run the checks and print the findings."""
     select_checks(options.checks)
     with _progress() as tell:
         found = connect.run(_doctor(options, tell))
@@ -53,17 +53,17 @@ def run(options: argparse.Namespace) -> int:
 async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> DoctorView:
     path, unanswered = connect.home_path(options), ""
     try:
-        tell("a node that runs")
-        running = await ControlClient.connect(Home(path, Config()))  # its settings may be what is wrong
+        tell("the running node")
+        running = await ControlClient.connect(Home(path, Config()))  # its config.toml may be invalid
         if running is not None:
             async with asyncio.timeout(ANSWER_S):
                 return _beside(await running.doctor(options.checks), options.checks)
     except TimeoutError:
-        unanswered = f"the node runs, and did not answer within {ANSWER_S:.0f} s"
+        unanswered = f"the node is running but did not answer within {ANSWER_S:.0f} s"
     except BusyError as error:
         unanswered = str(error)
     except (MeshError, OSError) as error:
-        unanswered = f"the node runs, and does not answer as it should: {error}"
+        unanswered = f"the node is running but the request failed: {error}"
     tell("")  # a passphrase may be asked for now
     return await diagnose_offline(
         path, options.checks, passphrase=passphrase_from_options(options), unanswered=unanswered, tell=tell
@@ -71,7 +71,7 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
 
 
 def _beside(found: DoctorView, checks: Sequence[str]) -> DoctorView:
-    """With what only this program knows."""
+    """Add the comparison of this program's version with the running node's."""
     if checks and "versions" not in checks:
         return found
     findings = (*found.findings, *evaluate_program(found.software, SOFTWARE))
@@ -80,12 +80,12 @@ def _beside(found: DoctorView, checks: Sequence[str]) -> DoctorView:
 
 @contextmanager
 def _progress() -> Iterator[ProgressCallback]:
-    """Says at a terminal what is being looked at, and takes it away in the end."""
+    """Show the current check on the terminal, and clear the line afterwards."""
     if not sys.stderr.isatty():
         yield lambda _name: None
         return
     try:
-        yield lambda name: print("\r\x1b[K" + (name and f"looking at {name} …"), end="", file=sys.stderr, flush=True)
+        yield lambda name: print("\r\x1b[K" + (name and f"checking {name} …"), end="", file=sys.stderr, flush=True)
     finally:
         print("\r\x1b[K", end="", file=sys.stderr, flush=True)
 

@@ -1,8 +1,8 @@
-"""Show the retained log, own and foreign, one line per event in the order of this node's log.
+"""List the retained events of all devices, in the order of this node's log.
 
-A verdict is `applied`, `held` (its table is not here) or `unresolved-key` (kept, but its key names no row of its table
-any more). `removed` says how many positions before an event were taken out on purpose, and why: compacted, evicted,
-forgotten, taken back. Times are those of the events' own clocks.
+The verdict is `applied`, `held` (the table does not exist here) or `unresolved-key` (kept, but its key no longer fits
+the table). `removed` counts the preceding log positions that were deliberately dropped, by reason: compacted, evicted,
+forgotten or taken back. Times come from the events' clocks.
 """
 
 from __future__ import annotations
@@ -23,32 +23,32 @@ if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
     from meshnode.node.read_only import ReadOnlyNode
 
-_TIME = "2026-11-30, 2026-11-30T17:00 (UTC unless it names an offset), or milliseconds since 1970"
+_TIME = "2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970"
 _SHOWN = (
     *("position", "id", "site", "time", "logical", "table", "key", "op", "columns", "size", "verdict", "removed"),
     "fault",
 )
-_SHORT_ID = 16  # hex digits of an event id in a table: as many as notices show
+_SHORT_ID = 16  # hex digits of an event id, as in notices
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--table", metavar="TABLE", help="events of this table alone")
-    parser.add_argument("--site", metavar="SITE", help="events by one author: its site id, long or short, or its name")
-    parser.add_argument("--since", metavar="TIME", help=f"from then on: {_TIME}")
-    parser.add_argument("--until", metavar="TIME", help="events up to then, likewise")
-    parser.add_argument("--verdict", choices=VERDICTS, help="events with this verdict alone")
-    parser.add_argument("--limit", type=int, metavar="N", help="at most so many events (default: all)")
-    parser.add_argument("--bytes", action="store_true", help="show the exact signed bytes too, in hex (in JSON alone)")
-    parser.add_argument("--verify", action="store_true", help="check the signature, id and canonical form of each")
+    parser.add_argument("--table", metavar="TABLE", help="only events of this table")
+    parser.add_argument("--site", metavar="SITE", help="only events by this device: name, site id or short id")
+    parser.add_argument("--since", metavar="TIME", help=f"only events from this time: {_TIME}")
+    parser.add_argument("--until", metavar="TIME", help="only events up to this time")
+    parser.add_argument("--verdict", choices=VERDICTS, help="only events with this verdict")
+    parser.add_argument("--limit", type=int, metavar="N", help="show at most N events (default: all)")
+    parser.add_argument("--bytes", action="store_true", help="include the signed bytes in hex (JSON output only)")
+    parser.add_argument("--verify", action="store_true", help="check each event's signature, id and canonical form")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show them."""
+    """Print the matching events."""
     if options.limit is not None and options.limit < 0:
-        raise UsageError("--limit is not below 0")
+        raise UsageError("--limit must not be negative")
     if options.bytes and options.output not in ("json", "jsonl"):
-        raise UsageError("--bytes takes --output json or jsonl: no table has room for them")
+        raise UsageError("--bytes requires --output json or jsonl")
     query = EventQuery(
         table=options.table,
         site=options.site,
@@ -60,7 +60,7 @@ def run(options: argparse.Namespace) -> int:
     )
     seen, faults = connect.run(_events(options, query))
     if options.verify:
-        what = "nothing is wrong" if not faults else f"something is wrong with {faults:,} of them"
+        what = "all valid" if not faults else f"{faults:,} invalid"
         print(f"{pluralize(seen, 'event')} checked: {what}", file=sys.stderr)
     return 1 if faults else 0
 
@@ -85,7 +85,7 @@ async def _events(options: argparse.Namespace, query: EventQuery) -> tuple[int, 
 async def _pages(
     operations: ControlClient | ReadOnlyNode, query: EventQuery, limit: int | None
 ) -> AsyncIterator[EventPage]:
-    """Until the limit or the end; never more than a page is in memory."""
+    """Yield pages up to the limit, keeping only one in memory."""
     after, left = 0, limit
     while left is None or left > 0:
         size = EVENTS_PER_PAGE if left is None else min(left, EVENTS_PER_PAGE)
@@ -98,7 +98,6 @@ async def _pages(
 
 
 def _line(event: EventView) -> dict[str, Any]:
-    """What a table has room for."""
     return {
         "position": event.position,
         "id": event.id[:_SHORT_ID],

@@ -1,10 +1,10 @@
-"""Compare events and rows with a linked member: what differs is a horizon, a schema, under way, or a fault.
+"""Compare events and rows with a connected member.
 
-Both read what they hold and exchange digests of ranges, so that a few kilobytes find one difference among a million
-events. What is later than both clocks is left out. With --repair each sends the other the events that it should have
-and has not, and the two are compared again.
+Each difference is classified as a horizon, a schema mismatch, an event under way, or a fault. The nodes exchange range
+digests, so a few kilobytes locate one difference among a million events. Events newer than both clocks are excluded.
+With --repair, the nodes exchange missing events and compare again.
 
-With `--output jsonl` each row that differs is a line, and the last line has all the rest: its `line` is `summary`.
+`--output jsonl` prints one line per differing row, then a final object whose `line` field is `summary`.
 """
 
 from __future__ import annotations
@@ -26,13 +26,13 @@ _ROWS = ("kind", "table", "key", "what")
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("peer", metavar="PEER", help="site id or name of a linked member")
-    parser.add_argument("--table", metavar="NAME", help="this table alone (default: every one)")
-    parser.add_argument("--repair", action="store_true", help="send each other what is missing, and compare again")
+    parser.add_argument("peer", metavar="PEER", help="site id or name of a connected member")
+    parser.add_argument("--table", metavar="NAME", help="only this table (default: all tables)")
+    parser.add_argument("--repair", action="store_true", help="exchange missing events, then compare again")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Compare, and name what differs."""
+    """Compare with the peer and print the differences."""
     if options.table is not None:
         parse_table(options.table)
     report = connect.run(_verify(options))
@@ -56,15 +56,15 @@ async def _verify(options: argparse.Namespace) -> VerifyReport:
 
 
 class _Shown:
-    """One line on the terminal that says how far it is."""
+    """A one-line progress display on the terminal."""
 
     def tell(self, progress: VerifyProgress) -> None:
-        """Write it anew."""
+        """Redraw the line."""
         read = f", {progress.items:,} events and rows" if progress.items else ""
         print(f"\r\x1b[K{printable(progress.state)}{read} …", end="", file=sys.stderr, flush=True)
 
     def clear(self) -> None:
-        """Nothing is left of it."""
+        """Erase the line."""
         print("\r\x1b[K", end="", file=sys.stderr, flush=True)
 
 
@@ -84,7 +84,7 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     differs = "" if table.equal else "yes" if table.compared else "not compared"
     note = f"{table.kind}: {table.note}" if table.kind else ""
     later = [(table.above_here, "here"), (table.above_there, "there")]
-    coming = [f"{pluralize(number, 'event')} more {where}, still on the way" for number, where in later if number]
+    coming = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in later if number]
     return {
         "table": table.table,
         "events": _both(table.events_here, table.events_there),
@@ -115,22 +115,19 @@ def _more(report: VerifyReport) -> Iterator[str]:
         yield f"and {pluralize(report.rows_more, 'row')} more"
     if report.unnamed:
         yield (
-            f"at least {pluralize(report.unnamed, 'further difference')} beyond what one comparison looks into: "
-            "where much is still under way, `meshnode wait` first; otherwise repair, or compare table by table"
+            f"at least {pluralize(report.unnamed, 'further difference')} not examined: run `meshnode wait` first if a "
+            "sync is in progress; otherwise use --repair or --table"
         )
     if any(each.kind == "fault" and not each.events and not each.events_more for each in report.rows):
-        yield (
-            "rows with a fault and the same events are not what those say on one side: `meshnode check --repair`, run "
-            "on both, mends them"
-        )
+        yield ("some rows differ although both sides have the same events: run `meshnode check --repair` on both")
     if report.tables_more:
-        yield f"{pluralize(report.tables_more, 'table')} did not fit into one comparison: name one with --table"
+        yield f"{pluralize(report.tables_more, 'table')} did not fit into one comparison: select one with --table"
 
 
 def _verdict(report: VerifyReport) -> str:
     repaired = [
-        f"{pluralize(report.sent_again, 'event')} sent again" if report.sent_again else "",
-        f"{pluralize(report.asked_again, 'event')} asked for again" if report.asked_again else "",
+        f"{pluralize(report.sent_again, 'event')} resent" if report.sent_again else "",
+        f"{pluralize(report.asked_again, 'event')} requested" if report.asked_again else "",
     ]
     found = ", ".join(f"{number} {kind}" for kind, number in report.counts.items())
     word = _equal(report.tables) if report.equal else found or "differs"
@@ -142,9 +139,9 @@ def _verdict(report: VerifyReport) -> str:
 
 
 def _equal(tables: Sequence[ComparedTableView]) -> str:
-    """`equal` alone only where nothing was left out of what was compared."""
+    """Return "equal", qualified by anything that the comparison excluded."""
     coming = sum(each.above_here + each.above_there for each in tables)
     apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]
-    left_out = [f"{pluralize(coming, 'event')} still on the way" if coming else "", ", ".join(apart)]
+    left_out = [f"{pluralize(coming, 'event')} in transit" if coming else "", ", ".join(apart)]
     besides = "; ".join(filter(None, left_out))
-    return f"what was compared is equal, which leaves out: {besides}" if besides else "equal"
+    return f"equal, excluding: {besides}" if besides else "equal"

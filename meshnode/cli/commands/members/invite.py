@@ -1,10 +1,9 @@
-"""Let another device in: prints an invite, as text and as a QR code, that works once and for a short time.
+"""Invite a device to the mesh. Prints a short-lived, single-use invite as text and as a QR code.
 
-`--wait` stays until somebody came with it and says who. `--confirm` stays too, and asks before whoever comes with it
-becomes a member; where that was interrupted, `invite approve DEVICE` and `invite deny DEVICE` answer (`status` shows
-who asks). To deny ends the invite.
+`--wait` waits until a device joins. `--confirm` also asks for your approval first. If that is interrupted, `status`
+shows the pending device; answer with `invite approve DEVICE` or `invite deny DEVICE`. Denying cancels the invite.
 
-`invite list` shows the open ones, and `invite withdraw ID` takes one back.
+`invite list` shows open invites, and `invite withdraw ID` cancels one.
 """
 
 from __future__ import annotations
@@ -25,13 +24,13 @@ from meshnode.model.formatting import time_text
 
 _MINUTES = INVITE_TTL_MS // 60_000
 _LONGEST_MINUTES = 7 * 24 * 60
-_WAIT_S = 3600.0  # seconds of one question what became of the invite; then it is asked again
+_WAIT_S = 3600.0  # timeout of one long poll
 
 _ENDS = {
-    "denied": "not let in; the invite is of no use any more",
-    "withdrawn": "the invite was withdrawn, and nobody came in by it",
-    "burnt": "wrong proofs used the invite up, and nobody came in by it: make a new one",
-    "expired": "nobody came in by this invite before it expired: make a new one",
+    "denied": "request denied; the invite is no longer valid",
+    "withdrawn": "the invite was withdrawn before any device joined",
+    "burnt": "the invite was cancelled after too many failed attempts; create a new one",
+    "expired": "the invite expired before any device joined; create a new one",
 }
 
 
@@ -41,28 +40,28 @@ def configure(parser: argparse.ArgumentParser) -> None:
         "action",
         nargs="?",
         choices=("approve", "deny", "list", "withdraw"),
-        help="instead of inviting: answer for a device that asks to be let in, list open invites, or take one back",
+        help="approve or deny a join request, list open invites, or withdraw one (default: create an invite)",
     )
     parser.add_argument(
         "named",
         nargs="?",
         metavar="DEVICE|ID",
-        help="that device, by its short id, site id or name; that invite, by the id that `invite list` shows",
+        help="the device's name, site id or short id, or an invite id from `invite list`",
     )
     parser.add_argument(
         "--minutes",
         type=float,
         default=float(_MINUTES),
         metavar="N",
-        help=f"minutes that the invite lives (default: {_MINUTES})",
+        help=f"minutes until the invite expires (default: {_MINUTES})",
     )
-    parser.add_argument("--no-qr", action="store_true", help="print the text of the invite alone, without the QR code")
-    parser.add_argument("--wait", action="store_true", help="stay until somebody joined by it")
-    parser.add_argument("--confirm", action="store_true", help="stay, and ask before somebody becomes a member by it")
+    parser.add_argument("--no-qr", action="store_true", help="do not print the QR code")
+    parser.add_argument("--wait", action="store_true", help="wait until a device joins")
+    parser.add_argument("--confirm", action="store_true", help="wait, and ask for approval before a device joins")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Open one and show it, or answer."""
+    """Create an invite, or run the given action."""
     if options.action is not None:
         return connect.run(_ACTIONS[options.action](options))
     if not (math.isfinite(options.minutes) and 0 < options.minutes <= _LONGEST_MINUTES):
@@ -72,26 +71,26 @@ def run(options: argparse.Namespace) -> int:
 
 async def _answer(options: argparse.Namespace) -> int:
     if options.named is None:
-        raise UsageError(f"invite {options.action}: which device? `meshnode status` shows who asks")
+        raise UsageError(f"invite {options.action} needs a device; `meshnode status` shows pending requests")
     approve = options.action == "approve"
     async with connect.open_for_writing(options, "invite") as operations:
         who = await operations.decide(options.named, approve=approve)
     if options.output in ("json", "jsonl"):
         print_one(who, options.output)
     else:
-        print(f"{_named(who)} is a member now." if approve else f"{_named(who)}: {_ENDS['denied']}.")
+        print(f"{_named(who)} is now a member." if approve else f"{_named(who)}: {_ENDS['denied']}.")
     return 0
 
 
 async def _list(options: argparse.Namespace) -> int:
     if options.named is not None:
-        raise UsageError("invite list: it takes no more words")
+        raise UsageError("invite list takes no arguments")
     async with connect.open_for_inspection(options) as operations:
         found = await operations.invites()
     if options.output in ("json", "jsonl"):
         print_many(found, options.output)
     elif not found:
-        _say("No invite is open.")
+        _say("No open invites.")
     else:
         print_table([_row(each) for each in found])
     return 0
@@ -99,24 +98,24 @@ async def _list(options: argparse.Namespace) -> int:
 
 async def _withdraw(options: argparse.Namespace) -> int:
     if options.named is None:
-        raise UsageError("invite withdraw: which invite? `meshnode invite list` shows those that are open")
+        raise UsageError("invite withdraw needs an invite id; see `meshnode invite list`")
     async with connect.open_for_writing(options, "invite") as operations:
         view = await operations.withdraw_invite(options.named)
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
-        who = "" if view.who is None else f" {_named(view.who)}, who asked, is not let in."
-        print(f"The invite {view.id} is withdrawn: nobody comes in by it.{who}")
+        who = "" if view.who is None else f" The request from {_named(view.who)} was denied."
+        print(f"Invite {view.id} withdrawn.{who}")
     return 0
 
 
 def _row(view: OpenInviteView) -> dict[str, str]:
-    who = "" if view.who is None else f"{_named(view.who)} asks"
+    who = "" if view.who is None else f"{_named(view.who)}"
     return {
         "id": view.id,
         "expires": time_text(view.expires_ms),
-        "asks first": "yes" if view.confirm else "no",
-        "who": who,
+        "needs approval": "yes" if view.confirm else "no",
+        "pending": who,
     }
 
 
@@ -134,13 +133,13 @@ async def _invite(options: argparse.Namespace) -> int:
         if not (options.wait or options.confirm):
             return 0
         if not (await operations.status()).running:
-            _say("No node runs here, so nobody can come yet: `meshnode up`, and `meshnode status` shows who came.")
+            _say("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
             return 0
         return await _wait(operations, view, as_json=as_json)
 
 
 async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> int:
-    """Until somebody joined by it; asks about whoever comes where that is wanted."""
+    """Wait until a device joins, asking for approval if the invite requires it."""
     seen = "open"
     while True:
         came = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
@@ -159,8 +158,8 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
 
 
 async def _decide(operations: Operations, view: InviteView, who: CandidateView, *, as_json: bool) -> InvitedView:
-    """Put the question, until it is answered here or elsewhere; with nobody to answer it here, others may."""
-    question = f"{_named(who)} has the invite and wants to join. Let it in?"
+    """Prompt for approval until the request is decided, here or by another command."""
+    question = f"{_named(who)} has the invite and wants to join. Approve?"
     moved = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
     person = asyncio.ensure_future(_nobody() if as_json else ask_async(question))
     try:
@@ -189,15 +188,15 @@ def _say(text: str) -> None:
 
 
 def _print(view: InviteView, options: argparse.Namespace) -> None:
-    """The invite alone on standard output, for scripts; what a person wants beside it on standard error."""
+    """Print only the invite on standard output, for scripts, and the instructions on standard error."""
     if not options.no_qr and sys.stdout.isatty():
         import segno
 
-        # In capitals, which mean the same, the code takes a third less room.
+        # Invites are case-insensitive, and upper case makes the QR code a third smaller.
         segno.make(view.invite.upper(), error="l").terminal(compact=True)
     print(view.invite, flush=True)
     _say(
-        f"\nOn the other device, within {options.minutes:g} minutes: `meshnode join INVITE`, or `meshnode join -` and "
-        "paste it there (that keeps it out of the list of processes).\n"
-        "Who sees it can use it, once. `meshnode up` has to be running here."
+        f"\nOn the other device, run `meshnode join INVITE` within {options.minutes:g} minutes. To keep the invite "
+        "out of the process list, run `meshnode join -` and paste it.\nAnyone who sees the invite can use it, once. "
+        "`meshnode up` must be running here."
     )

@@ -1,6 +1,6 @@
-"""Retire this very device: its rows stay on it and can be read, nothing can be written, and its key is of no more use.
+"""Retire this device permanently. Its rows remain readable, but it can no longer write and its key is revoked.
 
-A running node first lets the members that it is linked to have what was written here, then waits until they know.
+A running node first delivers its pending writes to connected members, then waits until they acknowledge the retirement.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Leave."""
+    """Ask for confirmation, then leave the mesh."""
     require_yes(options, connect.run(_question(options)))
     view = connect.run(_leave(options))
     if options.output in ("json", "jsonl"):
@@ -27,10 +27,10 @@ def run(options: argparse.Namespace) -> int:
         return 0
     print(f"This device, {printable(view.name)!r} ({view.short}), has left the mesh; its rows can still be read.")
     if view.untold:
-        advice = "Let `meshnode up` run until one of them is linked."
+        advice = "Keep `meshnode up` running until one of them connects."
         if view.told:
-            advice = f"They will learn of it through {printable(', '.join(view.told))}."
-        print(f"Not told yet: {printable(', '.join(view.untold))}. {advice}")
+            advice = f"They will be notified through {printable(', '.join(view.told))}."
+        print(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")
     return 0
 
 
@@ -39,7 +39,7 @@ async def _question(options: argparse.Namespace) -> str:
         views = await operations.members()
     only = only_authority(views)
     last = f" {LAST_AUTHORITY_WARNING}" if only is not None and only.own else ""
-    return f"Leave the mesh for good, as this device? It can come back only as a new one.{last}"
+    return f"Leave the mesh permanently? This device can rejoin only with a new identity.{last}"
 
 
 async def _leave(options: argparse.Namespace) -> LeaveView:

@@ -1,6 +1,7 @@
-"""Show who belongs to the mesh: every device that is or was a member, this one included.
+"""List the current and former members of the mesh, including this device.
 
-Authorities, which let others in and retire them, come first by seniority: nothing that a junior signs touches a senior.
+Authorities, which can add and retire devices, come first, in order of seniority. A junior authority cannot demote or
+retire a senior one.
 """
 
 from __future__ import annotations
@@ -16,11 +17,11 @@ from meshnode.cli.output import print_many, print_table, printable
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """No flags of its own."""
+    """Declare no flags."""
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show them."""
+    """Print the members."""
     views = connect.run(_members(options))
     if options.output in ("json", "jsonl"):
         print_many(views, options.output)
@@ -63,7 +64,7 @@ def _row(view: MemberView) -> dict[str, Any]:
 
 def _seen(view: MemberView) -> str:
     if view.linked:
-        return "linked"
+        return "connected"
     if view.via:
         return f"through {view.via}"
     return "never" if view.last_seen_ms is None else _minute(view.last_seen_ms)
@@ -74,7 +75,7 @@ def _day(at_ms: int) -> str:
 
 
 def _minute(at_ms: int) -> str:
-    """In UTC; a clock that another device made up may be no date at all."""
+    """Format a time in UTC. A peer's timestamp may be outside the range of dates."""
     try:
         return datetime.fromtimestamp(at_ms / 1000, UTC).strftime("%Y-%m-%d %H:%MZ")
     except (ValueError, OverflowError, OSError):

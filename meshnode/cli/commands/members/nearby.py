@@ -1,7 +1,7 @@
-"""Show the devices on this network that are open to pairing without an invite, or, with `--open`, be one.
+"""List devices on this network that are open to pairing, or open this one with `--open`.
 
-`--open` needs a running node that may let others in. It stays in the foreground, and shows six digits when a device
-comes with `meshnode pair`: say yes on both only if they are the same ones. One device gets in by one opening.
+`--open` needs a running node with the authority role, and admits one device without an invite. When that device runs
+`meshnode pair`, both show six digits. Confirm on both only if the digits match.
 """
 
 from __future__ import annotations
@@ -20,7 +20,7 @@ from meshnode.limits import NEARBY_LONGEST_MS, NEARBY_TTL_MS
 
 _MINUTES = NEARBY_TTL_MS // 60_000
 _LONGEST_MINUTES = NEARBY_LONGEST_MS // 60_000
-_WAIT_S = 3600.0  # seconds of one question how far it is; then it is asked again
+_WAIT_S = 3600.0  # timeout of one long poll
 _SHOWN = ("name", "short", "mesh_tag", "addresses")
 
 
@@ -32,13 +32,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
         type=float,
         default=float(_MINUTES),
         metavar="N",
-        help=f"minutes to be open for (default: {_MINUTES})",
+        help=f"minutes to stay open (default: {_MINUTES})",
     )
-    parser.add_argument("--seconds", type=float, default=3.0, metavar="S", help="seconds to look around (default: 3)")
+    parser.add_argument("--seconds", type=float, default=3.0, metavar="S", help="seconds to search (default: 3)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Look around, or be found."""
+    """List nearby devices, or open this one to pairing."""
     if not (math.isfinite(options.minutes) and 0 < options.minutes <= _LONGEST_MINUTES):
         raise UsageError(f"--minutes takes a number above 0 and at most {_LONGEST_MINUTES}")
     if not (math.isfinite(options.seconds) and 0 < options.seconds <= 60):
@@ -47,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def format_pairing_code(code: str) -> str:
-    """Six digits as people read them to each other."""
+    """Group six digits in threes for reading aloud."""
     return f"{code[:3]} {code[3:]}"
 
 
@@ -59,7 +59,7 @@ async def _look(options: argparse.Namespace) -> int:
         print_many(devices, options.output, _SHOWN)
     else:
         why = f" ({printable(trouble)})" if trouble else ""
-        print(f"No device on this network is open to pairing{why}: `meshnode nearby --open` on one that is a member.")
+        print(f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on a member.")
     return 0
 
 
@@ -81,7 +81,7 @@ async def _tell(operations: Operations, opened: NearbyView, minutes: float) -> N
     status = await operations.status()
     print(f"{printable(repr(status.name))} (site {status.short}) is open to one nearby device for {minutes:g} minutes.")
     if opened.announced != "on":
-        print(f"It may not be found by its name (discovery: {printable(opened.announced)}).")
+        print(f"Other devices may not find it by name (discovery: {printable(opened.announced)}).")
     at = opened.addresses[0] if opened.addresses else ""
     print(f"On that device: `meshnode pair {status.short}`, or `meshnode pair {at}`", flush=True)
 
@@ -96,13 +96,13 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
             return 0
         elif view.state == "closed":
             who = "" if view.who is None else f"{_named(view.who)}: "
-            raise PairingError(f"{who}nobody was let in: {view.reason}; `meshnode nearby --open` opens it again")
+            raise PairingError(f"{who}no device joined: {view.reason}; run `meshnode nearby --open` to try again")
         seen = view.state
         view = await operations.nearby(seen=seen, timeout_s=_WAIT_S)
 
 
 async def _compare(operations: Operations, view: NearbyView, who: CandidateView) -> None:
-    """Put the question, until somebody answers or the other side leaves."""
+    """Prompt until the user answers or the other device disconnects."""
     question = f"{_named(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
     person = asyncio.ensure_future(ask_async(question))
     moved = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))

@@ -1,7 +1,7 @@
-"""Become a member of a mesh by a device close by, without an invite: on that one, `meshnode nearby --open`.
+"""Join a mesh through a nearby device, without an invite. Run `meshnode nearby --open` on that device first.
 
-Both devices show six digits; say yes on both only if they are the same ones. DEVICE is the other one's name, short id
-or site id as `meshnode nearby` shows it, or its `host:port` as `meshnode nearby --open` does.
+Both devices show six digits. Confirm on both only if the digits match. DEVICE is a name, short id or site id from
+`meshnode nearby`, or the `host:port` that `meshnode nearby --open` prints.
 """
 
 from __future__ import annotations
@@ -20,12 +20,12 @@ from meshnode.features.pairing.nearby_protocol import CodeComparison
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("device", metavar="DEVICE", help="the device that was opened: its name, an id, or host:port")
+    parser.add_argument("device", metavar="DEVICE", help="the device to pair with: name, id or host:port")
     add_join_flags(parser, "the other device", 30)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Pair with it."""
+    """Pair with the device."""
     check_timeout(options)
     print_joined(connect.run(_pair(options)), options.output)
     return 0

@@ -1,10 +1,11 @@
-"""End a device for good: one that was lost, stolen or given away.
+"""Permanently revoke a device that was lost, stolen or given away.
 
-Its links close, what it wrote after the cutoff is dropped on every node and taken back where it was applied, what it
-wrote before stays. It cannot come back with its key; it can as a new device, by an invite. Whoever holds it may date
-what it writes before the cutoff: `--at` names a time from which it was in other hands. Whom it alone let in after that
-would be out as well, with all that they wrote: `vouch` first for those that are to stay. --recovery names the file of
-the recovery key, which stands above every device. SITE is a site id, long or short, or a name.
+Its connections are closed. Every node drops its writes dated after the cutoff and reverts any already applied; earlier
+writes are kept. It can rejoin only as a new device, with an invite.
+
+A thief can backdate writes, so set `--at` to the time when you lost control of the device. Devices that only it
+admitted after the cutoff would lose their membership and all their writes: `vouch` first for those that should stay.
+--recovery signs with the recovery key, which outranks every device.
 """
 
 from __future__ import annotations
@@ -24,43 +25,43 @@ from meshnode.runtime.site_lookup import find_member_view
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("site", metavar="SITE", help="the device: its site id, long or short, or its name")
+    parser.add_argument("site", metavar="SITE", help="the device: name, site id or short id")
     parser.add_argument(
         "--at",
         metavar="TIME",
-        help="the cutoff: 2026-11-30, 2026-11-30T17:00 (UTC unless it names an offset), or milliseconds since 1970 "
+        help="the cutoff: 2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970 "
         "(default: now)",
     )
     parser.add_argument(
         "--and-whom-it-let-in",
         action="store_true",
-        help="end those too that it alone let in after that time, with what they wrote",
+        help="also remove devices that only it admitted after the cutoff, and their writes",
     )
     add_recovery_flag(parser)
     add_yes(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Retire it."""
+    """Ask for confirmation, then retire the device."""
     at_ms = None if options.at is None else time_ms(options.at)
     member, last = connect.run(_member(options))
-    own = " It is this very device: `meshnode leave` waits until the others have what it wrote." if member.own else ""
+    own = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
     print_warnings(connect.run(_warnings(options, member, at_ms)))
     require_yes(
         options,
-        f"Retire {printable(member.name)!r} ({member.short}) from {options.at or 'now'} on? What it writes after that "
-        f"is dropped everywhere, and this cannot be undone.{last}{own}",
+        f"Retire {printable(member.name)!r} ({member.short}) as of {options.at or 'now'}? Its later writes will be "
+        f"dropped on every device. This cannot be undone.{last}{own}",
     )
     view = connect.run(_retire(options, member, at_ms))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
         return 0
-    print(f"{printable(view.name)!r} ({view.short}) is retired, by {printable(view.by)}.")
+    print(f"{printable(view.name)!r} ({view.short}) was retired by {printable(view.by)}.")
     print_acknowledgements(view)
     if view.lost:
         print(
-            f"No members any more, since it alone had let them in: {printable(', '.join(view.lost))}. "
-            "`meshnode vouch SITE` lets one in again."
+            "No longer members, because only the retired device had admitted them: "
+            f"{printable(', '.join(view.lost))}. Run `meshnode vouch SITE` to readmit one."
         )
     return 0
 

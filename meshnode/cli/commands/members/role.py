@@ -1,7 +1,7 @@
-"""Say what a member may do from now on: an `authority` lets others in and retires them, a `reader` writes nothing.
+"""Change a member's role. An `authority` can add and retire devices, a `member` can write, and a `reader` cannot.
 
-A device that signs this is a senior authority itself, or --recovery names the file of the recovery key, which stands
-above all of them. SITE is a site id, long or short, or a name; `meshnode members` lists them.
+This device must be a more senior authority. Otherwise use --recovery to sign with the recovery key, which outranks
+every device. `meshnode members` lists the devices.
 """
 
 from __future__ import annotations
@@ -18,26 +18,26 @@ from meshnode.runtime.site_lookup import find_member_view
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("site", metavar="SITE", help="the device: its site id, long or short, or its name")
+    parser.add_argument("site", metavar="SITE", help="the device: name, site id or short id")
     parser.add_argument(
         "role",
         choices=("authority", "member", "reader"),
         metavar="authority|member|reader",
-        help="what it may do from now on",
+        help="the new role",
     )
     add_recovery_flag(parser)
     add_yes(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Give it the role."""
+    """Set the role, asking first if that removes the last authority."""
     if options.role != "authority" and connect.run(_is_last(options)):
         require_yes(options, f"Make {printable(options.site)!r} {_ARTICLE[options.role]}? {LAST_AUTHORITY_WARNING}")
     view = connect.run(_role(options))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
-        print(f"{printable(view.name)!r} ({view.short}) is {_ARTICLE[view.role]} from now on, by {printable(view.by)}.")
+        print(f"{printable(view.name)!r} ({view.short}) is now {_ARTICLE[view.role]}, set by {printable(view.by)}.")
     return 0
 
 
@@ -45,7 +45,7 @@ _ARTICLE = {"authority": "an authority", "member": "a member", "reader": "a read
 
 
 async def _is_last(options: argparse.Namespace) -> bool:
-    """Whether the mesh would be without an authority."""
+    """Return whether the device is the mesh's only authority."""
     async with connect.open_for_reading(options) as operations:
         views = await operations.members()
     return find_member_view(options.site, views) == only_authority(views)

@@ -1,6 +1,6 @@
-"""Let a device in by its public key, or in again: one whose vouch counts no more, since who let it in was retired.
+"""Add a device by its public key, or readmit one that lost membership when its inviter was retired.
 
-An invite is the usual way for a device to come in. SITE is a site id, long or short, a name, or 64 hex digits of a key.
+New devices normally join with an invite.
 """
 
 from __future__ import annotations
@@ -16,19 +16,19 @@ from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_option
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument(
-        "site", metavar="SITE", help="the device: its site id, its name, or 64 hex digits of its public key"
+        "site", metavar="SITE", help="the device: name, site id, short id, or public key as 64 hex digits"
     )
-    parser.add_argument("--name", default="", help="what other people see the device called (default: as before)")
+    parser.add_argument("--name", default="", help="device name (default: unchanged)")
     add_recovery_flag(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Vouch for it."""
+    """Vouch for the device."""
     view = connect.run(_vouch(options))
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
-        print(f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}): it is a member.")
+        print(f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}), which is now a member.")
     return 0
 
 

@@ -1,8 +1,7 @@
-"""Show who is around this device, members and strangers apart, why each is dialed or is not, and on which interfaces.
+"""Show the devices announced on the local network, why each is or is not dialed, and the interfaces in use.
 
-A running node is asked, and asks the network again. Where none runs, this program looks around by itself: it announces
-nothing and dials nobody. Without a home everybody is a stranger. Of an announcement that is not verified nothing is
-proven.
+A running node queries the network afresh. Without one, this command browses by itself and neither announces nor dials.
+Without a home, every device is listed as a non-member. Unverified announcements may be forged.
 """
 
 from __future__ import annotations
@@ -24,12 +23,12 @@ LONGEST_S = 60.0
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument(
-        "--seconds", default="3", metavar="N", help=f"seconds to look around, 0 to {LONGEST_S:g} (default: 3)"
+        "--seconds", default="3", metavar="N", help=f"seconds to search, 0 to {LONGEST_S:g} (default: 3)"
     )
 
 
 def run(options: argparse.Namespace) -> int:
-    """Look around, and show it."""
+    """Search the network and print the results."""
     found = connect.run(_discover(options, _seconds(options.seconds)))
     if options.output == "json":
         print_one(found, options.output)
@@ -62,7 +61,7 @@ async def _discover(options: argparse.Namespace, seconds: float) -> DiscoverView
 
 
 def _lines(found: DiscoverView) -> Iterator[dict[str, Any]]:
-    """One object each: interfaces, members, addresses to dial, its own, strangers; last how discovery is."""
+    """Yield one JSONL object per interface, member, configured peer and announcement, then a summary."""
     kinds: tuple[tuple[str, Sequence[Any]], ...] = (
         ("interface", found.interfaces),
         ("member", found.members),
@@ -82,7 +81,7 @@ def _print(found: DiscoverView) -> None:
     off = f" ({printable(found.deaf)})" if found.discovery == "off" and found.deaf else ""
     print(f"discovery: {printable(found.discovery)}{off}")
     if not found.running:
-        print("No node runs here: nothing is announced, and nobody is dialed.")
+        print("No node is running, so this device is not announcing or dialing.")
     _section(
         "Interfaces",
         [
@@ -100,26 +99,26 @@ def _print(found: DiscoverView) -> None:
         ],
     )
     _section(
-        "Addresses that the settings name",
+        "Configured peer addresses",
         [{"address": each.address, "site": each.short, "dialed": each.dial.why} for each in found.peers],
     )
     _section("This device's own announcement", [_stranger(each) for each in found.own])
-    _section("Strangers, who are never dialed", [_stranger(each) for each in found.strangers])
+    _section("Non-members (never dialed)", [_stranger(each) for each in found.strangers])
     if not (found.strangers or any(each.seen for each in found.members)):
         print(f"\n{_nobody(found)}")
 
 
 def _nobody(found: DiscoverView) -> str:
-    """Why there is nobody, as far as that can be told."""
+    """Explain why no device was found."""
     if found.deaf:
-        return f"Nobody was listened for: {printable(found.deaf)}."
+        return f"Could not search the network: {printable(found.deaf)}."
     if found.own:
-        return "Nobody else is announced on this network."
+        return "No other devices found on this network."
     if found.running:
-        return "Nobody is announced on this network."
+        return "No devices found on this network."
     return (
-        "Nobody is announced on this network, or a firewall swallows multicast (UDP port 5353): a node that runs can "
-        "tell, since it hears itself."
+        "No devices found on this network, or a firewall blocks multicast (UDP port 5353). A running node can tell "
+        "which, because it receives its own announcement."
     )
 
 
@@ -129,7 +128,7 @@ def _stranger(seen: AnnouncementView) -> dict[str, str]:
         "site": seen.short,
         "mesh": seen.mesh_tag,
         "at": ", ".join(seen.addresses),
-        "is": seen.standing,
+        "status": seen.standing,
         "why": seen.reason,
     }
 

@@ -1,6 +1,6 @@
-"""Show the causal frontier: of each site how many batches this node knows of. Evidence of order, and of nothing else.
+"""Show the causal frontier: the number of batches that this node knows of from each site.
 
-It decides nothing: who is trusted is in the membership, and which value a cell has is in the events' clocks.
+The frontier only records ordering. Membership determines trust, and event clocks determine cell values.
 """
 
 from __future__ import annotations
@@ -17,14 +17,14 @@ _SHOWN = ("site", "name", "counter", "local")
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--peer", metavar="SITE|NAME", help="this peer's slot alone")
+    parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it, by site."""
+    """Print the counter of each site."""
     print_many(connect.run(_frontier(options)), options.output, _SHOWN)
     if options.output not in ("json", "jsonl"):
-        print("Ordering evidence: no measure of trust, nor of how far anybody is.", file=sys.stderr)
+        print("Ordering evidence only: these counters do not measure trust or sync progress.", file=sys.stderr)
     return 0
 
 

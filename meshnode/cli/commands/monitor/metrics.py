@@ -1,7 +1,7 @@
-"""Show what is measured of this node: queues, windows, lag, verdicts, frames, bytes, times, as Prometheus text.
+"""Print metrics in Prometheus text format: queues, windows, lag, verdicts, frames, bytes and timings.
 
-A running node tells all of it; without one, what the store says is told. As a table it
-shows name, labels and value a line. A scraper reads the text on the port that `metrics_port` of `config.toml` says.
+Without a running node, only the metrics stored in the database are available. `--output table` shows one sample per
+row. To scrape the metrics, set `metrics_port` in config.toml.
 """
 
 from __future__ import annotations
@@ -17,11 +17,11 @@ from meshnode.cli.output import print_many
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """No flags of its own."""
+    """Declare no flags."""
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show them."""
+    """Print the metrics."""
     metrics = connect.run(_metrics(options))
     if options.output is None:
         sys.stdout.write(exposition(metrics))
@@ -39,7 +39,7 @@ async def _metrics(options: argparse.Namespace) -> list[MetricView]:
 
 
 def _rows(metrics: Sequence[MetricView], *, for_people: bool) -> list[dict[str, Any]]:
-    """A number a line; people are spared the buckets of histograms."""
+    """Return one row per sample. Table output omits histogram buckets."""
     return [
         {
             "metric": metric.name + sample.suffix,

@@ -1,8 +1,8 @@
-"""Show what came up on this node that somebody should know, the latest first; or acknowledge it.
+"""List this node's notices, newest first, or acknowledge them.
 
-`meshnode notices acknowledge 3 5`, or `acknowledge --all`, hides them until they arise again; `notices --all` shows
-those as well. `meshnode notices --follow` shows those there are, the latest last, and then each as it arises; with
-`--output json` too that is a line each, since the list has no end.
+`meshnode notices acknowledge 3 5` or `acknowledge --all` hides notices until they recur; `notices --all` still shows
+them. `meshnode notices --follow` prints existing notices, oldest first, then new ones as they occur. While following,
+`--output json` prints one object per line.
 """
 
 from __future__ import annotations
@@ -27,21 +27,19 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="acknowledge",
         nargs="?",
         choices=("acknowledge",),
-        help="acknowledge notices, instead of showing them",
+        help="acknowledge notices instead of listing them",
     )
-    parser.add_argument(
-        "ids", metavar="ID", nargs="*", type=int, help="the notices, by the ids that they are shown with"
-    )
-    parser.add_argument("--follow", action="store_true", help="go on with those that arise, until interrupted")
-    parser.add_argument("--kind", metavar="KIND", help="notices of this kind alone")
-    parser.add_argument("--all", action="store_true", help="acknowledged ones too; with acknowledge: all there are")
+    parser.add_argument("ids", metavar="ID", nargs="*", type=int, help="ids of the notices to acknowledge")
+    parser.add_argument("--follow", action="store_true", help="keep printing new notices until interrupted")
+    parser.add_argument("--kind", metavar="KIND", help="only notices of this kind")
+    parser.add_argument("--all", action="store_true", help="include acknowledged notices; with acknowledge, select all")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show, follow or acknowledge them."""
+    """List, follow or acknowledge notices."""
     if options.action:
         if bool(options.ids) is options.all or options.follow or options.kind:
-            raise UsageError("acknowledge takes the ids of notices, or --all, and nothing else")
+            raise UsageError("acknowledge takes either notice ids or --all, and no other options")
         print_one(connect.run(_acknowledge(options)), options.output)
     elif options.follow:
         connect.run(_follow(options))

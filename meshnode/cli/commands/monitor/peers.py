@@ -1,7 +1,7 @@
-"""Show the other members of the mesh, linked or not.
+"""List the other members of the mesh, connected or not.
 
-`behind` counts the events here that a member has not acknowledged, `ahead` what it told of and is not here yet.
-For a member that is not linked, `via` names the member that relayed its signed progress report.
+`behind` counts the events here that a member has not acknowledged. `ahead` counts what it has reported but this node
+has not received. For a disconnected member, `via` names the member that relayed its signed progress report.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ _SHOWN = ("short", "name", "role", "linked", "address", "behind", "ahead", "via"
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """No flags of its own."""
+    """Declare no flags."""
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show them."""
+    """Print the peers."""
     print_many(connect.run(_peers(options)), options.output, _SHOWN)
     return 0
 

@@ -1,7 +1,7 @@
-"""Show how far the delivery to and from each peer is: cursors, frames in flight, lag, requests, and what stands still.
+"""Show the delivery state of each peer: cursors, frames in flight, lag, requests and stalled streams.
 
-A stream whose stored state cannot be read stands still with its cursor unmoved, and is named here with the reason; once
-the database is repaired it goes on by itself, at the latest within a cycle (30 s) or with `meshnode request-sync`.
+A stream stalls if its stored state is unreadable, and is listed with the reason. After the database is repaired, it
+resumes from the same cursor within 30 s, or immediately with `meshnode request-sync`.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from meshnode.model.formatting import pluralize
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--peer", metavar="SITE|NAME", help="show this peer alone")
+    parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it."""
+    """Print the delivery state."""
     states = connect.run(_states(options))
     if options.output in ("json", "jsonl"):
         print_many(states, options.output)
@@ -57,14 +57,14 @@ def _row(state: SyncStateView) -> dict[str, object]:
 
 
 def _details(state: SyncStateView) -> list[str]:
-    """What a line of a table has no room for."""
+    """Return the details that do not fit in the table."""
     frames = [
         f"frame {each.no}: {each.items} {each.kind}, {pluralize(each.bytes, 'byte')}, "
-        f"sent again {pluralize(each.attempts, 'time')}"
+        f"resent {pluralize(each.attempts, 'time')}"
         for each in state.staged
     ]
-    asked = [f"asked it for {cell(each.what)}" for each in state.asked]
-    again = [f"is offered {cell(each)} again" for each in state.backfills]
-    stuck = [f"stands still: {cell(state.why)}"] if state.stuck else []
+    asked = [f"requested from peer: {cell(each.what)}" for each in state.asked]
+    again = [f"resending to peer: {cell(each)}" for each in state.backfills]
+    stuck = [f"stalled: {cell(state.why)}"] if state.stuck else []
     error = [f"last error: {cell(state.last_error)}"] if state.last_error and not state.stuck else []
     return [*frames, *asked, *again, *stuck, *error]

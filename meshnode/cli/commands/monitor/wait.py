@@ -1,6 +1,6 @@
-"""Wait until every member has everything, or the time is over.
+"""Wait until all members are up to date.
 
-Who is behind then is named. A node that is still starting is waited for.
+On timeout, list the members that are behind. If the node is not running yet, wait for it to start.
 """
 
 from __future__ import annotations
@@ -17,21 +17,21 @@ from meshnode.errors import UsageError
 
 BEHIND = 2  # exit code
 _DEFAULT_TIMEOUT_S = 60.0  # seconds
-_LOOK_S = 0.2  # between two looks for a node that starts
+_LOOK_S = 0.2  # polling interval while the node starts
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     whom = parser.add_mutually_exclusive_group()
-    whom.add_argument("--all", action="store_true", help="every member that is not retired (the default)")
-    whom.add_argument("--live", action="store_true", help="only linked members, at least one")
+    whom.add_argument("--all", action="store_true", help="wait for every member that is not retired (the default)")
+    whom.add_argument("--live", action="store_true", help="wait only for connected members; at least one must connect")
     parser.add_argument(
-        "--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="seconds to wait at most (default: 60)"
+        "--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="timeout in seconds (default: 60)"
     )
 
 
 def run(options: argparse.Namespace) -> int:
-    """Wait, and name who is behind."""
+    """Wait, then report any members that are behind."""
     if not math.isfinite(options.timeout) or options.timeout < 0:
         raise UsageError("--timeout takes a number of seconds")
     result = connect.run(_wait(options))
@@ -44,8 +44,8 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _wait(options: argparse.Namespace) -> WaitResult:
-    """The node's answer; where none runs, one that starts within the time is asked: `meshnode up &` takes a moment."""
-    from meshnode.node.read_only import ReadOnlyNode  # what is asked where no node runs
+    """Ask the node to wait. Retry while none is running, because `meshnode up &` takes a moment."""
+    from meshnode.node.read_only import ReadOnlyNode
 
     clock = asyncio.get_running_loop().time
     end, said = clock() + options.timeout, False
@@ -56,7 +56,7 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
         if result.complete or running or clock() >= end:
             return result
         if not said:
-            print("meshnode: no node runs here yet, waiting for one: `meshnode up` starts it", file=sys.stderr)
+            print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
             said = True
         await asyncio.sleep(min(_LOOK_S, max(0.0, end - clock())))
 
@@ -68,5 +68,5 @@ def _behind_text(result: WaitResult) -> str:
 
 
 def _member_text(name: str, short: str, linked: bool, reason: str) -> str:
-    state = "linked" if linked else "not linked"
+    state = "connected" if linked else "not connected"
     return f"{printable(name)!r} ({short}, {state}) is behind" + (f": {printable(reason)}" if reason else "")

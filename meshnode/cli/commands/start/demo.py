@@ -1,6 +1,6 @@
-"""Three nodes on this device find each other, pair, load a real table, are cut off and killed, and end equal.
+"""Run three local nodes that pair, load a table, survive a partition and a crash, and converge.
 
-They live in a temporary folder and talk over loopback: nothing is said to the network.
+The nodes use a temporary folder and communicate only over loopback.
 """
 
 from __future__ import annotations
@@ -10,12 +10,14 @@ import argparse
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--keep", metavar="DIR", help="leave the three homes in this folder, for the ordinary verbs")
-    parser.add_argument("--json", action="store_true", help="print one line of JSON and nothing else")
+    parser.add_argument(
+        "--keep", metavar="DIR", help="keep the three homes in this folder, for use with other commands"
+    )
+    parser.add_argument("--json", action="store_true", help="print only one line of JSON")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Run it: exit code 0 only if all nodes' rows are equal."""
+    """Run the demo. Return 0 only if all nodes have the same rows."""
     from meshnode.cli.demo import demonstrate
 
     return int(demonstrate(keep=options.keep, as_json=options.json or options.output in ("json", "jsonl")))

@@ -1,4 +1,4 @@
-"""Found a mesh on this device: makes its keys, its database and its settings."""
+"""Create a mesh, along with this device's keys, database and settings."""
 
 from __future__ import annotations
 
@@ -15,30 +15,28 @@ from meshnode.cli.passphrase import add_protection_flags
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument(
-        "--name", default="", help="what other people see this device called (default: the host's name)"
-    )
+    parser.add_argument("--name", default="", help="device name shown to other members (default: the hostname)")
     add_protection_flags(parser)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Found it, and say what to do next."""
+    """Create the mesh and print the next steps."""
     found, words = connect.run(_found(options))
     if options.output in ("json", "jsonl"):
         print_one(found, options.output)
         return 0
     print(mesh_created_text(found))
-    print("Next: `meshnode up` runs the node, `meshnode invite` lets another device in.")
-    if sys.stdout.isatty():  # elsewhere they would lie in somebody's log
+    print("Next: run `meshnode up` to start the node, then `meshnode invite` to add a device.")
+    if sys.stdout.isatty():  # keep the recovery words out of logs
         print(
-            "\nOr write these words down, they are the same key: `--recovery FILE` takes a file with them as well.\n"
-            + _lines(words)
+            "\nOr write down these words, which encode the same key. `--recovery FILE` accepts a file containing "
+            "them.\n" + _lines(words)
         )
     return 0
 
 
 async def _found(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:
-    """What was founded, and the recovery key as words."""
+    """Create the mesh, and return it with the recovery words."""
     from meshnode.home.mnemonic import encode_mnemonic
     from meshnode.runtime.bootstrap import create_mesh
 
@@ -48,14 +46,13 @@ async def _found(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str
 
 
 def mesh_created_text(found: MeshCreatedView) -> str:
-    """What a person has to know after founding."""
+    """Describe a new mesh and what to do with its recovery key."""
     return (
-        f"Founded mesh {found.mesh_tag}; this device is {printable(found.name)!r}, site {found.short}, "
+        f"Created mesh {found.mesh_tag}; this device is {printable(found.name)!r}, site {found.short}, "
         f"in {found.home}\n"
-        f"Move {found.recovery_key} to a safe place off this device: no other key stands above it."
+        f"Move {found.recovery_key} to a safe place off this device: it gives full control of the mesh."
     )
 
 
 def _lines(words: Sequence[str]) -> str:
-    """A few to a line."""
     return "\n".join("  " + " ".join(words[at : at + 6]) for at in range(0, len(words), 6))

@@ -1,7 +1,7 @@
-"""Become a member of a mesh by an invite, and make this device's home.
+"""Join a mesh with an invite, and create this device's home.
 
-INVITE can be given as `-` to read it from standard input: what stands on a command line can be seen by other users of
-this device while the command runs. An invite works once.
+Pass `-` as INVITE to read it from standard input, because other users of this machine can see command lines. An invite
+works once.
 """
 
 from __future__ import annotations
@@ -19,13 +19,13 @@ from meshnode.errors import UsageError
 from meshnode.features.pairing.invite_format import Invite, parse_invite_untrusted
 from meshnode.model.site import mesh_tag, short_text
 
-_INVITE_CHARACTERS = 64 * 1024  # what is read of standard input
+_INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
-    parser.add_argument("--yes", action="store_true", help="take yes for the answer, and do not ask")
+    parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_join_flags(parser, "the inviter", 60)
 
 
@@ -35,17 +35,15 @@ def run(options: argparse.Namespace) -> int:
     text, from_stdin = invite_text(options)
     invite = parse_invite_untrusted(text)
     if not options.yes and not _confirmed(invite, from_stdin):
-        raise UsageError("not joined: say yes, or give --yes")
+        raise UsageError("not joined: confirm at the prompt or pass --yes")
     joined = connect.run(_join(options, text))
     print_joined(joined, options.output)
     return 0
 
 
 def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> None:
-    """The flags of every verb by which a device becomes a member: its name, how long it looks, and its keys."""
-    parser.add_argument(
-        "--name", default="", help="what other people see this device called (default: the host's name)"
-    )
+    """Declare the flags shared by `join` and `pair`."""
+    parser.add_argument("--name", default="", help="device name shown to other members (default: the hostname)")
     parser.add_argument(
         "--timeout",
         type=float,
@@ -57,25 +55,25 @@ def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> 
 
 
 def print_joined(joined: JoinView, output: str) -> None:
-    """What this device is now, and what comes next."""
+    """Print the new membership and the next step."""
     if output in ("json", "jsonl"):
         print_one(joined, output)
         return
     print(
         f"This device ({printable(joined.name)!r}, site {joined.short}) is now a member of mesh {joined.mesh_tag}, "
-        f"let in by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]})."
+        f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]})."
     )
-    print("Next: `meshnode up` runs the node.")
+    print("Next: run `meshnode up` to start the node.")
 
 
 def check_timeout(options: argparse.Namespace) -> None:
-    """UsageError for what is no time to look for an inviter."""
+    """Raise UsageError unless --timeout is positive and finite."""
     if not math.isfinite(options.timeout) or options.timeout <= 0:
         raise UsageError("--timeout takes a number of seconds above 0")
 
 
 def invite_text(options: argparse.Namespace) -> tuple[str, bool]:
-    """The invite as it was given, and whether standard input was read for it."""
+    """Return the invite, and whether reading it consumed standard input."""
     if options.invite != ["-"]:
         return "".join(options.invite), False
     if sys.stdin.isatty():
@@ -91,7 +89,7 @@ async def _join(options: argparse.Namespace, text: str) -> JoinView:
 
 
 def print_progress(text: str) -> None:
-    """What goes on meanwhile, on standard error."""
+    """Print a progress message on standard error."""
     print(printable(text), file=sys.stderr, flush=True)
 
 

@@ -1,15 +1,13 @@
-"""Have the system run this node: from login on, and again where it fails.
+"""Run this node as a service that starts at login and restarts on failure.
 
-`install` writes the file that the system's manager of services reads (a unit of systemd for this user, a LaunchAgent
-of launchd, a task of the Windows Task Scheduler), has it run at each login, and starts it now. Installing once more
-takes the new options and the program that runs now, as after an upgrade or where a virtual environment was moved.
-`remove` stops it and takes the file away; the node's home stays as it is. `status` says whether it is installed,
-enabled and running, and whether the file is the one that this program would write.
+`install` writes a systemd user unit, a launchd agent or a Windows scheduled task, enables it and starts it. Run it
+again to change options, after an upgrade, or after moving the virtual environment. `remove` stops the service and
+deletes its file, but keeps the node's home. `status` shows whether it is installed, enabled, running and up to date.
 
-Every home can have a service of its own. Nobody can ask a service for a passphrase: where the keys are under one, let
-the keyring of the system have it (`meshnode identity protect --keyring`), or name a file with `--passphrase-file`.
+Each home can have its own service. A service cannot prompt for a passphrase: store it in the system keyring (`meshnode
+identity protect --keyring`) or use `--passphrase-file`.
 
-systemd is what it is tested on. The files for launchd and Windows are made as their manuals ask, and untested there.
+Tested on systemd only. The launchd and Windows files follow their documentation but are untested on those systems.
 """
 
 from __future__ import annotations
@@ -37,7 +35,7 @@ from meshnode.home.lock import busy_text, try_lock
 from meshnode.util.private_files import read_private
 
 MANAGERS = ("systemd", "launchd", "windows")
-RUNS, NOT_RUNNING, NOT_INSTALLED = 0, 3, 4  # as init scripts have said them for long (LSB)
+RUNS, NOT_RUNNING, NOT_INSTALLED = 0, 3, 4  # LSB init script exit codes
 _PASSPHRASE_BYTES = 4096
 
 
@@ -46,43 +44,43 @@ def configure(parser: argparse.ArgumentParser) -> None:
     actions = parser.add_subparsers(dest="action", metavar="install|remove|status", required=True)
     adding = actions.add_parser(
         "install",
-        description="Write the service's file, have it run at each login, and start it now; or change what is there.",
+        description="Install or update the service, enable it at login, and start it.",
     )
-    adding.add_argument("--no-start", action="store_true", help="do not start it now, only from the next login on")
-    adding.add_argument("--print", action="store_true", help="print the file, and change nothing")
-    adding.add_argument("--log-level", choices=LEVELS, help="the least that the service logs (default: info)")
+    adding.add_argument("--no-start", action="store_true", help="do not start the service until the next login")
+    adding.add_argument("--print", action="store_true", help="print the service file without installing it")
+    adding.add_argument("--log-level", choices=LEVELS, help="minimum log level of the service (default: info)")
     adding.add_argument(
         "--passphrase-file",
         metavar="FILE",
-        help="file of mode 0600 from which the passphrase of the keys is read at each start (not on Windows)",
+        help="read the passphrase of the keys from this file at each start (mode 0600; not on Windows)",
     )
     removing = actions.add_parser(
         "remove",
-        description="Stop the service and take its file away; it is no error where there is none. The home stays.",
+        description="Stop and remove the service, if installed. The node's home is kept.",
     )
     showing = actions.add_parser(
         "status",
-        description="Say whether the service is installed, enabled and running, of which home and program it is, and "
-        "whether its file differs from what this program would write.",
+        description="Show whether the service is installed, enabled and running. Also show its home and program, and "
+        "whether its file is up to date.",
     )
     for each in (adding, removing, showing):
         each.add_argument(
-            "--manager", choices=MANAGERS, default=_usual_manager(), help="whose service (default: this system's own)"
+            "--manager", choices=MANAGERS, default=_usual_manager(), help="service manager (default: this system's)"
         )
         add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Do it with this system's tools."""
+    """Run the subcommand with the system's tools."""
     return act(options, manager_of(options.manager), run_tool)
 
 
 def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
-    """The same with any; returns the exit code."""
+    """Run the subcommand with the given manager and tool runner, and return the exit code."""
     service = _service(options)
     if options.action == "status":
         found = inspect(service, manager, tool)
-        if found.installed and found.running is None:  # not told, or in a language that nobody here reads
+        if found.installed and found.running is None:  # the manager's answer is missing or localized
             found = replace(found, running=_held(Home(service.home, Config())))
         _print_status(found, options.output)
         return RUNS if found.running else NOT_RUNNING if found.installed else NOT_INSTALLED
@@ -105,7 +103,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
 
 
 def manager_of(name: str) -> Manager:
-    """That of a system, for the person whose process this is."""
+    """Return the named service manager for the current user."""
     person = Path.home()
     if name == "launchd":
         from meshnode.cli.service.launchd import Launchd
@@ -138,7 +136,7 @@ def _service(options: argparse.Namespace) -> Service:
 
 
 def _held(home: Home) -> bool:
-    """Whether a process runs the node, or writes to its home."""
+    """Return whether a process holds the home's lock."""
     lock = try_lock(home.lock_path, "service") if home.founded else None
     if lock is not None:
         lock.release()
@@ -146,37 +144,34 @@ def _held(home: Home) -> bool:
 
 
 def _refuse_unstartable(home: Home, service: Service) -> str:
-    """Raise where the service would only fail; what to know beforehand otherwise."""
+    """Raise if the service could not start. Otherwise return a warning, which may be empty."""
     home.refuse_joining()
     if not home.founded:
         raise NotFoundError(
-            f"there is no node in {home.path} that a service could run: `meshnode init` founds a mesh, "
-            "`meshnode join INVITE` comes into one"
+            f"no node in {home.path}; run `meshnode init` or `meshnode join INVITE` before installing a service"
         )
     if service.passphrase_file is not None:
         if not read_private(Path(service.passphrase_file), _PASSPHRASE_BYTES).strip():
-            raise UsageError(f"{service.passphrase_file} is empty: its first line is to be the passphrase")
+            raise UsageError(f"{service.passphrase_file} is empty: its first line must be the passphrase")
         return ""
     if not is_protected(home.site_key_path):
         return ""
     if keyring_entry_name(home.site_key_path) is None:
         raise UsageError(
-            f"{home.site_key_path} is under a passphrase, for which nobody can ask a service: let the keyring have it "
-            "(`meshnode identity protect --keyring`), or name a file of mode 0600 with --passphrase-file"
+            f"{home.site_key_path} needs a passphrase and a service cannot prompt for it: run `meshnode identity "
+            "protect --keyring`, or pass --passphrase-file with a file of mode 0600"
         )
-    return (
-        "The keyring has the passphrase of the keys: it has to be unlocked when the service starts, as it is at login."
-    )
+    return "The passphrase is in the keyring, which must be unlocked when the service starts (as it is at login)."
 
 
 def _note(service: Service, manager: Manager) -> None:
-    """What to know of a file that was printed: it may be meant for another machine, so nothing is refused."""
+    """Print warnings about a printed service file. They are not errors, since it may be meant for another machine."""
     if manager.untested:
         print(f"Note: {manager.untested}.", file=sys.stderr)
     try:
         warning = _refuse_unstartable(Home(service.home), service)
     except MeshError as error:
-        warning = f"As it stands here this service would not start, and `install` refuses it: {error}"
+        warning = f"This service would not start on this machine, so `install` would refuse it: {error}"
     if warning:
         print(f"Note: {printable(warning)}", file=sys.stderr)
 

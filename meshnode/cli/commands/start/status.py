@@ -1,6 +1,6 @@
-"""Show how this node is: whether it runs, who it is, who it is linked to, who is behind, and what one should know.
+"""Show node status: identity, connections, sync progress, warnings and notices.
 
-Where no node runs it says what the database has, and of others how far they were when they told it last.
+If the node is not running, the status comes from the database and shows each peer's last reported progress.
 """
 
 from __future__ import annotations
@@ -14,11 +14,11 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """No flags of its own."""
+    """Declare no flags."""
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it."""
+    """Print the status."""
     status = connect.run(_status(options))
     if options.output in ("json", "jsonl"):
         print_one(status, options.output)
@@ -33,10 +33,10 @@ async def _status(options: argparse.Namespace) -> Status:
 
 
 def _discovery(status: Status) -> str:
-    # What the line has said already is not said again.
+    # Skip interfaces that the discovery state already mentions.
     others = (name for name in status.skipped_interfaces if f"{name}: " not in status.discovery)
     skipped = ", ".join(map(printable, others))
-    without = f"; not on {skipped}: `meshnode discover` says why" if skipped else ""
+    without = f"; not on {skipped} (see `meshnode discover`)" if skipped else ""
     off = f" ({printable(status.discovery_off)})" if status.discovery_off else ""
     return f"discovery: {printable(status.discovery)}{off}{without}"
 
@@ -50,28 +50,28 @@ def _print(status: Status) -> None:
     events = pluralize(status.events, "event")
     print(f"{pluralize(status.tables, 'table')}, {shown}, {events}, {status.held} held")
     for table, why in status.unusable.items():
-        print(f"table {cell(table)} takes no part as it stands: {cell(why)}")
+        print(f"table {cell(table)} cannot sync: {cell(why)}")
     for table, waiting in status.waiting.items():
-        until = "is mended" if table in status.unusable else f"is added: `meshnode table add {cell(table)} …`"
-        print(f"events that wait until table {cell(table)} {until}: {waiting}")
+        until = "is fixed" if table in status.unusable else f"is added with `meshnode table add {cell(table)} …`"
+        print(f"events held until table {cell(table)} {until}: {waiting}")
     conflicts = status.conflicts.certain + status.conflicts.possible
     if conflicts:
-        possible = f", {status.conflicts.possible} of them only possible" if status.conflicts.possible else ""
-        print(f"{pluralize(conflicts, 'conflict')} that nobody decided{possible}: `meshnode conflicts`")
+        possible = f" ({status.conflicts.possible} possible)" if status.conflicts.possible else ""
+        print(f"{pluralize(conflicts, 'unresolved conflict')}{possible}: see `meshnode conflicts`")
     if status.running:
-        print(_discovery(status) if status.online else "cut off: it has no links on purpose")
+        print(_discovery(status) if status.online else "offline: connections are turned off")
     if status.restart_required:
-        print(f"at the next start config.toml changes: {', '.join(status.restart_required)}")
+        print(f"restart to apply: {', '.join(status.restart_required)}")
     if status.moved:
-        print(f"Nothing is written or sent here: {printable(status.moved)}.")
+        print(f"Writing and sending are disabled: {printable(status.moved)}.")
     elif not status.publishing:
-        print(f"This node publishes nothing, since another copy of it may run: {IDENTITY_CHOICE_HINT}.")
+        print(f"Sending is paused because another copy of this device may be running: {IDENTITY_CHOICE_HINT}.")
     for warning in status.warnings:
         print(f"Warning: {printable(warning)}.")
     for who in status.asking:
         print(
             f"{printable(repr(who.name))} (site {who.short}) has an invite and wants to join: "
-            f"`meshnode invite approve {who.short}` lets it in, `deny` does not"
+            f"run `meshnode invite approve {who.short}` or `deny`"
         )
     if status.peers:
         print()
@@ -88,4 +88,4 @@ def _print(status: Status) -> None:
         often = f" ×{notice.count}" if notice.count > 1 else ""
         print(f"{cell(of)}{often}, {lag_report.ago(notice.last_ms)}: {cell(notice.sample)}")
     if status.notices:
-        print("`meshnode notices acknowledge --all` hides them until they arise again.")
+        print("`meshnode notices acknowledge --all` hides them until they recur.")

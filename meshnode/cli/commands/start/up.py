@@ -1,7 +1,7 @@
-"""Run the node in the foreground until it is told to stop; where no node lives yet, found a mesh first.
+"""Run the node in the foreground. If the home has no node yet, create a mesh first.
 
-It says on standard error when it is up. Ctrl-C or SIGTERM ends it, SIGHUP has it read config.toml again. The options
-stand for this run before what config.toml says. `meshnode service install` has the system run it instead.
+A line on standard error reports when the node is up. Ctrl-C or SIGTERM stops it, and SIGHUP reloads config.toml.
+Options override config.toml for this run. To run the node in the background, use `meshnode service install`.
 """
 
 from __future__ import annotations
@@ -33,20 +33,22 @@ LOG = logging.getLogger("meshnode.up")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags: each stands for this run before what `config.toml` says."""
-    parser.add_argument("--name", help="what other people see this device called (default: as the settings say)")
-    parser.add_argument("--port", type=int, metavar="N", help="UDP port to listen on (default: as the settings say)")
+    """Declare the flags, which override config.toml for this run."""
+    parser.add_argument("--name", help="device name shown to other members (default: from config.toml)")
+    parser.add_argument("--port", type=int, metavar="N", help="UDP port to listen on (default: from config.toml)")
     parser.add_argument("--listen", metavar="ADDRESS", help="address to listen on (default: every interface)")
-    parser.add_argument("--peer", action="append", metavar="HOST:PORT", help="dial this address too (repeatable)")
-    parser.add_argument("--no-mdns", action="store_true", help="neither announce nor browse on the local network")
     parser.add_argument(
-        "--scope", action="append", metavar="PATTERN", help="pattern of tables to take part in (repeatable)"
+        "--peer", action="append", metavar="HOST:PORT", help="also connect to this address (repeatable)"
+    )
+    parser.add_argument("--no-mdns", action="store_true", help="disable mDNS discovery on the local network")
+    parser.add_argument(
+        "--scope", action="append", metavar="PATTERN", help="sync only tables that match this pattern (repeatable)"
     )
     parser.add_argument(
-        "--log-format", choices=FORMATS, default="text", help="form of the log on standard error (default: text)"
+        "--log-format", choices=FORMATS, default="text", help="format of the log on standard error (default: text)"
     )
-    parser.add_argument("--log-level", choices=LEVELS, default="info", help="the least that is logged (default: info)")
-    parser.add_argument("--verbose", action="store_true", help="say more of what happens: --log-level debug")
+    parser.add_argument("--log-level", choices=LEVELS, default="info", help="minimum log level (default: info)")
+    parser.add_argument("--verbose", action="store_true", help="same as --log-level debug")
 
 
 def run(options: argparse.Namespace) -> int:
@@ -57,10 +59,10 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _up(options: argparse.Namespace) -> None:
-    hangup = _heed_hangup()  # before anything else: unheeded it ends the process
+    hangup = _heed_hangup()  # first, because an unhandled SIGHUP kills the process
     home = connect.resolve_home(options)
     home.prepare()
-    _config(home.config, options)  # what cannot be used is said before a mesh is founded
+    _config(home.config, options)  # reject invalid options before creating a mesh
     found = await acquire_lock_or(home.lock_path, "up", lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         raise BusyError(busy_text(home.lock_path))
@@ -97,7 +99,7 @@ async def _up(options: argparse.Namespace) -> None:
         for task in (stopped, closed, reloading):
             task.cancel()
         if closed in done:
-            closed.result()  # raises what ended the node
+            closed.result()  # re-raises the error that stopped the node
 
 
 async def _found(home: Home, options: argparse.Namespace) -> None:
@@ -122,7 +124,7 @@ def _config(config: Config, options: argparse.Namespace) -> Config:
 
 
 def _heed_hangup() -> asyncio.Event:
-    """Set by SIGHUP, from now on."""
+    """Return an event that SIGHUP sets."""
     asked = asyncio.Event()
     hangup = getattr(signal, "SIGHUP", None)  # absent on Windows
     if hangup is not None:
@@ -131,7 +133,7 @@ def _heed_hangup() -> asyncio.Event:
 
 
 async def _reload_on_hangup(node: Node, asked: asyncio.Event) -> None:
-    """SIGHUP: read `config.toml` again; what cannot be used as it stands changes nothing and is said."""
+    """Reload config.toml on each SIGHUP. An invalid file is logged and ignored."""
     while True:
         await asked.wait()
         asked.clear()

@@ -1,7 +1,7 @@
-"""Show, change and check the settings of this node, which are the lines of its config.toml.
+"""Show, change or validate the settings in config.toml.
 
-A change is written whole or not at all, and is in force at once where the setting is a live one, in a running node too;
-so is what is saved to the file in any other way. The others wait for the next start, and are named until then.
+Changes are atomic. A running node applies live settings immediately, even if you edit the file directly. Other settings
+are listed as pending until the next start.
 """
 
 from __future__ import annotations
@@ -37,28 +37,28 @@ if TYPE_CHECKING:
     from meshnode.home.directory import Home
 
 INVALID = 1
-CONFIRMS = 3  # times that a change is looked for in the running node: others may change the file at the same time
-_COLUMNS = ("setting", "value", "default", "source", "in force")
+CONFIRMS = 3  # attempts to confirm a change, since the file may be edited concurrently
+_COLUMNS = ("setting", "value", "default", "source", "applies")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="show|set|apply|check", required=True)
-    show = _action(actions, "show", "Show every setting, or one: what is in force, and where that comes from.")
-    show.add_argument("key", nargs="?", metavar="KEY", help="this setting alone (default: all)")
+    show = _action(actions, "show", "Show the effective value and source of each setting.")
+    show.add_argument("key", nargs="?", metavar="KEY", help="only this setting (default: all)")
     change = _action(
         actions,
         "set",
-        "Change settings, all that are named or none. A list is one word of JSON or TOML, or several.",
+        "Change one or more settings atomically. Give a list as a JSON or TOML array, or as separate arguments.",
     )
-    change.add_argument("words", nargs="+", metavar="KEY VALUE", help="a setting and what it is to be, in pairs")
+    change.add_argument("words", nargs="+", metavar="KEY VALUE", help="pairs of setting and value")
     apply = _action(
         actions,
         "apply",
-        "Put FILE in place of config.toml, with its comments: what it does not name is a default again.",
+        "Replace config.toml with FILE, including its comments. Omitted settings return to their defaults.",
     )
     apply.add_argument("file", metavar="FILE", help="the new file, or `-` for standard input")
-    check = _action(actions, "check", "Say whether a file can be used, and all that is wrong with it, with lines.")
+    check = _action(actions, "check", "Validate a config file and list every error with its line number.")
     check.add_argument(
         "file", nargs="?", metavar="FILE", help="the file, or `-` for standard input (default: the node's config.toml)"
     )
@@ -80,7 +80,7 @@ def _action(actions: Any, name: str, does: str) -> argparse.ArgumentParser:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show, change or check."""
+    """Run the subcommand."""
     if options.action == "show":
         return _show(options)
     if options.action == "check":
@@ -102,7 +102,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) -> None:
-    """The next start would find nothing there, and take it for lost."""
+    """Warn if `database` now names a missing file, which the next start would treat as lost."""
     if "database" not in receipt.changed:
         return
     from meshnode.home.directory import Home
@@ -111,8 +111,8 @@ def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) ->
     path = Home(connect.home_path(options), Config(database=each.after)).database_path
     if not path.exists():
         back = f"`meshnode config set database {shlex.quote(each.before)}`"
-        what = f"there is no {path}: with the node stopped move the database there, or {back} takes it back"
-        print(printable(f"meshnode: {what}; the node does not start until then"), file=sys.stderr)
+        what = f"{path} does not exist: stop the node and move the database there, or undo with {back}"
+        print(printable(f"meshnode: {what}; the node cannot start until then"), file=sys.stderr)
 
 
 # --- show
@@ -131,7 +131,7 @@ def _show(options: argparse.Namespace) -> int:
         print_table([_line(each) for each in view.settings], _COLUMNS)
         for each in view.settings:
             if each.pending is not msgspec.UNSET:
-                print(f"{each.setting} will be {cell(_shown(each.pending))} at the next start of the node")
+                print(f"{each.setting} will be {cell(_shown(each.pending))} after a restart")
     return 0
 
 
@@ -141,7 +141,7 @@ async def _view(options: argparse.Namespace) -> ConfigView:
 
 
 def _alone(home: Home) -> ConfigOperations:
-    """The settings of a node that does not run."""
+    """Return the config operations of a stopped node."""
     from meshnode.features.settings.service import ConfigOperations
 
     return ConfigOperations(home, None)
@@ -149,7 +149,7 @@ def _alone(home: Home) -> ConfigOperations:
 
 def _line(each: SettingView) -> dict[str, Any]:
     said = {name: _shown(getattr(each, name)) for name in ("setting", "value", "default", "source")}
-    return {**said, "in force": "at once" if each.applies == "live" else "next start"}
+    return {**said, "applies": "immediately" if each.applies == "live" else "on restart"}
 
 
 def _shown(value: Any) -> Any:
@@ -175,14 +175,14 @@ async def _apply(options: argparse.Namespace, text: str) -> ConfigReceipt:
 
 
 async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wanted: Mapping[str, Any]) -> ConfigReceipt:
-    """Believe that it is in force once the node names the digest that the file has here, under the same site.
+    """Confirm that the same node now reports the digest of the file on disk.
 
-    Others may have changed the file since: then their change is looked at as well.
+    The file may have been edited since, so check that it still has the requested values.
     """
     from meshnode.features.settings.effective_config import config_digest
     from meshnode.home.config_file import load_config
 
-    with suppress(ConfigError):  # somebody made the file one that cannot be used
+    with suppress(ConfigError):  # a concurrent edit made the file invalid
         for _ in range(CONFIRMS):
             said, answer = load_config(home.config_path), await node.reload()
             if answer.site != receipt.site or any(getattr(said, name) != value for name, value in wanted.items()):
@@ -199,20 +199,20 @@ def _print_receipt(receipt: ConfigReceipt, output: str | None) -> None:
     for name, each in receipt.changed.items():
         print(f"{name}: {cell(_shown(each.before))} -> {cell(_shown(each.after))}")
     if not receipt.changed:
-        print("nothing changed: config.toml said so before")
+        print("nothing changed: config.toml already has these values")
     at_once = [name for name in receipt.changed if name not in (*receipt.restart_required, *receipt.overridden)]
     if receipt.reloaded and (at_once or not receipt.changed):
-        what = ", ".join(at_once) if len(at_once) < len(receipt.changed) else "it"
-        print(f"the running node ({receipt.site[:8]}) has taken {what} over")
+        what = ", ".join(at_once) if len(at_once) < len(receipt.changed) else "the settings"
+        print(f"the running node ({receipt.site[:8]}) applied {what}")
     elif receipt.reloaded:
-        print(f"the running node ({receipt.site[:8]}) has read the file, and goes on as it was started")
+        print(f"the running node ({receipt.site[:8]}) read the file but keeps its current values")
     elif receipt.site:
-        print("the running node did not confirm it: see `meshnode config show`")
+        print("the running node did not confirm the change: see `meshnode config show`")
     if receipt.restart_required:
-        print(f"at its next start: {', '.join(receipt.restart_required)}")
+        print(f"restart to apply: {', '.join(receipt.restart_required)}")
     kept = [name for name in receipt.overridden if name in receipt.changed]
     if kept:
-        print(f"this run was started with another value of: {', '.join(kept)}")
+        print(f"overridden by startup options: {', '.join(kept)}")
 
 
 # --- check
@@ -227,12 +227,12 @@ def _check(options: argparse.Namespace) -> int:
         for each in faults:
             print(printable(f"{source}: line {each.line}: {each.reason}"))
     else:
-        print(printable(f"{source} can be used"))
+        print(printable(f"{source} is valid"))
     return INVALID if faults else 0
 
 
 def _text(file: str) -> tuple[str, str]:
-    """A text that somebody named, and how to name it."""
+    """Read a config file or standard input, and return its text and display name."""
     try:
         if file == "-":
             data = sys.stdin.buffer.read(CONFIG_BYTES + 1)
@@ -240,7 +240,7 @@ def _text(file: str) -> tuple[str, str]:
             with Path(file).open("rb") as opened:
                 data = opened.read(CONFIG_BYTES + 1)
         if len(data) > CONFIG_BYTES:
-            raise ConfigError(f"{file} has more than {CONFIG_BYTES} bytes: that is no configuration")
+            raise ConfigError(f"{file} is too large for a config file: the limit is {CONFIG_BYTES} bytes")
         return data.decode(), "standard input" if file == "-" else file
     except OSError as error:
         raise unreadable_file(file, error) from error

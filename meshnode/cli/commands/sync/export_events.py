@@ -1,8 +1,8 @@
-"""Write the events that another device may not have into a bundle: a file to carry there, on a stick for instance.
+"""Export the events that another device may lack to a bundle, for example to carry on a USB stick.
 
-It has everything from where that device is known to stand, by a bundle of its that was imported here or by its
-acknowledgements on links, and so repeats what may have been lost on the way. `meshnode import-events` takes it in
-there; a bundle that comes back says so. What is in it is signed, and not encrypted.
+The bundle starts at the last position that the device acknowledged, over a connection or in a bundle of its own, so a
+lost bundle does no harm. Import it there with `meshnode import-events`; a bundle sent back acknowledges it. Bundles are
+signed but not encrypted.
 
 A bundle is not a backup: even with `--all` it leaves out what every member already has. Use `meshnode backup` for that.
 """
@@ -30,17 +30,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the bundle to write, or `-` for standard output")
     whom = parser.add_mutually_exclusive_group()
-    whom.add_argument(
-        "--for", dest="peer", metavar="PEER", help="for one member: its site id, long or short, or its name"
-    )
+    whom.add_argument("--for", dest="peer", metavar="PEER", help="for one member: name, site id or short id")
     whom.add_argument(
         "--all", action="store_true", help="for all members: the events that any of them may lack (the default)"
     )
-    parser.add_argument("--force", action="store_true", help="put it in the place of a file that is there")
+    parser.add_argument("--force", action="store_true", help="overwrite an existing file")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Write it, and say what is in it."""
+    """Write the bundle and print a summary."""
     if options.file != "-":
         view = connect.run(_export(options, Path(options.file), force=options.force))
         if options.output in ("json", "jsonl"):
@@ -49,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
             print(_text(view))
         return 0
     if sys.stdout.isatty():
-        raise UsageError("a bundle is no text for a terminal: name a file, or send standard output somewhere")
+        raise UsageError("cannot write a binary bundle to a terminal: specify a file or redirect standard output")
     with tempfile.TemporaryDirectory(prefix="meshnode-") as folder:
         path = Path(folder) / "bundle"
         view = connect.run(_export(options, path, force=False))
@@ -72,7 +70,7 @@ async def _export(options: argparse.Namespace, path: Path, *, force: bool) -> Ex
 
 def _text(view: ExportView) -> str:
     whom = printable(repr(view.name) if view.name else view.site[:8]) if view.site else "any member"
-    since = f"since position {view.start}, up to which it has everything" if view.start else "from the beginning"
+    since = f"since acknowledged position {view.start}" if view.start else "from the beginning"
     answers = f", and the answer to {pluralize(view.answered, 'request')}" if view.answered else ""
     omitted = (
         "\nEvents already delivered are left out. For a complete copy, use `meshnode backup`." if view.start else ""

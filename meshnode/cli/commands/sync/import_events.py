@@ -1,8 +1,8 @@
-"""Take in a bundle that another device of the mesh wrote with `meshnode export-events`.
+"""Import an event bundle that another member wrote with `meshnode export-events`.
 
-Its seal is checked before anything of it is used. Every event is judged as if a link had brought it, and the verdicts
-are counted; importing a bundle twice does no harm. What was rejected (a clock that is ahead, a bound on storage) comes
-once more with the next bundle.
+The bundle's signature is verified first. Events are validated as if they had arrived over the network, and importing a
+bundle twice is harmless. Rejected events (dated in the future, or over a storage limit) are repeated in the next
+bundle.
 """
 
 from __future__ import annotations
@@ -28,9 +28,9 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 
 def run(options: argparse.Namespace) -> int:
-    """Take it in, and say what became of it."""
+    """Import the bundle and print a summary."""
     if options.file == "-":
-        # It is read twice: nothing is used before the seal at its end was checked.
+        # The bundle is read twice, because the signature at its end must be verified first.
         with tempfile.TemporaryDirectory(prefix="meshnode-") as folder:
             path = Path(folder) / "standard input"
             with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
@@ -53,7 +53,7 @@ async def _import(options: argparse.Namespace, path: Path) -> IntakeView:
                 last = view
                 advance(view.bytes, view.size, view.events)
     if last is None or not last.done:
-        raise TransportError("the node stopped before the bundle was taken in: import it again")
+        raise TransportError("the node stopped before the bundle was imported: import it again")
     return last
 
 
@@ -64,9 +64,9 @@ def _print(view: IntakeView) -> None:
     if any(count for count, _ in records):
         print(f"records: {', '.join(f'{count} {what}' for count, what in records if count)}")
     if view.gap:
-        print("It goes on from what this device does not hold, so that was asked for: export a bundle for it next.")
+        print("Events before this bundle are missing here. Export a bundle for the sender to request them.")
     if not view.settled:
-        print("What was rejected comes again with its next bundle; importing this one again is another try.")
+        print("Rejected items will be repeated in the sender's next bundle. To retry now, import this one again.")
 
 
 def _verdicts(view: IntakeView) -> str:

@@ -1,6 +1,6 @@
-"""Show or change what of this node may cross the mesh, and on which networks it shows itself.
+"""Show or change what this node replicates, and on which networks it announces itself.
 
-What is set is written to config.toml and in force at once, in a running node too. The class of one table is changed by
+Changes are saved to config.toml and apply immediately, even to a running node. To change the class of one table, use
 `meshnode table class`.
 """
 
@@ -22,28 +22,28 @@ _SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="show|set", required=True)
-    show = actions.add_parser("show", description="Show the policy that is in force, and the classes of tables.")
+    show = actions.add_parser("show", description="Show the current policy and the table classes.")
     change = actions.add_parser(
         "set",
-        description="Change one setting: scope PATTERN… (without one: everything), replicate_raw_ingress true|false, "
-        "replay_budget_days 1 to 90 (0: no bound), announce_on_untrusted_wifi true|false, trusted_ssids NAME…, "
+        description="Change one setting: scope PATTERN… (none means all tables), replicate_raw_ingress true|false, "
+        "replay_budget_days 1 to 90 (0: no limit), announce_on_untrusted_wifi true|false, trusted_ssids NAME…, "
         "announce_on_unknown_networks true|false, announce_on_wired_networks true|false.",
     )
     change.add_argument("setting", metavar="KEY", help="the setting")
-    change.add_argument("values", nargs="*", metavar="VALUE", help="what it is from now on; a list takes any number")
+    change.add_argument("values", nargs="*", metavar="VALUE", help="the new value, or any number of values for a list")
     for each in (show, change):
         add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show or change."""
+    """Show or change the policy."""
     work = _show(options) if options.action == "show" else _set(options, parsed(options.setting, options.values))
     print_one(connect.run(work), options.output)
     return 0
 
 
 def parsed(setting: str, values: list[str]) -> Any:
-    """A value as it is written on a command line; UsageError where it is none of that setting."""
+    """Parse command-line values for a setting. Raises UsageError if they do not fit its type."""
     default = getattr(Config(), setting, None)
     if isinstance(default, list):
         return values
@@ -51,7 +51,7 @@ def parsed(setting: str, values: list[str]) -> Any:
         raise UsageError(f"{setting} takes one value")
     if isinstance(default, bool):
         if values[0].lower() not in _SWITCH:
-            raise UsageError(f"{setting} is true or false, not {values[0]!r}")
+            raise UsageError(f"{setting} must be true or false, not {values[0]!r}")
         return _SWITCH[values[0].lower()]
     return int(values[0]) if values[0].isascii() and values[0].isdigit() and len(values[0]) < 10 else values[0]
 

@@ -1,7 +1,7 @@
-"""Ask the other members, or one, for what may be missing here, and start a cycle with them now.
+"""Request missing events from one or all members, and start a sync cycle now.
 
-The request is kept until each has answered, over restarts and with peers that are away: they answer when they link.
-What they send is of each row what its state needs; `rehydrate` asks for a table's whole history.
+The request survives restarts, and offline peers answer when they connect. Peers send only the events needed for each
+row's current state; use `rehydrate` for a table's full history.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ _SHOWN = ("short", "name", "table", "linked", "id")
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("peer", nargs="?", metavar="PEER", help="site id or name (default: every member)")
-    parser.add_argument("--table", metavar="NAME", help="this table alone (default: every one)")
+    parser.add_argument("--table", metavar="NAME", help="only this table (default: all tables)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask, and show what was asked of whom."""
+    """Queue the requests and print them."""
     if options.table is not None:
         parse_table(options.table)
     receipt = connect.run(_ask(options))

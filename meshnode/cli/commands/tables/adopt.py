@@ -1,9 +1,10 @@
-"""Make the tables of an existing SQLite database sync: from then on whatever any program writes into them by SQL.
+"""Sync the tables of an existing SQLite database, including writes that any program makes with SQL.
 
-The node's own tables move into that database, beside the application's, and triggers note which rows are written; the
-running node signs and sends them. All ordinary tables are adopted, or those that are named, and each row that is there
-is signed once, as this device's. If a table cannot sync, nothing is adopted, and each problem is listed with its
-table and column. No node may run here meanwhile; the application may. The database is in WAL mode from then on.
+The node's internal tables move into that database. Triggers record changed rows, and the running node signs and sends
+them. All ordinary tables are adopted unless --table is given, and existing rows are signed as this device's writes. If
+a table cannot sync, nothing is adopted, and each problem is listed with its table and column.
+
+Stop the node first; the application may keep running. The database is switched to WAL mode.
 """
 
 from __future__ import annotations
@@ -25,7 +26,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("database", metavar="FILE", help="the application's SQLite database")
     parser.add_argument(
-        "--table", action="append", default=[], metavar="NAME", help="a table (repeatable; default: all)"
+        "--table", action="append", default=[], metavar="NAME", help="table to adopt (repeatable; default: all)"
     )
     parser.add_argument("--own-numbers", action="store_true", help="the application chooses INTEGER keys itself")
     parser.add_argument("--class", dest="table_class", metavar="CLASS", help="shared (the default), raw or private")
@@ -41,8 +42,8 @@ def run(options: argparse.Namespace) -> int:
     print_one(view, options.output)
     if view.readable_by_others:
         print(
-            f"meshnode: other users of this device can read {printable(view.database)}, and with it the mesh's log: "
-            "chmod 600 it unless they may",
+            f"meshnode: other users of this device can read {printable(view.database)}, including the mesh's log: "
+            "use chmod 600 to prevent that",
             file=sys.stderr,
         )
     return 0

@@ -1,13 +1,13 @@
-"""Show concurrent writes of one cell by this device and another, of which neither had seen the other, and decide them.
+"""List and resolve conflicts: concurrent writes to one cell by this device and another.
 
-The later clock decided at once which of the two shows; what the other one wrote is kept here, on both devices. Where no
-acknowledgement tells whether the other device had seen ours, the conflict is only `possible`. A delete against a write
-is about the row, and has no column.
+The later write wins immediately, and both authors keep both values. A conflict is only `possible` if acknowledgements
+do not show whether the other device had seen our write. A conflict between a delete and a write concerns the whole row
+and has no column. `when` is the time of the later write.
 
-`conflicts resolve ID --prefer SITE` writes that side's value again where it does not show, which decides it at the
-other author too. Where it shows already nothing is written, and there it stays open until somebody decides it or writes
-the cell. `conflicts acknowledge ID` leaves it as it is. An ID may be cut to its first eight digits; `when` is the later
-of the two writes, by its clock.
+`conflicts resolve ID --prefer SITE` writes that device's value again, which also resolves the conflict for the other
+author. If the value is already current, nothing is written, and the other author's conflict stays open until it is
+resolved there or the cell is written. `conflicts acknowledge ID` keeps the current value. An ID can be shortened to
+eight digits.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from meshnode.cli.output import cell, print_many, print_one, print_table
 from meshnode.errors import UsageError
 from meshnode.model.formatting import time_text
 
-_SHORT = 8  # digits of an id, or of a site, in a table
+_SHORT = 8  # digits of a conflict or site id in table output
 _VALUE_CHARACTERS = 40
 _NOTHING_WRITTEN = (
-    "That value showed already, so nothing was written: at the other author the conflict stays open until it is "
-    "decided there too, or the cell is written again."
+    "That value was already current, so nothing was written. The conflict stays open on the other device until it is "
+    "resolved there or the cell is written again."
 )
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("--table", metavar="NAME", help="conflicts of this table alone")
-    parser.add_argument("--all", action="store_true", help="conflicts that are over or acknowledged too")
+    parser.add_argument("--table", metavar="NAME", help="only conflicts in this table")
+    parser.add_argument("--all", action="store_true", help="include resolved and acknowledged conflicts")
     parser.add_argument(
         "--limit",
         type=int,
@@ -43,25 +43,25 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     actions = parser.add_subparsers(dest="action", metavar="resolve|acknowledge")
     resolving = actions.add_parser(
-        "resolve", description="Let the value of one of the two sites show: it is written again where it does not."
+        "resolve", description="Choose one device's value. It is written again unless it is already current."
     )
-    resolving.add_argument("id", metavar="ID", help="the conflict, by its id or the first eight digits of it")
+    resolving.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
     resolving.add_argument(
         "--prefer",
         required=True,
         metavar="SITE|NAME",
-        help="the one whose value is to show: a site id, long or short, or a name",
+        help="the device whose value to keep: name, site id or short id",
     )
     leaving = actions.add_parser(
-        "acknowledge", description="Leave a conflict as it is; the same pair never comes up again."
+        "acknowledge", description="Dismiss a conflict and keep the current value. It is not reported again."
     )
-    leaving.add_argument("id", metavar="ID", help="the conflict, by its id or the first eight digits of it")
+    leaving.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
     for each in (resolving, leaving):
         add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
-    """List, or decide one."""
+    """List conflicts, or resolve or acknowledge one."""
     if options.action is not None:
         receipt = connect.run(_decide(options))
         print_one(receipt, options.output)

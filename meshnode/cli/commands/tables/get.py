@@ -1,4 +1,4 @@
-"""Show one row, or why it is as it is."""
+"""Show one row, or explain where its values came from."""
 
 from __future__ import annotations
 
@@ -21,19 +21,17 @@ _SHOWN = ("column", "state", "value", "site", "hlc")
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
-    parser.add_argument(
-        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="the columns of the key, all of them"
-    )
+    parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
     parser.add_argument(
         "--explain",
         action="store_true",
-        help="show of every column whether it was written, cleared or never written, and by whom; of deleted and "
-        "withheld rows too",
+        help="show whether each column was written, cleared or never set, and by which device; also works for "
+        "deleted and withheld rows",
     )
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show it."""
+    """Print the row or its explanation."""
     found = connect.run(_get(options))
     if found is None:
         raise NotFoundError(f"no row {' '.join(options.fields)} in table {options.table}")
@@ -51,7 +49,7 @@ async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:
-            raise UsageError(f"a row is found by its key; {', '.join(others)} is not part of it")
+            raise UsageError(f"get takes key columns only; not part of the key: {', '.join(others)}")
         if options.explain:
             return await operations.explain(table.table, key)
         return await operations.get(table.table, key)
@@ -72,7 +70,6 @@ def _print(found: RowExplanation) -> None:
 
 
 def _line(column: CellView) -> dict[str, Any]:
-    """One column as it is printed; what it has not is left out."""
     line: dict[str, Any] = {"column": column.name, "state": column.state}
     if column.value is not msgspec.UNSET:
         line["value"] = to_json_builtins(column.value)

@@ -1,7 +1,7 @@
-"""Write rows from a file: the header of a CSV or TSV file, or the keys of JSONL objects, name the columns.
+"""Import rows from a CSV, TSV or JSONL file. The header or the object keys name the columns.
 
-Bad rows are left out, one line of standard error each with file and line number; all others are written, and the exit
-code is 1. An empty cell is empty text in a TEXT column and null in any other.
+Invalid rows are skipped and reported on standard error with their line numbers; the other rows are written, and the
+exit code is 1. An empty cell becomes empty text in a TEXT column and null in other columns.
 """
 
 from __future__ import annotations
@@ -26,8 +26,8 @@ from meshnode.errors import MembershipError, RegistrationError, UsageError, unre
 from meshnode.limits import EVENT_BYTES
 from meshnode.model.formatting import pluralize
 
-BATCH_CHARACTERS = 4 * EVENT_BYTES  # of text and bytes in one batch: a request stays small whatever the rows are
-PROBLEMS_SHOWN = 1000  # bad rows that get their line; the rest is counted
+BATCH_CHARACTERS = 4 * EVENT_BYTES  # text and blob size per batch, to keep requests small
+PROBLEMS_SHOWN = 1000  # further bad rows are only counted
 _PEEK_BYTES = 4096
 
 
@@ -35,18 +35,16 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument("file", metavar="FILE", help="a .csv, .tsv or .jsonl file, or `-` for standard input")
-    parser.add_argument("--format", choices=FORMATS, help="form of the file, where its name does not tell")
-    parser.add_argument(
-        "--encoding", default="utf-8", metavar="NAME", help="encoding of the file's text (default: utf-8)"
-    )
+    parser.add_argument("--format", choices=FORMATS, help="file format (default: detected from the name or content)")
+    parser.add_argument("--encoding", default="utf-8", metavar="NAME", help="text encoding (default: utf-8)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Import it, and count what was written and what was left out."""
+    """Import the file and print how many rows were written and refused."""
     try:
         codecs.lookup(options.encoding)
     except LookupError as error:
-        raise UsageError(f"there is no encoding {options.encoding!r}") from error
+        raise UsageError(f"unknown encoding {options.encoding!r}") from error
     importer = connect.run(_import(options))
     counts = {"rows": importer.written, "refused": importer.refused}
     if options.output in ("json", "jsonl"):
@@ -80,7 +78,7 @@ async def _import(options: argparse.Namespace) -> Importer:
 
 
 class Importer:
-    """Gathers rows into batches, each one transaction; a batch that is refused is tried row by row to name the bad."""
+    """Writes rows in batches of one transaction each. A refused batch is retried row by row to find the bad rows."""
 
     def __init__(self, operations: Operations, table: str, source: str) -> None:
         self._operations = operations
@@ -92,7 +90,7 @@ class Importer:
         self.refused = 0
 
     async def take(self, read: ParsedRow) -> None:
-        """One row, good or bad."""
+        """Queue a valid row or report an invalid one."""
         if read.row is None:
             self.refuse(read.line, read.problem)
             return
@@ -105,7 +103,7 @@ class Importer:
             await self.flush()
 
     async def flush(self) -> None:
-        """Write what was gathered."""
+        """Write the queued rows."""
         batch, self._batch, self._characters = self._batch, [], 0
         if not batch:
             return
@@ -113,8 +111,8 @@ class Importer:
             self.written += (await self._operations.import_rows(self._table, [row for _, row in batch])).rows
         except RegistrationError:
             raise  # about the table, not about a row
-        except MembershipError as error:  # about this device: so it would be said of every row that is left
-            raise MembershipError(f"written: {pluralize(self.written, 'row')}, then no more: {error}") from error
+        except MembershipError as error:  # every remaining row would fail the same way
+            raise MembershipError(f"import stopped after {pluralize(self.written, 'row')}: {error}") from error
         except UsageError:
             for line, row in batch:
                 await self._single(line, row)
@@ -126,14 +124,14 @@ class Importer:
             self.refuse(line, str(error))
 
     def refuse(self, line: int | None, problem: str) -> None:
-        """One line for one bad row, or for the file."""
+        """Count and report a bad row or an unreadable file."""
         self.refused += 1
         if self.refused <= PROBLEMS_SHOWN:
             where = self._source if line is None else f"{self._source}:{line}"
             print(f"meshnode: {printable(where)}: {printable(problem)}", file=sys.stderr)
 
     def close(self) -> None:
-        """Say how many bad rows got no line."""
+        """Print the number of bad rows that were not listed."""
         if self.refused > PROBLEMS_SHOWN:
             print(f"meshnode: and {self.refused - PROBLEMS_SHOWN} more bad rows", file=sys.stderr)
 
@@ -144,7 +142,7 @@ def _opened(name: str) -> Iterator[io.BufferedReader]:
         yield cast(io.BufferedReader, sys.stdin.buffer)
         return
     try:
-        file = open(name, "rb")  # noqa: SIM115  # closed below; the error is about opening alone
+        file = open(name, "rb")  # noqa: SIM115  # closed below; only errors from open() are translated
     except OSError as error:
         raise unreadable_file(name, error) from error
     with file:

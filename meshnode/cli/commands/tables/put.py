@@ -1,7 +1,7 @@
-"""Write one row: the columns named get these values, the others stay as they are.
+"""Insert or update one row. Columns that you omit are unchanged.
 
-COLUMN=TEXT takes the text as the type of the column has it (hex in a BLOB), COLUMN:=JSON takes JSON: `done:=0`,
-`title:=null`. The key is told like any column. When this returns the row is signed and on the disk.
+COLUMN=TEXT converts the text to the column's type (hex for a BLOB). COLUMN:=JSON takes a JSON value, such as `done:=0`
+or `title:=null`. Give key columns the same way. The row is signed and on disk when the command returns.
 """
 
 from __future__ import annotations
@@ -18,12 +18,12 @@ def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument(
-        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="the key and the columns; `:=null` clears one"
+        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="key and column values; `:=null` clears a column"
     )
 
 
 def run(options: argparse.Namespace) -> int:
-    """Write it; it is signed and on disk when this returns."""
+    """Write the row."""
     receipt = connect.run(_put(options))
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)

@@ -1,7 +1,7 @@
-"""Give an adopted database back: triggers and the node's tables go, the application's tables stay as they are.
+"""Stop syncing an adopted database. Removes the node's triggers and tables, and keeps the application's tables.
 
-The node keeps its log, and is a member as before: its tables move into a file of its own again. What others write into
-those tables from now on is held, and applied if they are adopted once more. No node may run here meanwhile.
+The node moves its log to its own file and remains a member. Later writes from peers to the released tables are held,
+and applied if the tables are adopted again. Stop the node first.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ from meshnode.cli.output import print_one
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the one that is adopted)")
+    parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the adopted one)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Release it, and say what takes part no longer."""
+    """Release the database and print the affected tables."""
     print_one(connect.run(_release(options)), options.output)
     return 0
 

@@ -1,4 +1,4 @@
-"""Delete one row, here and on every device that gets to know of it."""
+"""Delete one row. The deletion syncs to the other devices."""
 
 from __future__ import annotations
 
@@ -14,13 +14,11 @@ from meshnode.errors import UsageError
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
-    parser.add_argument(
-        "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="the columns of the key, all of them"
-    )
+    parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Delete it."""
+    """Delete the row."""
     receipt = connect.run(_remove(options))
     if options.output in ("json", "jsonl"):
         print_one(receipt, options.output)
@@ -32,5 +30,5 @@ async def _remove(options: argparse.Namespace) -> Receipt:
         table = await find_table(operations, options.table)
         key, others = split_key(table, parse_fields(options.fields, table))
         if others:
-            raise UsageError(f"a row is deleted by its key; {', '.join(others)} is not part of it")
+            raise UsageError(f"rm takes key columns only; not part of the key: {', '.join(others)}")
         return await operations.remove(table.table, key)

@@ -1,4 +1,4 @@
-"""Show the rows of a table, in the order of their keys' bytes."""
+"""List the rows of a table, ordered by the bytes of their keys."""
 
 from __future__ import annotations
 
@@ -21,13 +21,13 @@ if TYPE_CHECKING:
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
-    parser.add_argument("--limit", type=int, metavar="N", help="at most so many rows (default: all)")
+    parser.add_argument("--limit", type=int, metavar="N", help="show at most N rows (default: all)")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show them."""
+    """Print the rows."""
     if options.limit is not None and options.limit < 0:
-        raise UsageError("--limit is not below 0")
+        raise UsageError("--limit must not be negative")
     connect.run(_rows(options))
     return 0
 
@@ -47,7 +47,7 @@ async def _rows(options: argparse.Namespace) -> None:
 
 
 async def _pages(operations: Operations | ReadOnlyNode, table: str, limit: int | None) -> AsyncIterator[list[RowView]]:
-    """Pages of rows until the limit or the end: what is printed as JSON is never all in memory."""
+    """Yield pages up to the limit, so that JSON output never holds the whole table in memory."""
     left = limit
     after = None
     while left is None or left > 0:

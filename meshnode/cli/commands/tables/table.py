@@ -1,7 +1,8 @@
-"""Add a table to the mesh, creating it where it does not exist yet, say what it is to others, or list those there are.
+"""Add a table to the mesh, change its class, or list tables.
 
-Classes: `shared` tables cross to every member that wants them; `raw` ones only while `replicate_raw_ingress` is on at
-both ends, and no further back than `replay_budget_days`; `private` ones never leave this node, and nothing comes in.
+`shared` tables replicate to every member whose scope includes them. `raw` tables replicate only while
+`replicate_raw_ingress` is on at both ends, and no further back than `replay_budget_days`. `private` tables are neither
+sent nor received.
 """
 
 from __future__ import annotations
@@ -18,43 +19,43 @@ from meshnode.errors import UsageError
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="add|list|class", required=True)
-    add = actions.add_parser("add", description="Add a table; without --key, one that the database has already.")
+    add = actions.add_parser("add", description="Add a table, creating it if needed. Without --key, it must exist.")
     add.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")
     add.add_argument(
         "--key",
         action="append",
         default=[],
         metavar="COLUMN:TYPE",
-        help="a column of the key, with its SQLite type (repeatable)",
+        help="a key column and its SQLite type (repeatable)",
     )
     add.add_argument(
         "--column",
         action="append",
         default=[],
         metavar="COLUMN:TYPE",
-        help="another column, with its type (repeatable)",
+        help="a non-key column and its type (repeatable)",
     )
     add.add_argument(
         "--own-numbers",
         action="store_true",
-        help="the application itself chooses the values of an INTEGER key, not SQLite",
+        help="the application, not SQLite, chooses INTEGER key values",
     )
     add.add_argument(
         "--class",
         dest="table_class",
         metavar="CLASS",
-        help="what it is to the mesh: shared (the default), raw or private",
+        help="shared (the default), raw or private",
     )
-    classing = actions.add_parser("class", description="Say what a table is to the mesh; in force at once.")
+    classing = actions.add_parser("class", description="Change a table's class. The change applies immediately.")
     classing.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")
     classing.add_argument("table_class", metavar="CLASS", help="shared, raw or private")
-    listing = actions.add_parser("list", description="List the tables that take part in the mesh.")
+    listing = actions.add_parser("list", description="List the tables registered with the mesh.")
     for each in (add, classing, listing):
         add_global_options(each)
 
 
 def run(options: argparse.Namespace) -> int:
-    """Add, classify or list."""
+    """Run the subcommand."""
     if options.action == "list":
         print_many([_shown(table) for table in connect.run(_list(options))], options.output, _SHOWN)
         return 0
@@ -84,9 +85,7 @@ async def _classify(options: argparse.Namespace) -> PolicyView:
 async def _add(options: argparse.Namespace) -> TableView:
     key, columns = _typed(options.key), _typed(options.column)
     if columns and not key:
-        raise UsageError(
-            "which columns are the key? Give --key COLUMN:TYPE (without --column: the table exists already)"
-        )
+        raise UsageError("--column requires --key COLUMN:TYPE; omit both to add an existing table")
     for name in key.keys() & columns.keys():
         raise UsageError(f"the column {name!r} is given as --key and as --column")
     async with connect.open_for_writing(options, "table add") as operations:
@@ -96,12 +95,12 @@ async def _add(options: argparse.Namespace) -> TableView:
 
 
 def _typed(texts: list[str]) -> dict[str, str]:
-    """`name:TYPE`, repeatable, to a map; a type may be left out as in SQLite."""
+    """Parse `name:TYPE` arguments. As in SQLite, the type is optional."""
     typed: dict[str, str] = {}
     for text in texts:
         name, _, declared = text.partition(":")
         if not name:
-            raise UsageError(f"{text!r} names no column: write COLUMN:TYPE, like title:TEXT")
+            raise UsageError(f"{text!r} has no column name: use COLUMN:TYPE, such as title:TEXT")
         if name in typed:
             raise UsageError(f"the column {name!r} is given twice")
         typed[name] = declared.strip()
@@ -109,7 +108,6 @@ def _typed(texts: list[str]) -> dict[str, str]:
 
 
 def _shown(table: TableView) -> dict[str, object]:
-    """A table as it is printed: columns as `name TYPE`."""
     return {
         "table": table.table,
         "class": table.table_class,

@@ -1,7 +1,7 @@
-"""Show changes as they happen, a line of JSON each, until interrupted or the node ends.
+"""Print changes as they happen, one JSON object per line, until interrupted or the node stops.
 
-`seq` numbers the changes of this node; `op` says what happened, `columns` has what changed. Whoever was away for longer
-than this node remembers is told every row instead.
+`seq` is this node's change number, `op` is the operation, and `columns` holds the changed values. If --since is older
+than the retained changes, every row is printed instead.
 """
 
 from __future__ import annotations
@@ -16,16 +16,14 @@ from meshnode.errors import UsageError
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    parser.add_argument("table", metavar="TABLE", nargs="?", help="changes of this table alone (default: every one)")
-    parser.add_argument(
-        "--since", type=int, metavar="SEQ", help="first show the changes after this `seq`, without a gap"
-    )
+    parser.add_argument("table", metavar="TABLE", nargs="?", help="only changes to this table (default: all tables)")
+    parser.add_argument("--since", type=int, metavar="SEQ", help="first replay all changes after this `seq`")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Follow them."""
+    """Print changes until interrupted."""
     if options.since is not None and options.since < 0:
-        raise UsageError("--since is not below 0")
+        raise UsageError("--since must not be negative")
     connect.run(_watch(options))
     return 0
 
