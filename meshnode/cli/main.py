@@ -18,68 +18,12 @@ from typing import NoReturn
 
 from meshnode import __version__
 from meshnode.cli.global_options import add_global_options
+from meshnode.cli.registry import COMMANDS
 from meshnode.errors import MembershipError, MeshError, UsageError, reason_of
 
 FAILED, MISUSED, INTERRUPTED = 1, 2, 130
 DEBUG_VARIABLE = "MESHNODE_DEBUG"
 _WITH_VALUE = ("--home", "--output", "--passphrase-fd")
-
-_COMMANDS: tuple[tuple[str, str, str], ...] = (  # verb, module, what it does
-    ("init", "start.init", "found a mesh on this device"),
-    ("up", "start.up", "run the node in the foreground"),
-    ("service", "start.service", "have the system run the node"),
-    ("invite", "members.invite", "let another device in"),
-    ("join", "start.join", "become a member of a mesh by an invite"),
-    ("nearby", "members.nearby", "show devices close by that can be paired with, or be one"),
-    ("pair", "members.pair", "become a member by a device close by, without an invite"),
-    ("discover", "monitor.discover", "show who is around, and why each was dialed or not"),
-    ("table", "tables.table", "add a table to the mesh, say its class, or list them"),
-    ("adopt", "tables.adopt", "make the tables of an existing database sync, whoever writes them"),
-    ("release", "tables.release", "give an adopted database back"),
-    ("policy", "sync.policy", "show or change what may cross the mesh"),
-    ("config", "sync.config", "show, check and change the settings"),
-    ("put", "tables.put", "write one row"),
-    ("get", "tables.get", "show one row"),
-    ("rm", "tables.rm", "delete one row"),
-    ("rows", "tables.rows", "show the rows of a table"),
-    ("evict", "device.evict", "freeze a table below a time, and drop its older events"),
-    ("clock", "device.clock", "show the clock, or repair future-dated changes"),
-    ("rehydrate", "device.rehydrate", "ask for the history of a table again"),
-    ("compact", "device.compact", "drop events that no row can need any more"),
-    ("forget", "device.forget", "erase one row on this device, and keep nothing of it"),
-    ("import", "tables.import_rows", "write rows from a CSV, TSV or JSONL file"),
-    ("conflicts", "tables.conflicts", "show concurrent writes of one cell, and decide them"),
-    ("watch", "tables.watch", "show changes as they happen"),
-    ("events", "diagnose.events", "show the retained log, and check it"),
-    ("export-events", "sync.export_events", "write what another device may not have into a file"),
-    ("import-events", "sync.import_events", "take in such a file"),
-    ("notices", "monitor.notices", "show what came up, or acknowledge it"),
-    ("peers", "monitor.peers", "show the other members"),
-    ("members", "members.members", "show who belongs to the mesh, in which role, and by whom"),
-    ("vouch", "members.vouch", "let a device in by its public key, or in again"),
-    ("role", "members.role", "say what a member may do"),
-    ("retire", "members.retire", "end a device for good: lost, stolen, given away"),
-    ("leave", "members.leave", "retire this very device"),
-    ("status", "start.status", "show how this node is"),
-    ("dashboard", "monitor.dashboard", "open the running node's dashboard in the browser"),
-    ("doctor", "diagnose.doctor", "find out what is wrong, and what to do"),
-    ("metrics", "monitor.metrics", "show what is measured, as Prometheus reads it"),
-    ("sync-state", "monitor.sync_state", "show how far the delivery to and from each peer is"),
-    ("frontier", "monitor.frontier", "show the causal frontier: evidence of order"),
-    ("request-sync", "sync.request_sync", "ask peers for what may be missing, now"),
-    ("verify", "diagnose.verify", "compare events and rows with a linked member"),
-    ("backup", "device.backup", "write a verified backup of this device"),
-    ("restore", "device.restore", "restore this device from a backup"),
-    ("identity", "device.identity", "protect the keys, move this device, tell copies of it apart"),
-    ("wait", "monitor.wait", "wait until everybody has everything"),
-    ("digest", "diagnose.digest", "digest of tables, equal where rows are equal"),
-    ("check", "diagnose.check", "recompute rows and clocks from the log"),
-    ("bench", "diagnose.bench", "measure this machine and this node on it"),
-    ("conform", "diagnose.conform", "run test vectors through this program"),
-    ("help", "about.help", "explain a verb, or write the manual pages"),
-    ("completion", "about.completion", "print the script by which a shell completes words"),
-    ("demo", "start.demo", "three nodes on this device, from nothing to equal"),
-)
 
 
 _NO_NUMBER = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$", re.DOTALL)
@@ -101,7 +45,7 @@ class Parser(argparse.ArgumentParser):
         """Format the help, importing the formatter on first use."""
         from meshnode.cli.help.formatter import add_help_sections
 
-        add_help_sections(self, _COMMANDS)
+        add_help_sections(self)
         return super().format_help()
 
 
@@ -158,11 +102,6 @@ def command_parser(verb: str) -> tuple[ModuleType, Parser]:
     return module, parser
 
 
-def list_commands() -> tuple[tuple[str, str, str], ...]:
-    """Each verb, the module that has it, and what it does."""
-    return _COMMANDS
-
-
 def _split(arguments: list[str]) -> tuple[list[str], str | None, list[str]]:
     """Split the arguments into leading options, the command name, and the command's own arguments."""
     at = 0
@@ -194,12 +133,12 @@ class _Version(argparse.Action):
 
 
 def _command_module(verb: str) -> ModuleType:
-    modules = {name: module for name, module, _ in _COMMANDS}
+    modules = {spec.name: spec.import_path for spec in COMMANDS}
     if verb not in modules:
         near = difflib.get_close_matches(verb, modules, n=1)
         hint = f", did you mean {near[0]!r}?" if near else "; see `meshnode --help`"
         raise UsageError(f"unknown command {verb!r}{hint}")
-    return importlib.import_module(f"meshnode.cli.commands.{modules[verb]}")
+    return importlib.import_module(modules[verb])
 
 
 def _complain(error: MeshError, code: int) -> int:

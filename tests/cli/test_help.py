@@ -13,13 +13,11 @@ from support.command import meshnode
 
 from meshnode.cli.commands.about.help import parser_of
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
-from meshnode.cli.help.examples import EXAMPLES, examples_of
-from meshnode.cli.help.formatter import filled, group_commands
+from meshnode.cli.help.formatter import filled
 from meshnode.cli.help.manpages import write_pages
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
-from meshnode.cli.main import list_commands, main, parsed
-
-LATER = {"dashboard"}  # in its group already, not yet a verb
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
+from meshnode.cli.main import main, parsed
+from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
 
 
 @cache
@@ -27,14 +25,19 @@ def commands() -> dict[str, Command]:
     return {each.name: each for each in all_commands(build_command_tree())}
 
 
-NAMES = [
-    *[verb for verb, _, _ in list_commands()],
-    *[name for name in EXAMPLES if " " in name],
-]
+NAMES = [name for name in commands() if name]
 
 
-def test_every_verb_of_a_verb_is_looked_at() -> None:
-    assert sorted(["", *NAMES]) == sorted(commands())
+def test_every_command_module_is_registered() -> None:
+    root = Path(__file__).parents[2]
+    files = root.glob("meshnode/cli/commands/*/[!_]*.py")
+    modules = [".".join(file.relative_to(root).with_suffix("").parts) for file in files]
+    assert sorted(modules) == sorted(spec.import_path for spec in COMMANDS)
+
+
+def test_examples_belong_to_their_registry_entry() -> None:
+    for spec in COMMANDS:
+        assert examples_of(spec.name) == [f"meshnode {line}" for line in spec.examples]
 
 
 @pytest.mark.parametrize("name", ["", *NAMES], ids=lambda name: name.replace(" ", "-") or "program")
@@ -55,31 +58,24 @@ def test_help_explains_every_word_and_can_be_read(name: str, monkeypatch: pytest
     assert ("exit codes:" in text) is (name in EXITS)
 
 
-@pytest.mark.parametrize("name", EXAMPLES, ids=lambda name: name.replace(" ", "-"))
+@pytest.mark.parametrize("name", NAMES, ids=lambda name: name.replace(" ", "-"))
 def test_each_example_is_a_command_line_of_the_verb(name: str) -> None:
+    assert examples_of(name)
     for line in examples_of(name):
         program, *arguments = shlex.split(re.split(" [<>] ", line)[0])
         module, _ = parsed(arguments)
-        words = [word for word in arguments if word not in ("--home", "/srv/notes")]
-        assert (program, words[: len(name.split())]) == ("meshnode", name.split())
+        assert (program, arguments[: len(name.split())]) == ("meshnode", name.split())
         assert callable(module.run)
 
 
 def test_what_is_said_is_said_of_commands_that_there_are() -> None:
-    for table in (EXAMPLES, EXITS, FILES, ENVIRONMENT):
+    for table in (EXITS, FILES, ENVIRONMENT):
         assert set(table) <= set(commands())
 
 
 def test_every_verb_is_in_one_group() -> None:
-    named = [verb for group in GROUPS.values() for verb in group]
-    assert len(named) == len(set(named))
-    assert set(named) - LATER == {verb for verb, _, _ in list_commands()} - LATER
-    assert "more" not in group_commands(list_commands())
-    assert [
-        verb
-        for _, members in group_commands((*list_commands(), ("new", "new", "do it"))).items()
-        for verb, _ in members
-    ][-1] == "new"
+    named = [spec.name for specs in commands_by_group().values() for spec in specs]
+    assert sorted(named) == sorted({spec.name for spec in COMMANDS})
 
 
 @pytest.mark.parametrize("name", ["", "up", "table add", "service install"], ids=lambda name: name.replace(" ", "-"))
@@ -122,7 +118,7 @@ def test_text_is_filled_by_its_form() -> None:
 @pytest.fixture(scope="module")
 def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     folder = tmp_path_factory.mktemp("man") / "man1"
-    assert write_pages(folder) == len(list_commands()) + 1
+    assert write_pages(folder) == len(COMMANDS) + 1
     return folder
 
 
@@ -133,7 +129,7 @@ def test_the_pages_are_without_a_fault(pages: Path) -> None:
 
 
 def test_a_page_says_what_help_says(pages: Path) -> None:
-    for verb, _, does in list_commands():
+    for verb, _, does, *_ in COMMANDS:
         file = str(pages / f"meshnode-{verb}.1")
         shown = subprocess.run(["mandoc", "-Tutf8", "-Owidth=1000", file], capture_output=True, text=True, check=True)
         text = re.sub(r".\x08", "", shown.stdout)
@@ -149,4 +145,4 @@ async def test_pages_that_cannot_be_written_are_one_line(tmp_path: Path) -> None
     asked = await meshnode("help", "--man", str(tmp_path / "file"), home=tmp_path)
     assert (asked.code, asked.err.count("\n")) == (2, 1)
     both = await meshnode("help", "up", "--man", str(tmp_path), home=tmp_path)
-    assert (both.code, "no verb beside" in both.err) == (2, True)
+    assert (both.code, "--man" in both.err) == (2, True)

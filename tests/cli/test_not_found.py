@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshnode.cli.main import _COMMANDS, main
+from meshnode.cli.main import main
+from meshnode.cli.registry import COMMANDS
 
 ID = "0" * 32
 LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names something
@@ -48,7 +49,7 @@ NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # what they name is on the
 
 
 def test_every_verb_is_looked_at() -> None:
-    assert {verb for verb, _, _ in _COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
+    assert {spec.name for spec in COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
 
 
 def test_what_is_not_there_is_code_1(

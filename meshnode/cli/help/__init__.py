@@ -1,1 +1,1 @@
-"""Help text, examples and manual pages."""
+"""Help formatting and manual pages."""

@@ -11,7 +11,8 @@ from dataclasses import dataclass
 
 from meshnode.cli.global_options import GLOBAL_OPTIONS_TITLE
 from meshnode.cli.help.formatter import first_clause
-from meshnode.cli.main import command_parser, list_commands, main_parser
+from meshnode.cli.main import command_parser, main_parser
+from meshnode.cli.registry import COMMANDS
 
 MANY = ("*", "+")
 
@@ -59,7 +60,7 @@ class Command:
 
 def build_command_tree() -> Command:
     """Build the whole tree. This imports every command module."""
-    found = tuple(_command(command_parser(verb)[1], (verb,), does) for verb, _, does in list_commands())
+    found = tuple(_command(command_parser(spec.name)[1], (spec.name,), spec.summary) for spec in COMMANDS)
     parser = main_parser()
     return _command(parser, (), parser.description or "", found)
 

@@ -8,10 +8,10 @@ from __future__ import annotations
 import argparse
 import re
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
-from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
+from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
 
 PROGRAM = "meshnode"
 WIDEST = 100  # columns; longer lines are hard to read
@@ -70,7 +70,7 @@ def _wrapped(text: str, width: int, hanging: str = "") -> list[str]:
     )
 
 
-def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str, str, str]]) -> None:
+def add_help_sections(parser: argparse.ArgumentParser) -> None:
     """Attach the formatter and the extra sections to a parser that is about to show its help."""
     if parser.formatter_class is Paragraphs:
         return  # already attached
@@ -83,7 +83,7 @@ def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str
                 action._ChoicesPseudoAction(sub, [], first_clause(each)) for sub, each in action.choices.items()
             ]
     if not name:
-        parser.description = f"{parser.description}\n\n{verbs_text(verbs)}"
+        parser.description = f"{parser.description}\n\n{_command_list()}"
     parser.epilog = "\n\n".join(part for part in (parser.epilog, *sections(name)) if part)
 
 
@@ -114,19 +114,9 @@ def _listed(title: str, entries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *(f"  {name:{width}}  {what}" for name, what in entries.items())])
 
 
-def group_commands(verbs: Sequence[tuple[str, str, str]]) -> dict[str, list[tuple[str, str]]]:
-    """The verbs by what people do with them; those that nobody put into a group come last."""
-    about = {verb: does for verb, _, does in verbs}
-    groups = {title: [(verb, about.pop(verb)) for verb in names if verb in about] for title, names in GROUPS.items()}
-    if about:
-        groups["more"] = list(about.items())
-    return {title: members for title, members in groups.items() if members}
-
-
-def verbs_text(verbs: Sequence[tuple[str, str, str]]) -> str:
-    """The same as the program's help shows them."""
-    width = max(len(verb) for verb, _, _ in verbs)
+def _command_list() -> str:
+    width = max(len(spec.name) for spec in COMMANDS)
     return "\n\n".join(
-        "\n".join([f"{title}:", *(f"  {verb:{width}}  {does}" for verb, does in members)])
-        for title, members in group_commands(verbs).items()
+        _listed(title, {spec.name.ljust(width): spec.summary for spec in specs})
+        for title, specs in commands_by_group().items()
     )

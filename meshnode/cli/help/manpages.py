@@ -8,10 +8,8 @@ from pathlib import Path
 
 from meshnode import __version__
 from meshnode.cli.help.command_tree import Argument, Command, Option, build_command_tree
-from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.formatter import group_commands
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.main import list_commands
+from meshnode.cli.registry import commands_by_group, examples_of
 from meshnode.errors import ConfigError, reason_of
 
 SECTION = "1"
@@ -50,9 +48,10 @@ def page(command: Command, whole: Command) -> str:
         *_paragraphs(command.description),
     ]
     if not command.words:
-        for title, members in group_commands(list_commands()).items():
+        for title, specs in commands_by_group().items():
             lines += [f".SS {_text(title.capitalize())}"]
-            lines += [line for verb, does in members for line in _entry(f"\\fBmeshnode\\-{_text(verb)}\\fR(1)", does)]
+            for spec in specs:
+                lines += _entry(f"\\fBmeshnode\\-{_text(spec.name)}\\fR(1)", spec.summary)
     lines += _own(command)
     for sub in command.commands if command.words else ():
         lines += [f'.SH "{_text(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
@@ -96,10 +95,7 @@ def _notes(command: Command) -> Iterator[str]:
     if command.notes and command.words:
         yield ".SH NOTES"
         yield from _paragraphs(command.notes)
-    examples = dict.fromkeys(
-        line for each in (command, *(command.commands if command.words else ())) for line in examples_of(each.name)
-    )
-    if examples:
+    if examples := examples_of(command.name):
         yield from (".SH EXAMPLES", ".nf", *(_text(line) for line in examples), ".fi")
 
 

@@ -5,17 +5,6 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Final
 
-GROUPS: Final[Mapping[str, tuple[str, ...]]] = {
-    "start here": ("demo", "init", "join", "up", "service", "status"),
-    "rows and tables": ("table", "adopt", "release", "put", "get", "rm", "rows", "import", "watch", "conflicts"),
-    "letting devices in": ("invite", "nearby", "pair", "members", "role", "vouch", "retire", "leave"),
-    "the mesh as it is": ("peers", "discover", "sync-state", "wait", "frontier", "metrics", "notices", "dashboard"),
-    "what crosses, and settings": ("policy", "config", "request-sync", "export-events", "import-events"),
-    "when something is wrong": ("doctor", "check", "verify", "digest", "events", "bench", "conform"),
-    "this device": ("identity", "backup", "restore", "clock", "forget", "evict", "rehydrate", "compact"),
-    "about this program": ("help", "completion"),
-}
-
 EXITS: Final[Mapping[str, Mapping[int, str]]] = {
     "": {
         0: "success",

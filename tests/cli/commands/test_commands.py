@@ -12,7 +12,7 @@ from support.command import Result, meshnode, meshnode_afresh, start
 from support.memory_node import PEER, SITE, MemoryNode
 
 from meshnode.cli import main
-from meshnode.cli.main import list_commands
+from meshnode.cli.registry import COMMANDS
 from meshnode.control.server import ControlServer
 from meshnode.errors import MembershipError
 from meshnode.home.directory import Home
@@ -342,7 +342,7 @@ async def test_version_and_help(home: Home) -> None:
     assert shown.code == 0
     for verb in ("init", "up", "invite", "join", "table", "put", "get", "rm", "rows", "import", "watch", "peers"):
         assert f"  {verb}" in shown.out
-    helps = await asyncio.gather(*(meshnode_afresh(verb, "--help", home=home.path) for verb, _, _ in list_commands()))
+    helps = await asyncio.gather(*(meshnode_afresh(spec.name, "--help", home=home.path) for spec in COMMANDS))
     assert all(result.code == 0 and "usage: meshnode" in result.out for result in helps)
 
 
