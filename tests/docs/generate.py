@@ -10,10 +10,8 @@ from pathlib import Path
 
 import meshnode
 from meshnode.cli.help.command_tree import all_commands, build_command_tree
-from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.formatter import group_commands
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.main import list_commands
+from meshnode.cli.registry import commands_by_group, examples_of
 from meshnode.home.config import SETTINGS
 from meshnode.home.config_toml import value_text
 from meshnode.util.log_events import LogEvent
@@ -48,9 +46,9 @@ def cli():
     main = build_command_tree()
     yield "# Command reference"
     yield "See [Command line](../cli.md) for conventions. `meshnode help COMMAND` prints the same text."
-    groups = group_commands(list_commands()).items()
+    groups = commands_by_group().items()
     yield table(
-        ["Group", "Commands"], [(title, ", ".join(link(name) for name, _ in members)) for title, members in groups]
+        ["Group", "Commands"], [(title, ", ".join(link(spec.name) for spec in members)) for title, members in groups]
     )
     for command in all_commands(main):
         yield f"{'###' if len(command.words) > 1 else '##'} {command.name or 'meshnode'}"

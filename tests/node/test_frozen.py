@@ -14,7 +14,7 @@ from support.screen import screen
 import meshnode
 from meshnode import BlockingNode, Home
 from meshnode._pyinstaller import get_hook_dirs
-from meshnode.cli.main import _COMMANDS
+from meshnode.cli.registry import COMMANDS
 from meshnode.home.config_file import change_settings
 
 ROOT = Path(__file__).parents[2]
@@ -72,7 +72,7 @@ def test_the_hooks_lead_to_every_verb_page_and_file() -> None:
         told = runpy.run_path(str(hook))
         found["hiddenimports"] |= set(told.get("hiddenimports", []))
         found["datas"] |= {source for source, _ in told.get("datas", [])}
-    verbs = {f"meshnode.cli.commands.{module}" for _, module, _ in _COMMANDS}
+    verbs = {spec.import_path for spec in COMMANDS}
     pages = {f"meshnode.control.web.{page.stem}" for page in (PACKAGE / "control/web").glob("[a-z]*.py")}
     assert verbs | pages | {"meshnode.node.node", "meshnode.node.blocking"} <= found["hiddenimports"]
     files = {path for path in (PACKAGE / "control").rglob("*.*") if path.suffix not in (".py", ".pyc")}
