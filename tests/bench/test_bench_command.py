@@ -41,9 +41,9 @@ def test_a_table_by_default_and_a_line_a_figure(capsys: pytest.CaptureFixture[st
 @pytest.mark.parametrize(
     ("words", "said"),
     [
-        (("--only", "fast"), "there is no scenario 'fast'"),
-        (("--svg", "absent/growth.svg"), "name a file in a folder that is there"),
-        (("--dir", "file"), "cannot make the folder"),
+        (("--only", "fast"), "scenario 'fast'"),
+        (("--svg", "absent/growth.svg"), "existing folder"),
+        (("--dir", "file"), "cannot create folder"),
     ],
 )
 def test_what_cannot_be_used_is_said_at_once(

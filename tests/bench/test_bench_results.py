@@ -143,7 +143,7 @@ def test_the_table_names_every_figure_once() -> None:
     (ratio,) = [each for each in shown if each.figure == "apply to raw verify of one core"]
     assert (ratio.value, ratio.note) == ("0.789", "aim: ≥ 0.75")
     assert lines(Figures(machine=MACHINE)) == []
-    assert head(WHOLE).endswith("load 0.2 before it began; 44 s")
+    assert head(WHOLE).endswith("load 0.2 at start; 44 s")
 
 
 @pytest.mark.parametrize(

@@ -100,6 +100,6 @@ async def test_a_node_that_is_given_up_while_it_starts_is_ended(tmp_path: Path) 
 
 
 async def test_a_scenario_that_is_none_is_said_before_anything_runs(tmp_path: Path) -> None:
-    with pytest.raises(UsageError, match="there is no scenario 'fast': name ceilings, "):
+    with pytest.raises(UsageError, match="unknown scenario 'fast': choose ceilings, "):
         await found_by(tmp_path, "fast")
     assert "catch-up" in SCENARIOS

@@ -58,9 +58,9 @@ def test_a_field_is_a_value(field: str, name: str, value: object) -> None:
 @pytest.mark.parametrize(
     ("field", "says"),
     [
-        ("text", "no field"),
-        ("=x", "no field"),
-        (":=1", "no field"),
+        ("text", "invalid field"),
+        ("=x", "invalid field"),
+        (":=1", "invalid field"),
         ("no=1.0", "takes an integer"),
         ("no=", "takes an integer"),
         ("no=٣", "takes an integer"),

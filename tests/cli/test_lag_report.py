@@ -34,25 +34,25 @@ def test_a_peer_that_has_everything_needs_no_line() -> None:
 def test_one_line_for_each_side_with_the_largest_gap() -> None:
     groups = [group("behind", 120_000), group("ahead", 5_999, "s.t", "lap"), group("behind", 1)]
     assert lines(groups_behind=3, groups_ahead=1, groups=groups) == [
-        "nas: 3 groups behind, most: notes of desk by 2 min",
-        "nas: 1 group ahead of this node, most: s.t of lap by 5 s",
+        "nas: 3 groups behind, largest gap: notes from desk, 2 min",
+        "nas: 1 group ahead of this node, largest gap: s.t from lap, 5 s",
     ]
 
 
 def test_what_was_never_told_is_said_so() -> None:
     groups = [group("behind", None), group("ahead", None, "t")]
     assert lines(groups_behind=12, groups_ahead=1, groups=groups) == [
-        "nas: 12 groups behind, most: notes of desk, of which it told nothing",
-        "nas: 1 group ahead of this node, most: t of desk, of which nothing is applied here",
+        "nas: 12 groups behind, largest gap: notes from desk, no progress reported",
+        "nas: 1 group ahead of this node, largest gap: t from desk, nothing applied here",
     ]
 
 
 def test_who_has_all_events_and_did_not_say_so_yet_is_not_called_behind() -> None:
     assert lines(groups_behind=1, groups=[group("behind", 600_000)], behind=0) == [
-        "nas: has all events, and did not yet say that it applied them in 1 group, most: notes of desk by 10 min"
+        "nas: received all events but has not confirmed applying 1 group, largest gap: notes from desk, 10 min"
     ]
     assert lines(groups_behind=1, groups=[group("behind", None)], behind=0)[0].endswith(
-        "most: notes of desk, of which it told nothing: is the table missing there?"
+        "largest gap: notes from desk, no progress reported; the table may be missing there"
     )
 
 
@@ -60,7 +60,7 @@ def test_of_an_absent_peer_the_age_of_its_word_is_told() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
     assert list(lag_report.peer_lines([peer])) == [
-        "nas: 1 group behind, most: notes of desk by less than 1 ms (told 3 h ago)"
+        "nas: 1 group behind, largest gap: notes from desk, less than 1 ms (reported 3 h ago)"
     ]
 
 
@@ -106,10 +106,10 @@ def test_this_nodes_own_lag_has_its_reason() -> None:
         lagging("missing", 5, told_by="nas\x1b[31m"),
     ]
     assert list(lag_report.own_lines(status(*views))) == [
-        "this node: t of lap: nothing applied, held until there is such a table: 4 events",
-        "this node: *.* of lap: 1 min behind, events of it were rejected and will be offered again",
-        "this node: t of lap: 1 s behind, later events are here, and earlier ones may be missing",
-        "this node: t of lap: 5 ms behind, nas\\x1b[31m told of later events",
+        "this node: t from lap: nothing applied, held until the table exists: 4 events",
+        "this node: *.* from lap: 1 min behind, some events were rejected and will be resent",
+        "this node: t from lap: 1 s behind, later events arrived but earlier ones may be missing",
+        "this node: t from lap: 5 ms behind, nas\\x1b[31m reported later events",
     ]
 
 
@@ -131,7 +131,7 @@ async def test_status_prints_them_and_json_has_the_list(tmp_path: Path) -> None:
     home.write_incarnation(bytes(16))
     async with ControlServer(LateNode(), home):
         shown = await meshnode("status", home=home.path)
-        assert "nas: 1 group behind, most: notes of a\\x1b[0m by 4 s" in shown.out.splitlines()
+        assert "nas: 1 group behind, largest gap: notes from a\\x1b[0m, 4 s" in shown.out.splitlines()
         as_json = (await meshnode("status", "--output", "json", home=home.path)).json
     [listed] = as_json["peers"][0]["groups"]
     assert (listed["side"], listed["gap_ms"], listed["told"]) == ("behind", 4_000, None)

@@ -140,7 +140,7 @@ async def test_a_passphrase_is_changed_and_taken_off(tmp_path: Path) -> None:
     os.write(write, OTHER.encode() + b"\nnot this line")
     os.close(write)
     changed = await meshnode("identity", "protect", *FD, "--new-passphrase-fd", "0", home=home, stdin=b"")
-    assert (changed.code, "no passphrase to read" in changed.err) == (2, True)
+    assert (changed.code, "passphrase is empty" in changed.err) == (2, True)
     both = f"{SAID}\n{OTHER}\n".encode()  # each flag takes its line
     changed = await meshnode("identity", "protect", *FD, "--new-passphrase-fd", "0", home=home, stdin=both)
     assert changed.code == 0, changed
@@ -159,9 +159,9 @@ async def test_a_passphrase_is_changed_and_taken_off(tmp_path: Path) -> None:
     ("flags", "stdin", "says"),
     [
         (["--passphrase"], b"", "no terminal"),
-        (["--passphrase-fd", "0"], b"", "no passphrase to read"),
-        (["--passphrase-fd", "0"], b"\n", "no passphrase to read"),
-        (["--passphrase-fd", "99"], b"", "no open descriptor"),
+        (["--passphrase-fd", "0"], b"", "passphrase is empty"),
+        (["--passphrase-fd", "0"], b"\n", "passphrase is empty"),
+        (["--passphrase-fd", "99"], b"", "cannot read the file descriptor"),
         (["--passphrase-fd", "x"], b"", "a whole number"),
         (["--passphrase-fd", "0"], b"x" * 5000, "1 to 1024 bytes"),
     ],
@@ -180,7 +180,7 @@ async def test_the_keyring_keeps_it_and_nobody_is_asked(tmp_path: Path) -> None:
     env = ring("FileRing", file)
     assert (await meshnode("init", home=home)).code == 0
     done = await said("identity", "protect", "--keyring", home=home, env=env)
-    assert (done.code, "keeps for you" in done.out) == (0, True), done
+    assert (done.code, "system keyring" in done.out) == (0, True), done
     site = keyring_entry_name(NodeHome(home).site_key_path)
     assert json.loads(file.read_text()) == {f"meshnode/{site}": SAID}
     assert (await meshnode("invite", home=home, env=env)).code == 0

@@ -54,7 +54,7 @@ def test_quoting_keeps_delimiters_quotes_and_line_breaks_and_lines_are_counted()
     assert [each.line for each in found] == [2, 4, 5]
     assert found[0].row is not None
     assert found[0].row.columns == {"title": 'x, "y"\nz'}
-    assert found[2].problem == "3 fields where the header names 2"
+    assert found[2].problem == "3 fields, but the header has 2"
 
 
 def test_empty_cells_are_empty_text_or_null_and_blank_lines_nothing() -> None:
@@ -73,8 +73,8 @@ def test_cells_take_the_type_of_their_column() -> None:
         (b"a,t,1.5", "takes an integer"),
         (b"a,t,9223372036854775808", "64-bit"),
         (b"a,t,1_000", "takes an integer"),
-        (b"a,t", "2 fields where the header names 3"),
-        (b'a,"t" x,1', "quoted wrongly"),
+        (b"a,t", "2 fields, but the header has 3"),
+        (b'a,"t" x,1', "invalid quoting"),
         (b"a,\xff,1", "byte 0xff in column 'title'"),
     ],
 )
@@ -94,11 +94,11 @@ def test_an_endless_quote_names_the_row_that_opened_it() -> None:
     ("data", "line", "says"),
     [
         (b"", 1, "empty"),
-        (b"id,titel\n", 1, "'titel', no column of notes"),
+        (b"id,titel\n", 1, "'titel' is not a column of notes"),
         (b"title\n", 1, "key column 'id'"),
         (b"id,id\n", 1, "twice"),
         (b'"id\n', 1, "no header"),
-        (b"\xff\xfei\x00d\x00", 1, "no column"),
+        (b"\xff\xfei\x00d\x00", 1, "not a column"),
     ],
 )
 def test_a_file_without_a_usable_header_is_one_error(data: bytes, line: int, says: str) -> None:

@@ -122,7 +122,7 @@ def test_what_no_line_can_hold_is_refused(manager: Systemd | Launchd | Windows, 
 
 @pytest.mark.parametrize("ending", ["/mnt/a ", "/mnt/a\\"], ids=["space", "backslash"])
 def test_a_unit_cannot_name_every_file(ending: str) -> None:
-    with pytest.raises(UsageError, match="otherwise"):
+    with pytest.raises(UsageError, match="rename"):
         systemd().text(replace(USUAL, passphrase_file=ending))
 
 

@@ -14,10 +14,10 @@ SAID = "correct horse battery"
 
 def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
     home, word = tmp_path / "n", SAID.encode() + b"\n"
-    twice = [("New passphrase:", word), ("The same again:", word)]
+    twice = [("New passphrase:", word), ("Repeat passphrase:", word)]
     code, shown = at_terminal("init", "--passphrase", home=home, typed=twice)
     assert (code, SAID in shown) == (0, False), shown
-    words = shown.split("with them as well.")[1].split("Next:")[0]
+    words = shown.split("containing them.")[1].split("Next:")[0]
     assert decode_mnemonic(words) == NodeHome(home, passphrase=SAID).recovery_key().seed
     question = f"Passphrase of {home}/site.key:"
     code, shown = at_terminal("invite", "--no-qr", home=home, typed=[(question, word)])
@@ -26,13 +26,13 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
     assert (code, "under another passphrase" in shown) == (1, True), shown
     code, shown = at_terminal("up", home=home, typed=[(question, b"\x03")])
     assert (code, "Traceback" in shown) == (130, False), shown
-    unlike = [("New passphrase:", word), ("The same again:", b"typo\n")]
+    unlike = [("New passphrase:", word), ("Repeat passphrase:", b"typo\n")]
     code, shown = at_terminal("init", "--passphrase", home=tmp_path / "m", typed=unlike)
-    assert (code, "not the same" in shown) == (2, True), shown
+    assert (code, "do not match" in shown) == (2, True), shown
 
 
 def test_at_a_terminal_a_doctor_says_what_it_looks_at_and_takes_that_away(tmp_path: Path) -> None:
     code, shown = at_terminal("doctor", "disk", home=tmp_path / "n", typed=[])
     assert code == 1
-    assert "looking at home …" in shown
-    assert shown.index("\x1b[K", shown.index("looking at home")) < shown.index("there is no node")
+    assert "checking home …" in shown
+    assert shown.index("\x1b[K", shown.index("checking home")) < shown.index("there is no node")

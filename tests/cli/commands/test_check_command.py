@@ -32,7 +32,7 @@ async def test_check_over_the_store_alone(tmp_path: Path) -> None:
     ]
     assert "check --repair" in (await meshnode("check", home=home)).err
     mended = await meshnode("check", "--repair", home=home)
-    assert (mended.code, mended.out) == (0, "1 mended, clean: 1 event, 1 row of 1 table\n")
+    assert (mended.code, mended.out) == (0, "1 repaired, clean: 1 event, 1 row of 1 table\n")
     assert "column 'n' holds 2, the log says 1" in mended.err
     assert (await meshnode("get", "notes", "id=n1", "--output", "json", home=home)).json["n"] == 1
     assert "mended" in (await meshnode("notices", home=home)).out
@@ -47,7 +47,7 @@ async def test_check_asks_a_running_node_and_prints_no_control_characters(tmp_pa
     node = MemoryNode()
     async with ControlServer(node, home):
         good = await meshnode("check", home=home.path)
-        given = "taken as given of clocks, values and watermarks: 2"
+        given = "clocks, values and watermarks assumed correct: 2"
         assert (good.code, good.out) == (0, f"clean: 0 events, 0 rows of 0 tables; {given}\n")
         node.complete = False
         bad = await meshnode("check", home=home.path)

@@ -85,7 +85,7 @@ async def test_which_copy_of_a_database_this_is(home: Home, node: MemoryNode) ->
     said = await meshnode("identity", "resume", home=home.path)
     assert (said.code, said.out) == (
         0,
-        f"This copy goes on as 'bench' (site {SITE[:8]}). It asks 2 other devices for its own events.\n",
+        f"This copy continues as 'bench' (site {SITE[:8]}). Peers asked to resend its events: 2.\n",
     )
     as_json = await meshnode("identity", "resume", "--output", "json", home=home.path)
     assert (as_json.json["publishing"], as_json.json["asked"]) == (True, 2)
@@ -100,9 +100,9 @@ async def test_the_state_of_the_delivery(home: Home, node: MemoryNode) -> None:
     assert shown.code == 0
     assert "\x1b" not in shown.out
     for line in (
-        "frame 7: 2 events, 300 bytes, sent again 1 time",
-        "asked it for table *",
-        "stands still: unreadable",
+        "frame 7: 2 events, 300 bytes, resent 1 time",
+        "requested from peer: table *",
+        "stalled: unreadable",
     ):
         assert f"{PEER.short} {line}" in shown.out.splitlines()
     as_json = await meshnode("sync-state", "--peer", PEER.name, "--output", "json", home=home.path)
@@ -221,12 +221,12 @@ async def test_who_is_in(home: Home, node: MemoryNode) -> None:
 async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     vouched = await meshnode("vouch", "nas", "--name", "n", "--output", "json", home=home.path)
     assert (vouched.json["kind"], vouched.json["name"]) == ("vouch", "n")
-    assert "is a member" in (await meshnode("vouch", "nas", home=home.path)).out
+    assert "now a member" in (await meshnode("vouch", "nas", home=home.path)).out
     write_key(tmp_path / "k", bytes(32), None)
     key = f"{'../' * len(Path.cwd().parts[1:])}{tmp_path / 'k'}".replace("//", "/")
     given = await meshnode("role", PEER.short, "reader", "--recovery", key, "--output", "json", home=home.path)
     assert (given.json["role"], given.json["by"]) == ("reader", str(Path.cwd() / key)), "a node may run elsewhere"
-    assert "a reader from now on" in (await meshnode("role", PEER.short, "reader", home=home.path)).out
+    assert "is now a reader" in (await meshnode("role", PEER.short, "reader", home=home.path)).out
     complains(await meshnode("role", PEER.short, "owner", home=home.path), 2, "invalid choice")
     for named in ("bench", SITE, SITE[:8].upper()):  # the only one that may say so
         complains(await meshnode("role", named, "reader", home=home.path), 2, "--yes")
@@ -236,15 +236,15 @@ async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: P
     retired = await meshnode("retire", PEER.short, "--at", "2026-11-30", "--yes", "--output", "json", home=home.path)
     assert (retired.json["name"], retired.json["cutoff"]) == (PEER.site, [1_795_996_800_000, 0])
     said = await meshnode("retire", PEER.site, "--yes", home=home.path)
-    assert "is retired" in said.out
+    assert "was retired" in said.out
     assert "phone (00000000)" in said.out
     complains(await meshnode("retire", PEER.site, home=home.path), 2, "--yes")
     complains(await meshnode("retire", "nobody", "--yes", home=home.path), 1, "meshnode members")
-    complains(await meshnode("retire", PEER.site, "--at", "soon", "--yes", home=home.path), 2, "is no time")
+    complains(await meshnode("retire", PEER.site, "--at", "soon", "--yes", home=home.path), 2, "time 'soon'")
     complains(await meshnode("leave", home=home.path), 2, "--yes")
     left = await meshnode("leave", "--yes", home=home.path)
     assert "has left the mesh" in left.out
-    assert "Not told yet: nas" in left.out
+    assert "Not yet notified: nas" in left.out
     assert (await meshnode("leave", "--yes", "--output", "json", home=home.path)).json["untold"] == ["nas"]
 
 
@@ -259,7 +259,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
     complains(
         await meshnode("wait", "--live", "--timeout", "0.1", home=home.path),
         2,
-        "'nas' (1eed29b1, not linked) is behind: not linked",
+        "'nas' (1eed29b1, not connected) is behind: not linked",
     )
     result = await meshnode("wait", "--timeout", "0.1", "--output", "json", home=home.path)
     assert (result.code, result.json["complete"]) == (2, False)
@@ -269,7 +269,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
     ("arguments", "code", "says"),
     [
         (["gett"], 2, "did you mean 'get'"),
-        ([], 2, "which verb"),
+        ([], 2, "no command"),
         (["--output", "xml", "status"], 2, "--output"),
         (["status", "--output", "xml"], 2, "--output"),
         (["status", "--zzz"], 2, "--zzz"),
@@ -279,7 +279,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
         (["put", "notes", "title=x"], 2, "key column 'id'"),
         (["put", "notes", "id=a", "done=x"], 2, "takes an integer"),
         (["put", "notes", "id=a", "tilte=x"], 1, "did you mean 'title'"),
-        (["get", "notes", "id=a", "title=x"], 2, "title is not part of it"),
+        (["get", "notes", "id=a", "title=x"], 2, "not part of the key: title"),
         (["rows", "notes", "--limit", "-1"], 2, "--limit"),
         (["rows", "notes", "--limit", "x"], 2, "--limit"),
         (["watch", "--since", "-1"], 2, "--since"),
@@ -290,8 +290,8 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
         (["import", "notes", "-", "--encoding", "zzz"], 2, "zzz"),
         (["import", "notes", "-"], 1, "standard input:1: the file is empty"),
         (["table", "add", "t", "--key", "a:TEXT", "--column", "a:TEXT"], 2, "as --key and as --column"),
-        (["table", "add", "t", "--key", ":TEXT"], 2, "names no column"),
-        (["table", "add", "t", "--column", "a:TEXT"], 2, "which columns are the key"),
+        (["table", "add", "t", "--key", ":TEXT"], 2, "no column name"),
+        (["table", "add", "t", "--column", "a:TEXT"], 2, "requires --key"),
         (["table"], 2, "add|list"),
         (["join", "meshnode-invite:zzzz"], 1, "mistyped"),
         (["join", "hello", "--yes"], 1, "begins with"),
@@ -356,7 +356,7 @@ async def test_a_fault_of_the_program_is_one_line_unless_asked_for_more(
     monkeypatch.delenv("MESHNODE_DEBUG", raising=False)
     assert main.main([]) == 1
     (line,) = capsys.readouterr().err.splitlines()
-    assert line.startswith("meshnode: this is a fault of meshnode itself: ZeroDivisionError: by\\nzero")
+    assert line.startswith("meshnode: internal error: ZeroDivisionError: by\\nzero")
     monkeypatch.setenv("MESHNODE_DEBUG", "1")
     with pytest.raises(ZeroDivisionError):
         main.main([])
@@ -368,7 +368,7 @@ async def test_evict_rehydrate_compact(home: Home, node: MemoryNode) -> None:
     evicted = await meshnode("evict", "notes", "--before", "1795996800000", "--all", "--output", "json", home=home.path)
     assert (evicted.json["events"], evicted.json["horizon"]) == (2, [1_795_996_800_000, 0])
     for time in ("yesterday", "2026-13-01", "-5"):
-        complains(await meshnode("evict", "notes", f"--before={time}", home=home.path), 2, "is no time")
+        complains(await meshnode("evict", "notes", f"--before={time}", home=home.path), 2, f"time {time!r}")
     assert (await meshnode("rehydrate", "notes", "--output", "json", home=home.path)).json["asked"] == 2
     assert (await meshnode("compact", "--output", "json", home=home.path)).json["tables"] == ["notes"]
     assert "300" in (await meshnode("compact", "notes", home=home.path)).out
@@ -380,5 +380,5 @@ async def test_forget(home: Home, node: MemoryNode) -> None:
     assert (forgotten.code, forgotten.json["events"]) == (0, 1)
     assert await node.get("notes", {"id": "n1"}) is None
     assert (await meshnode("forget", "notes", "id=n1", "--undo", "--output", "json", home=home.path)).json["undone"]
-    complains(await meshnode("forget", "notes", "id=n1", "title=x", home=home.path), 2, "title is not part of it")
+    complains(await meshnode("forget", "notes", "id=n1", "title=x", home=home.path), 2, "not part of the key: title")
     complains(await meshnode("forget", "nowhere", "id=n1", home=home.path), 1, "nowhere")

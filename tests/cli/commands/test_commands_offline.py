@@ -63,7 +63,7 @@ async def test_what_is_so_of_every_row_ends_an_import(home: Path, tmp_path: Path
     assert (await meshnode("leave", "--yes", home=home)).code == 0
     refused = await meshnode("import", "notes", str(file), home=home)
     assert refused.code == 1
-    assert refused.err.startswith("meshnode: written: 0 rows, then no more: this device was retired")
+    assert refused.err.startswith("meshnode: import stopped after 0 rows: this device was retired")
     assert len(refused.err.splitlines()) == 1
 
 
@@ -91,7 +91,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
     live = await meshnode("wait", "--live", "--timeout", "0.2", home=home)
     assert live.code == 2
     assert [line[:33] for line in live.err.splitlines()] == [
-        "meshnode: no node runs here yet, ",
+        "meshnode: waiting for a node to s",
         "meshnode: no node runs here: star",
     ]
 
@@ -100,10 +100,10 @@ async def test_wait_asks_a_node_that_starts_meanwhile(home: Path) -> None:
     """As after `meshnode up &`: whoever waits need not know when it is up."""
     waiting = await start("wait", "--live", "--timeout", "3", home=home)
     assert waiting.stderr is not None
-    assert b"no node runs here yet" in await waiting.stderr.readline()
+    assert b"waiting for a node" in await waiting.stderr.readline()
     async with Process.on_loopback(home, free_port()):
         result = await ended(waiting)
-    assert (result.code, "no node runs" in result.err) == (2, False)
+    assert (result.code, "meshnode up" in result.err) == (2, False)
 
 
 async def test_reading_takes_no_lock_and_writing_waits_for_it(home: Path) -> None:
@@ -190,11 +190,11 @@ async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None
     for verb in (["put", "notes", "id=n2"], ["get", "notes", "id=n1"], ["rm", "notes", "id=n1"], ["rows", "notes"]):
         result = await meshnode(*verb, home=home)
         assert result.code != 0
-        assert "'notes' cannot be used as it stands" in result.err
+        assert "'notes' cannot be used" in result.err
         assert "index 'one_title'" in result.err
     status = await meshnode("status", "--output", "json", home=home)
     assert "UNIQUE" in status.json["unusable"]["notes"]
-    assert "takes no part as it stands" in (await meshnode("status", home=home)).out
+    assert "cannot sync" in (await meshnode("status", home=home)).out
     listed = await meshnode("table", "list", "--output", "json", home=home)
     assert "UNIQUE" in listed.json[0]["unusable"]
     run_sql(database, "DROP INDEX one_title")

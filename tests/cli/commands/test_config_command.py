@@ -34,9 +34,9 @@ def said(home: Path, capsys: pytest.CaptureFixture[str], *words: str) -> tuple[i
 
 def test_show_tells_where_each_value_comes_from(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = said(home, capsys, "show")
-    assert (code, out.splitlines()[0].split()) == (0, ["setting", "value", "default", "source", "in", "force"])
+    assert (code, out.splitlines()[0].split()) == (0, ["setting", "value", "default", "source", "applies"])
     assert [line.split()[0] for line in out.splitlines()[1:]] == list(SETTINGS)
-    assert ["port", "4747", "0", "file", "next", "start"] in [line.split() for line in out.splitlines()]
+    assert ["port", "4747", "0", "file", "on", "restart"] in [line.split() for line in out.splitlines()]
     whole = json.loads(said(home, capsys, "show", "--output", "json")[1])
     assert (whole["running"], len(whole["settings"]), len(whole["digest"])) == (False, len(SETTINGS), 64)
     lines = [json.loads(line) for line in said(home, capsys, "show", "--output", "jsonl")[1].splitlines()]
@@ -53,13 +53,13 @@ def test_set_says_what_changed_once(home: Path, capsys: pytest.CaptureFixture[st
         0,
         'peers: [] -> ["nas:4747"]\nmdns_enabled: true -> false\nreplay_budget_days: 0 -> 30\n',
     )
-    assert said(home, capsys, *change)[1] == "nothing changed: config.toml said so before\n"
+    assert said(home, capsys, *change)[1] == "nothing changed: config.toml already has these values\n"
     assert load_config(home / "config.toml").peers == ["nas:4747"]
 
 
 def test_a_database_that_is_not_there_is_taken_with_a_warning(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, _, warning = said(home, capsys, "set", "database", "app.db")
-    assert (code, f"there is no {home / 'app.db'}" in warning) == (0, True)
+    assert (code, f"{home / 'app.db'} does not exist" in warning) == (0, True)
     assert "meshnode config set database ''" in warning
     assert said(home, capsys, "set", "database", "")[0] == 0
     (home / "app.db").touch()
@@ -92,7 +92,7 @@ def test_what_cannot_be_is_one_line_and_changes_nothing(
 
 
 def test_check_names_every_fault(home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
-    assert said(home, capsys, "check")[:2] == (0, f"{home / 'config.toml'} can be used\n")
+    assert said(home, capsys, "check")[:2] == (0, f"{home / 'config.toml'} is valid\n")
     file = tmp_path / "new.toml"
     file.write_text("prot = 1\n\nport = 'x'\n")
     code, out, _ = said(home, capsys, "check", str(file))

@@ -68,13 +68,13 @@ async def test_the_browser_gets_it_in_a_file_that_is_its_owners_alone(
 async def test_where_no_browser_can_be_opened_the_address_is_enough(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", home=home.path, env={"BROWSER": "/bin/false", "PATH": "", "DISPLAY": ""})
     assert shown.code == 0
-    assert "use the address" in shown.err
+    assert "Open the URL" in shown.err
 
 
 async def test_where_no_node_runs_it_says_what_to_do(home: Home) -> None:
     shown = await meshnode("dashboard", home=home.path)
     assert (shown.code, shown.out) == (1, "")
-    assert "start it with `meshnode up`" in shown.err
+    assert "`meshnode up`" in shown.err
 
 
 async def test_nothing_listens_before_it_was_asked_for_or_after_the_node_stopped(home: Home) -> None:

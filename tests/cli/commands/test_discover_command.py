@@ -24,8 +24,8 @@ async def test_members_strangers_and_interfaces_stand_apart_with_their_reasons(h
     assert "allow_interfaces" in parts["Interfaces"]
     assert "linked at 10.0.0.2:4747" in parts["Members"]
     assert PEER.short in parts["Members"]
-    assert "10.0.0.9:4747" in parts["Addresses that the settings name"]
-    assert "wrong-port" in parts["Strangers, who are never dialed"]
+    assert "10.0.0.9:4747" in parts["Configured peer addresses"]
+    assert "wrong-port" in parts["Non-members (never dialed)"]
     assert "desk-0a0b0c0d" in parts["This device's own announcement"]
     assert "\x1b" not in shown.out
 
@@ -49,7 +49,7 @@ async def test_seconds_that_cannot_be_are_a_misuse(home: Home, seconds: str) -> 
 
 async def test_status_names_the_interfaces_that_are_skipped(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("status", home=home.path)
-    assert "discovery: off; not on docker0: `meshnode discover` says why" in shown.out
+    assert "discovery: off; not on docker0 (see `meshnode discover`)" in shown.out
 
 
 async def test_status_says_once_where_it_is_quiet_and_what_turned_mdns_off(
@@ -70,10 +70,13 @@ async def test_status_says_once_where_it_is_quiet_and_what_turned_mdns_off(
 @pytest.mark.parametrize(
     ("found", "says"),
     [
-        (DiscoverView(running=True, discovery="off", deaf="mdns_enabled is false"), "Nobody was listened for: mdns_en"),
-        (DiscoverView(running=True, discovery="on"), "Nobody is announced on this network."),
-        (DiscoverView(running=True, discovery="on", own=(OWN,)), "Nobody else is announced on this network."),
-        (DiscoverView(running=False, discovery="on"), "Nobody is announced on this network, or a firewall swallows"),
+        (
+            DiscoverView(running=True, discovery="off", deaf="mdns_enabled is false"),
+            "Could not search the network: mdns",
+        ),
+        (DiscoverView(running=True, discovery="on"), "No devices found on this network."),
+        (DiscoverView(running=True, discovery="on", own=(OWN,)), "No other devices found on this network."),
+        (DiscoverView(running=False, discovery="on"), "No devices found on this network, or a firewall blocks"),
     ],
     ids=["deaf", "nobody", "own", "no-node"],
 )

@@ -77,7 +77,7 @@ def falsify(home: Path, statement: str, *parameters: Any) -> None:
 
 def test_verify_names_what_is_wrong(home: Path) -> None:
     clean = done(home, "events", "--verify")
-    assert clean.err == "3 events checked: nothing is wrong\n"
+    assert clean.err == "3 events checked: all valid\n"
     last = bytes.fromhex(shown(home, "--bytes")[2]["bytes"])
     falsify(home, "UPDATE meshnode_log SET event = ? WHERE position = 3", last[:-1] + bytes([last[-1] ^ 1]))
     falsify(home, "UPDATE meshnode_log SET physical = 5 WHERE position = 2")
@@ -90,7 +90,7 @@ def test_verify_names_what_is_wrong(home: Path) -> None:
         "its columns are not those of the event",
         "bad-signature",
     ]
-    assert found.err.splitlines()[-1] == "3 events checked: something is wrong with 3 of them"
+    assert found.err.splitlines()[-1] == "3 events checked: 3 invalid"
     assert "event at position 3: bad-signature" in found.err
     assert call(home, "events").code == 1  # what is no event is no event without a look at signatures too
 

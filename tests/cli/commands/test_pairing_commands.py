@@ -40,10 +40,10 @@ async def test_waiting_for_whoever_comes(home: Home, node: MemoryNode) -> None:
 @pytest.mark.parametrize(
     ("state", "says"),
     [
-        ("expired", "nobody came in by this invite before it expired"),
+        ("expired", "invite expired"),
         ("withdrawn", "the invite was withdrawn"),
-        ("burnt", "wrong proofs used the invite up"),
-        ("denied", "not let in"),
+        ("burnt", "too many failed attempts"),
+        ("denied", "request denied"),
     ],
 )
 async def test_invites_that_let_nobody_in(home: Home, node: MemoryNode, state: str, says: str) -> None:
@@ -56,7 +56,7 @@ async def test_the_question_about_who_comes(home: Home, node: MemoryNode, word: 
     node.becomes = [ASKS]
     asked = await meshnode("invite", "--confirm", home=home.path, stdin=f"{word}\n".encode())
     assert asked.code == code, asked.err
-    assert f"{SHOWN} has the invite and wants to join. Let it in? [y/N]" in asked.err
+    assert f"{SHOWN} has the invite and wants to join. Approve? [y/N]" in asked.err
     assert node.becomes == [InvitedView(state=state, who=LAP)]
     assert (f"{SHOWN} joined." in asked.out) == (code == 0)
 
@@ -68,7 +68,7 @@ async def test_with_nobody_at_the_terminal_others_answer(home: Home, node: Memor
         assert not asking.done()
         await asyncio.sleep(0.01)
     said = await meshnode("invite", "approve", LAP.short, home=home.path)
-    assert (said.code, said.out) == (0, f"{SHOWN} is a member now.\n")
+    assert (said.code, said.out) == (0, f"{SHOWN} is now a member.\n")
     asked = await asking
     assert (asked.code, asked.out) == (0, f"meshnode-invite:abc\n{SHOWN} joined.\n")
     assert f"`meshnode invite approve {LAP.short}`" in asked.err
@@ -77,7 +77,7 @@ async def test_with_nobody_at_the_terminal_others_answer(home: Home, node: Memor
 async def test_status_shows_who_asks(home: Home, node: MemoryNode) -> None:
     node.becomes = [ASKS]
     shown = await meshnode("status", home=home.path)
-    assert f"{SHOWN} has an invite and wants to join: `meshnode invite approve {LAP.short}` lets it in" in shown.out
+    assert f"{SHOWN} has an invite and wants to join: run `meshnode invite approve {LAP.short}`" in shown.out
     denied = await meshnode("invite", "deny", LAP.short, "--output", "json", home=home.path)
     assert (denied.code, denied.json["name"]) == (0, LAP.name)
     assert (await meshnode("status", "--output", "json", home=home.path)).json["asking"] == []
@@ -85,23 +85,21 @@ async def test_status_shows_who_asks(home: Home, node: MemoryNode) -> None:
 
 async def test_open_invites_are_listed_and_withdrawn(home: Home, node: MemoryNode) -> None:
     nothing = await meshnode("invite", "list", home=home.path)
-    assert (nothing.code, nothing.out, nothing.err) == (0, "", "No invite is open.\n")
+    assert (nothing.code, nothing.out, nothing.err) == (0, "", "No open invites.\n")
     node.open_invites = [OpenInviteView(id="00" * 8, expires_ms=0, confirm=True, who=LAP)]
     listed = await meshnode("invite", "list", home=home.path)
     assert f"{'00' * 8}  1970-01-01T00:00:00.000Z " in listed.out
-    assert f"yes         {SHOWN} asks" in listed.out
+    assert f"yes             {SHOWN}" in listed.out
     gone = await meshnode("invite", "withdraw", "00" * 8, home=home.path)
-    assert (
-        gone.out == f"The invite {'00' * 8} is withdrawn: nobody comes in by it. {SHOWN}, who asked, is not let in.\n"
-    )
+    assert gone.out == f"Invite {'00' * 8} withdrawn. The request from {SHOWN} was denied.\n"
     complains(await meshnode("invite", "withdraw", "00" * 8, home=home.path), 1, "no invite")
 
 
 async def test_words_that_cannot_be_used(home: Home, node: MemoryNode) -> None:
     for arguments, code, says in (
-        (["invite", "approve"], 2, "which device?"),
-        (["invite", "withdraw"], 2, "which invite?"),
-        (["invite", "list", "x"], 2, "no more words"),
+        (["invite", "approve"], 2, "needs a device"),
+        (["invite", "withdraw"], 2, "needs an invite id"),
+        (["invite", "list", "x"], 2, "no arguments"),
         (["invite", "perhaps", "lap"], 2, "perhaps"),
         (["invite", "approve", "x"], 1, ""),
         (["nearby", "--open", "--minutes", "16"], 2, "--minutes"),
@@ -121,7 +119,7 @@ async def test_the_digits_at_the_host(home: Home, node: MemoryNode) -> None:
     assert "'lap' (site abababab) wants to join. Does it show the same digits, 012 345? [y/N]" in joined.err
     lines = joined.out.splitlines()
     assert lines[0].endswith("(site 83561adb) is open to one nearby device for 2 minutes.")
-    assert lines[1] == "It may not be found by its name (discovery: off)."
+    assert lines[1] == "Other devices may not find it by name (discovery: off)."
     assert lines[2] == "On that device: `meshnode pair 83561adb`, or `meshnode pair 192.0.2.1:4748`"
     assert lines[3] == "'lap' (site abababab) joined."
     assert node.near.state == "closed"  # whatever came of it
@@ -130,7 +128,7 @@ async def test_the_digits_at_the_host(home: Home, node: MemoryNode) -> None:
 @pytest.mark.parametrize("word", [b"n\n", b""])
 async def test_no_or_nobody_at_the_host(home: Home, node: MemoryNode, word: bytes) -> None:
     refused = await meshnode("nearby", "--open", home=home.path, stdin=word)
-    complains(refused, 1, "'lap' (site abababab): nobody was let in: declined here")
+    complains(refused, 1, "'lap' (site abababab): no device joined: declined here")
 
 
 async def test_without_a_node_nothing_is_opened(home: Home) -> None:

@@ -111,7 +111,7 @@ async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -
     assert not link.is_symlink()
     nothing = await service(node_home, tools, "remove")
     assert (nothing.code, tools.calls()) == (0, [])
-    assert "no service" in nothing.out
+    assert "No service" in nothing.out
 
 
 @pytest.mark.parametrize(
@@ -134,16 +134,16 @@ async def test_a_file_that_is_not_as_this_program_writes_it_is_told(node_home: P
     unit = unit_in(tools)
     ours = unit.read_text()
     for text, todo in [
-        (ours.replace(sys.executable, "/gone/bin/python"), "the program is gone from /gone/bin/python"),
-        (ours.replace("RestartSec=10", "RestartSec=1"), "another file"),
-        ("[Service]\nExecStart=/bin/true\n", "another hand"),
+        (ours.replace(sys.executable, "/gone/bin/python"), "/gone/bin/python is missing"),
+        (ours.replace("RestartSec=10", "RestartSec=1"), "out of date"),
+        ("[Service]\nExecStart=/bin/true\n", "not written by meshnode"),
     ]:
         unit.write_text(text)
         found = (await service(node_home, tools, "status", "--output", "json")).json
         assert found["as_this_version"] is False
         assert todo in found["todo"]
     shown = await service(node_home, tools, "status")
-    assert "another hand" in shown.out
+    assert "not written by meshnode" in shown.out
     await service(node_home, tools, "install", "--log-level", "debug")
     assert unit.read_text() == ours
 
@@ -163,7 +163,7 @@ async def test_what_fails_says_what_is_done_and_what_is_left(
     failed = await service(node_home, tools, "install")
     unit = unit_in(tools)
     assert (failed.code, failed.err.count("\n")) == (1, 1)
-    assert f"{unit} is written" in failed.err
+    assert f"wrote {unit}" in failed.err
     assert says in failed.err
     assert f"with `systemctl --user {left}" in failed.err
     assert failed.err.rstrip().endswith(f"systemctl --user restart {unit.name}`")
@@ -175,7 +175,7 @@ async def test_what_cannot_be_stopped_does_not_start_again(node_home: Path, tool
     tools.answer("stop|1|Failed to connect to bus")
     failed = await service(node_home, tools, "remove")
     assert (failed.code, unit.exists()) == (1, False)
-    assert f"may still run: `systemctl --user stop {unit.name}` failed" in failed.err
+    assert f"may still be running: `systemctl --user stop {unit.name}` failed" in failed.err
 
 
 async def test_a_node_that_runs_already_is_not_run_twice(node_home: Path, tools: Tools) -> None:
@@ -199,7 +199,7 @@ async def test_without_the_tool_the_message_says_so(node_home: Path, tools: Tool
         *("service", "install", "--manager", "launchd"), home=node_home, env={**tools.environment, "PATH": "/nowhere"}
     )
     assert failed.code == 1
-    assert "there is no `launchctl` here" in failed.err
+    assert "`launchctl` not found" in failed.err
 
 
 async def test_launchd_and_windows_are_called_and_called_untested(node_home: Path, tools: Tools) -> None:
@@ -237,9 +237,9 @@ async def test_print_changes_nothing(node_home: Path, tools: Tools) -> None:
 
 
 async def test_what_install_refuses_is_printed_with_the_reason(tmp_path: Path, node_home: Path, tools: Tools) -> None:
-    assert "refuses" not in (await service(node_home, tools, "install", "--print")).err
+    assert "refuse" not in (await service(node_home, tools, "install", "--print")).err
     shown = await service(tmp_path / "nowhere", tools, "install", "--print")
-    assert (shown.code, "`install` refuses it: there is no node in" in shown.err) == (0, True)
+    assert (shown.code, "`install` would refuse it: no node in" in shown.err) == (0, True)
 
 
 async def test_a_unit_that_is_a_link_to_nowhere_is_taken_away(tmp_path: Path, node_home: Path, tools: Tools) -> None:
@@ -251,7 +251,7 @@ async def test_a_unit_that_is_a_link_to_nowhere_is_taken_away(tmp_path: Path, no
     removed = await service(node_home, tools, "remove")
     assert (removed.code, f"Removed {unit}." in removed.out, unit.is_symlink()) == (0, True, False)
     assert any("disable" in call for call in tools.calls())
-    assert "There is no service" in (await service(node_home, tools, "remove")).out
+    assert "No service" in (await service(node_home, tools, "remove")).out
 
 
 async def test_what_would_only_fail_is_not_installed(

@@ -33,7 +33,7 @@ async def test_the_verb_names_what_differs_and_its_exit_code_says_how_bad_it_is(
     assert "check --repair" in fault.err
     explained = await meshnode("verify", PEER.name, "--repair", home=home.path)
     assert (explained.code, explained.err) == (0, "")
-    assert "1 horizon; 1 event asked for again" in explained.out
+    assert "1 horizon; 1 event requested" in explained.out
 
 
 async def test_the_same_in_json_and_jsonl(home: Home, node: MemoryNode) -> None:
@@ -50,8 +50,8 @@ def test_equal_is_said_alone_only_where_nothing_was_left_out() -> None:
     table = ComparedTableView(table="notes", compared=True, equal=True)
     assert verify._equal([table]) == "equal"
     later, other = replace(table, above_there=2), replace(table, kind="schema", note="of another type there")
-    assert verify._table_row(later)["differs"] == "2 events more there, still on the way"
-    said = "what was compared is equal, which leaves out: 2 events still on the way; schema of notes"
+    assert verify._table_row(later)["differs"] == "2 events more there, in transit"
+    said = "equal, excluding: 2 events in transit; schema of notes"
     assert verify._equal([later, other]) == said
 
 
