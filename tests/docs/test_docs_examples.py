@@ -20,7 +20,7 @@ EXAMPLE_OUTPUT = {
 01 June: 96 readings, mean 15.0 °C, highest 20.0 °C
 02 June: 96 readings, mean 15.5 °C, highest 20.5 °C
 readings at the sensor: 192 at the display: 0
-once both take part in raw tables, at the display: 192
+with raw tables enabled on both, at the display: 192
 after a third day, at the sensor: 288 at the display: 192
 192 rows and 192 events dropped, at the sensor: 96
 """,
@@ -28,12 +28,12 @@ after a third day, at the sensor: 288 at the display: 192
 desk: confirmed, +0.6, 0 unresolved
 desk alone: confirmed, +0.6, 1 unresolved
 robot alone: refuted, -0.3, 0 unresolved
-desk, when the memory has come: refuted, -0.3, 0 unresolved
+desk, after the memory arrives: refuted, -0.3, 0 unresolved
 robot: refuted, -0.3, 0 unresolved
 equal: True
-tier: short or long? It shows long.
-desk: decided for short, conflicts left: 0
-robot: decided for short, conflicts left: 0
+tier: short or long? Currently long.
+desk: resolved to short, conflicts left: 0
+robot: resolved to short, conflicts left: 0
 equal: True
 """,
 }

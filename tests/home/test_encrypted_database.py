@@ -145,7 +145,7 @@ async def test_reading_takes_the_key_where_no_node_runs(tmp_path: Path) -> None:
     assert (await meshnode("put", "notes", "id=1", "t=x", *fd, home=home, stdin=word)).code == 0
     shown = await meshnode("rows", "notes", "--output", "json", *fd, home=home, stdin=word)
     assert shown.json == [{"id": "1", "t": "x"}]
-    for stdin, says in ((b"", "no passphrase to read"), (b"wrong", "another passphrase")):
+    for stdin, says in ((b"", "passphrase is empty"), (b"wrong", "another passphrase")):
         refused = await meshnode("rows", "notes", *fd, home=home, stdin=stdin)
         assert (refused.code > 0, says in refused.err, refused.out) == (True, True, ""), refused
     refused = await meshnode("status", home=home)

@@ -51,7 +51,7 @@ def complains(capsys: Capture, home: Path, *arguments: str, code: int, says: str
     assert err.startswith("meshnode: ")
     assert says in err
     assert (err.count("\n"), err[-1:]) == (1, "\n")
-    assert "fault of meshnode itself" not in err
+    assert "internal error" not in err
 
 
 def sealed(fields: object) -> str:
@@ -129,7 +129,7 @@ def test_a_row_that_is_none(
     (complaint,) = err.splitlines()
     assert complaint.startswith(f"meshnode: {file}:{line}: ")
     assert says in complaint
-    assert "fault of meshnode itself" not in err
+    assert "internal error" not in err
 
 
 @pytest.mark.parametrize(

@@ -94,7 +94,7 @@ async def test_two_copies_that_run_stop_and_end_as_two_devices(tmp_path: Path) -
         status = await meshnode("status", "--output", "json", home=tmp_path / folder)
         assert status.json["publishing"] is False
     resumed = await meshnode("identity", "resume", home=tmp_path / "a")
-    assert (resumed.code, "goes on as 'a'" in resumed.out) == (0, True)
+    assert (resumed.code, "continues as 'a'" in resumed.out) == (0, True)
     async with (
         Node(tmp_path / "b", config=loopback(port=ports[1])) as b,
         Node(tmp_path / "a", config=loopback(ports[1], port=ports[0])) as a,
@@ -103,7 +103,7 @@ async def test_two_copies_that_run_stop_and_end_as_two_devices(tmp_path: Path) -
         before = (await a.status()).site
         invite = (await a.invite()).invite
         renewed = await meshnode("identity", "renew", "-", "--name", "c", home=tmp_path / "copy", stdin=invite.encode())
-        assert (renewed.code, "another device now: 'c'" in renewed.out) == (0, True), renewed
+        assert (renewed.code, "a new device: 'c'" in renewed.out) == (0, True), renewed
         async with Node(tmp_path / "copy", config=loopback(ports[0], ports[1], port=ports[2])) as copy:
             status = await copy.status()
             assert (status.name, status.role, status.publishing) == ("c", "member", True)

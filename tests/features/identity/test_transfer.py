@@ -63,11 +63,11 @@ async def test_a_device_with_no_other_in_its_mesh_takes_its_rows_along(tmp_path:
         refused = await meshnode(*verb, *FD, home=old, stdin=WORD.encode())
         assert (refused.code, str(file) in refused.err, "identity resume" in refused.err) == (1, True, True), refused
     shown = await meshnode("status", home=old)
-    assert "Nothing is written or sent here: this device was moved on" in shown.out
+    assert "Writing and sending are disabled: this device was moved on" in shown.out
     assert (await meshnode("get", "notes", "id=1", home=old)).code == 0
 
     came = await meshnode("identity", "import", str(file), *FD, home=new, stdin=WORD.encode())
-    assert (came.code, "This device is 'old' now" in came.out) == (0, True), came
+    assert (came.code, "Imported 'old'" in came.out) == (0, True), came
     home = Home(new)
     assert (home.site_key(), home.recovery_key()) == (site, words)
     assert home.config.name == "old"

@@ -93,7 +93,7 @@ async def test_two_people_compare_digits(tmp_path: Path, lan: Lan) -> None:
         assert out.endswith("joined.\n")
         joined, _ = pairing.communicate(timeout=PATIENCE_S)
         assert pairing.returncode == 0
-        assert f"let in by 'Desk' (site {status.short})" in joined
+        assert f"admitted by 'Desk' (site {status.short})" in joined
         assert [peer.name for peer in await node.client.peers()] == ["Lap"]
         assert (await node.client.nearby()).state == "joined"
 
@@ -108,7 +108,7 @@ async def test_one_person_sees_other_digits_and_says_no(tmp_path: Path, lan: Lan
         question(opening)
         code, _, err = answer(opening, "n")
         assert code == 1
-        assert err.endswith("nobody was let in: declined here; `meshnode nearby --open` opens it again")
+        assert err.endswith("no device joined: declined here; run `meshnode nearby --open` to try again")
         # It does not wait for somebody to press Enter: its question has become pointless.
         code, _, err = pairing.wait(PATIENCE_S), *pairing.communicate(timeout=PATIENCE_S)
         assert (code, err.strip().splitlines()[-1]) == (1, "meshnode: declined at the other device")

@@ -91,7 +91,7 @@ async def test_yes_at_the_inviter_lets_it_in(desk: Process, tmp_path: Path) -> N
     joined = await lap
     assert joined.code == 0, joined.err
     (peer,) = await desk.client.peers()
-    assert f"'lap' (site {peer.short}) has the invite and wants to join. Let it in?" in question
+    assert f"'lap' (site {peer.short}) has the invite and wants to join. Approve?" in question
     assert ended.out == f"'lap' (site {peer.short}) joined.\n"
     assert joined.out.splitlines()[0].startswith(f"This device ('lap', site {peer.short}) is now a member of mesh ")
 
@@ -102,7 +102,7 @@ async def test_no_at_the_inviter_keeps_it_out(desk: Process, tmp_path: Path) -> 
     await asking.until("[y/N]")
     ended, refused = await asking.end("n\n"), await lap
     assert (ended.code, refused.code) == (1, 1)
-    assert ended.err.strip().endswith("not let in; the invite is of no use any more")
+    assert ended.err.strip().endswith("request denied; the invite is no longer valid")
     assert refused.err.splitlines()[-1].startswith("meshnode: the inviter refused: somebody said no there")
     assert await desk.client.peers() == []
     assert not (tmp_path / "lap" / "incarnation").exists()
@@ -115,11 +115,11 @@ async def test_a_withdrawn_invite_lets_nobody_in_whether_somebody_asks_by_it_or_
     (listed,) = (await meshnode("invite", "list", "--output", "json", home=desk.home)).json
     assert set(listed) == {"id", "expires_ms", "confirm", "who"}
     said = await meshnode("invite", "withdraw", listed["id"], home=desk.home)
-    assert (said.code, said.out) == (0, f"The invite {listed['id']} is withdrawn: nobody comes in by it.\n")
+    assert (said.code, said.out) == (0, f"Invite {listed['id']} withdrawn.\n")
     ended = await waiting.end()
     assert (ended.code, ended.err.strip().splitlines()[-1]) == (
         1,
-        "meshnode: the invite was withdrawn, and nobody came in by it",
+        "meshnode: the invite was withdrawn before any device joined",
     )
     refused = await joining(tmp_path / "lap", waiting.invite)
     assert (refused.code, "used, expired or not for this mesh" in refused.err) == (1, True), refused.err
@@ -145,7 +145,8 @@ async def test_where_the_question_was_interrupted_another_verb_answers(
     (who,) = (await desk.client.status()).asking
     shown = await meshnode("status", home=desk.home)
     assert (
-        f"'lap' (site {who.short}) has an invite and wants to join: `meshnode invite approve {who.short}`" in shown.out
+        f"'lap' (site {who.short}) has an invite and wants to join: run `meshnode invite approve {who.short}`"
+        in shown.out
     )
     nobody = await meshnode("invite", answer, "somebody", home=desk.home)
     assert (nobody.code, nobody.err.count("\n"), "nobody called 'somebody' waits" in nobody.err) == (1, 1, True)
@@ -189,7 +190,7 @@ async def test_a_question_without_a_node_is_put_later(tmp_path: Path) -> None:
     assert (await meshnode("init", "--name", "desk", home=tmp_path / "desk")).code == 0
     made = await meshnode("invite", "--confirm", "--output", "json", home=tmp_path / "desk")
     assert (made.code, made.json["confirm"]) == (0, True)
-    assert "No node runs here" in made.err
+    assert "No node is running" in made.err
 
 
 async def test_json_says_who_joined(desk: Process, tmp_path: Path) -> None:
@@ -277,8 +278,8 @@ async def test_join_shows_whom_it_joins_and_waits_for_yes(tmp_path: Path, word: 
             os.close(ours)
             os.close(theirs)
         assert process.returncode == code
-        assert ("let in by 'desk'" in out.decode()) == (code == 0)
-        assert ("not joined: say yes, or give --yes" in err.decode()) == (code == 2)
+        assert ("admitted by 'desk'" in out.decode()) == (code == 0)
+        assert ("not joined: confirm at the prompt or pass --yes" in err.decode()) == (code == 2)
         assert len(await desk.peers()) == (1 if code == 0 else 0)
         silent = await meshnode("join", invite, home=tmp_path / "other")
         assert (silent.code, "not joined" in silent.err) == (2, True)

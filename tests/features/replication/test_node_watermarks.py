@@ -41,7 +41,7 @@ async def test_at_rest_nobody_is_behind_and_an_absent_peer_is_by_what_it_missed(
         assert group.gap_ms == missed.hlc[0] - group.told[0] >= 0
     shown = await meshnode("status", home=tmp_path / "a")
     (line,) = [line for line in shown.out.splitlines() if line.startswith("lap: ")]
-    assert line.startswith(f"lap: 1 group behind, most: {TABLE} of desk by ")
+    assert line.startswith(f"lap: 1 group behind, largest gap: {TABLE} from desk, ")
     assert line.endswith(" ago)")
     status = (await meshnode("status", "--output", "json", home=tmp_path / "a")).json
     assert status["peers"][0]["groups"][0]["told"] == [*group.told]

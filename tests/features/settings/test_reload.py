@@ -157,7 +157,7 @@ async def test_a_real_node_confirms_by_digest_and_takes_what_is_saved(tmp_path: 
             == config_digest(load_config(home / "config.toml"))
         )
         shown = await meshnode("status", home=home)
-        assert "at the next start config.toml changes: name" in shown.out
+        assert "restart to apply: name" in shown.out
 
         path = home / "config.toml"
         path.write_text(path.read_text().replace("replay_budget_days = 7", "replay_budget_days = 8"))
