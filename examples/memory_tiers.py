@@ -62,7 +62,7 @@ def memory(text: str, observed: datetime) -> Memory:
     return Memory(content_id("memory", text=text, observed=observed.isoformat()), text, observed)
 
 
-def told(verdict: Claim) -> str:
+def describe(verdict: Claim) -> str:
     """Format a verdict."""
     return f"{verdict.state}, {verdict.confidence:+}, {verdict.unresolved} unresolved"
 
@@ -115,7 +115,7 @@ class Mind:
     async def known(self, claim: Claim) -> str:
         """Wait until the stored verdict has no unresolved evidence, and return it."""
         [found] = await self.node.until("SELECT * FROM claims WHERE id = ? AND unresolved = 0", [claim.id], row=Claim)
-        return told(found)
+        return describe(found)
 
     async def everything(self) -> list[list[Any]]:
         """Return all rows, for comparison."""
@@ -144,21 +144,21 @@ async def main(folder: str) -> None:
     claim = Claim(content_id("claim", statement=statement), statement)
     async with two_minds(folder) as (desk, robot):
         await desk.observe(door, claim, "0.6")
-        print("desk:", told(await desk.judge(claim)))
+        print("desk:", describe(await desk.judge(claim)))
         await desk.node.wait_synced("robot")
 
         await robot.node.set_online(False)
         await desk.memories.upsert(rain)
         await desk.move(door, "short")
         await desk.evidence.upsert(Evidence(claim.id, camera.id, Decimal("-0.9")))  # the memory is not here yet
-        print("desk alone:", told(await desk.judge(claim)))
+        print("desk alone:", describe(await desk.judge(claim)))
         await robot.memories.upsert(rain)  # same content, same row, no conflict
         await robot.observe(camera, claim, "-0.9")
         await robot.move(door, "short", "long")
-        print("robot alone:", told(await robot.judge(claim)))
+        print("robot alone:", describe(await robot.judge(claim)))
 
         await robot.node.set_online(True)
-        print("desk, after the memory arrives:", told(await desk.judge_as_it_comes(claim)))
+        print("desk, after the memory arrives:", describe(await desk.judge_as_it_comes(claim)))
         await desk.node.wait_synced("robot")
         print("robot:", await robot.known(claim))
         print("equal:", await desk.everything() == await robot.everything())

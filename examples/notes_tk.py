@@ -41,7 +41,7 @@ class Window(tk.Tk):
         self.open = partial(BlockingNode.open, home, deliver=self.calls.put, **settings)
         self.shown: Note | None = None  # the note loaded in the editor
         self.lay_out()
-        self.look()
+        self.run_callbacks()
         if Home(home).founded:
             self.begin(self.open())
         else:
@@ -50,10 +50,10 @@ class Window(tk.Tk):
     def lay_out(self) -> None:
         foot = ttk.Frame(self, padding=6)
         foot.pack(side="bottom", fill="x")
-        self.said = ttk.Label(foot)
-        self.said.pack(side="left")
-        self.twice = ttk.Button(foot, command=lambda: Conflict(self))
-        self.twice.pack(side="right")
+        self.message = ttk.Label(foot)
+        self.message.pack(side="left")
+        self.conflicts_button = ttk.Button(foot, command=lambda: Conflict(self))
+        self.conflicts_button.pack(side="right")
         side, editor = ttk.Frame(self, padding=6), ttk.Frame(self, padding=6)
         side.pack(side="left", fill="y")
         editor.pack(side="left", fill="both", expand=True)
@@ -73,17 +73,17 @@ class Window(tk.Tk):
         node.on_live(self.show, "SELECT id, title, text FROM notes ORDER BY title, id", row=Note)
         self.show_state()
 
-    def look(self) -> None:
+    def run_callbacks(self) -> None:
         """Run the node's pending callbacks every 20 ms."""
-        self.after(20, self.look)
+        self.after(20, self.run_callbacks)
         self.calls.run()
 
     def show_state(self) -> None:
         self.after(500, self.show_state)
         linked = ", ".join(peer.name for peer in self.node.peers() if peer.linked)
-        self.said.config(text=f"connected to {linked}" if linked else "not connected")
+        self.message.config(text=f"connected to {linked}" if linked else "not connected")
         count = len(self.node.conflicts())
-        self.twice.config(text=f"Conflicts: {count}", state="normal" if count else "disabled")
+        self.conflicts_button.config(text=f"Conflicts: {count}", state="normal" if count else "disabled")
 
     def report_callback_exception(self, kind: type[BaseException], error: BaseException, trace: object) -> None:
         """Show an error from a callback in a dialog."""
@@ -136,14 +136,14 @@ class Sheet(ttk.Frame):
     def __init__(self, window: Window, text: str) -> None:
         super().__init__(window, padding=40)
         self.place(relwidth=1, relheight=1, height=-40)
-        self.window, self.said = window, ttk.Label(self, text=text, wraplength=600)
-        self.said.pack(anchor="w", pady=12)
+        self.window, self.message = window, ttk.Label(self, text=text, wraplength=600)
+        self.message.pack(anchor="w", pady=12)
 
     def add_button(self, text: str, command: Callable[[], object]) -> None:
         ttk.Button(self, text=text, command=command).pack(anchor="w", pady=4)
 
-    def tell(self, text: str) -> None:
-        self.said.config(text=text)
+    def show_message(self, text: str) -> None:
+        self.message.config(text=text)
 
 
 class Welcome(Sheet):
@@ -160,7 +160,7 @@ class Welcome(Sheet):
         try:
             node = self.window.open(invite=invite.strip())
         except MeshError as error:
-            self.window.calls.put(partial(self.tell, str(error)))
+            self.window.calls.put(partial(self.show_message, str(error)))
         else:
             self.window.calls.put(self.destroy)
             self.window.calls.put(partial(self.window.begin, node))

@@ -43,12 +43,12 @@ PAGE = """<!doctype html>
 <button id="invite">Invite a device</button>
 <output></output>
 <script>
-  const list = document.querySelector("ul"), said = document.querySelector("output");
+  const list = document.querySelector("ul"), message = document.querySelector("output");
   const make = (tag, properties) => Object.assign(document.createElement(tag), properties);
 
   async function send(method, path, body) {
     const answer = await fetch(path, {method, body: JSON.stringify(body)});
-    said.textContent = await answer.text();
+    message.textContent = await answer.text();
   }
 
   function item(task) {

@@ -43,7 +43,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
     children_s = _children_cpu_s()
     with (
         closing(Engine.open(file.writer(meter.timing), environment(file), key)) as engine,
-        closing(VerifierPool()) as ahead,
+        closing(VerifierPool()) as pool,
     ):
         mesh_id, commits = engine.context.mesh_id, meter.commits.read()[0][-1]
         sequence = wal_sequence(home.database_path)
@@ -53,7 +53,7 @@ async def apply(folder: Path, seconds: float, most: int) -> Apply:
             data = signed_events(author, mesh_id, done, min(TURN_EVENTS, most - done), now_ms)
             verifying_s += _verify_all(data, mesh_id, author.public_key)
             cpu, begun = time.process_time(), time.perf_counter()
-            _apply(engine, author.site, data, ahead)
+            _apply(engine, author.site, data, pool)
             applying_s, cpu_s = applying_s + time.perf_counter() - begun, cpu_s + time.process_time() - cpu
             done += len(data)
             await asyncio.sleep(0)  # allow cancellation
@@ -82,11 +82,11 @@ def _verify_all(data: Sequence[bytes], mesh_id: bytes, public_key: bytes) -> flo
     return time.perf_counter() - begun
 
 
-def _apply(engine: Engine, author: bytes, data: Sequence[bytes], ahead: VerifierPool) -> None:
+def _apply(engine: Engine, author: bytes, data: Sequence[bytes], pool: VerifierPool) -> None:
     context, snapshot = engine.context, engine.context.snapshot
     assert snapshot is not None
-    door = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
-    coming = (ahead.verify(batch, door) for batch in batches(data, BATCH_EVENTS))
+    verification = VerificationContext(snapshot.mesh_id, snapshot.membership, snapshot.generation)
+    coming = (pool.verify(batch, verification) for batch in batches(data, BATCH_EVENTS))
     waiting = deque(islice(coming, WINDOW_FRAMES - 1))
     while waiting:
         waiting.extend(islice(coming, 1))

@@ -30,7 +30,7 @@ from meshnode.runtime.storage import wall_ms
 HOST: Final = "127.0.0.1"
 CHUNK: Final = os.urandom(64 * 1024)
 ACK_BYTES: Final = 1 << 20  # bytes received per acknowledgement
-UNDER_WAY_BYTES: Final = 4 << 20
+IN_FLIGHT_BYTES: Final = 4 << 20
 _ALPN: Final = "bulk"
 _MESH: Final = bytes(16)
 _KEYS: Final = {"serve": SiteKey.from_seed(bytes(31) + b"s"), "dial": SiteKey.from_seed(bytes(31) + b"d")}
@@ -64,16 +64,16 @@ class BareServer(QuicConnectionProtocol):
 
     received: Received
     over: asyncio.Event
-    _told = 0
+    _acked = 0
 
     def quic_event_received(self, event: QuicEvent) -> None:
         """Handle an aioquic event."""
         if not isinstance(event, StreamDataReceived):
             return
         self.received.add(len(event.data))
-        if event.end_stream or self.received.bytes - self._told >= ACK_BYTES:
-            self._told = self.received.bytes
-            self._quic.send_stream_data(event.stream_id, self._told.to_bytes(_TOTAL, "big"))
+        if event.end_stream or self.received.bytes - self._acked >= ACK_BYTES:
+            self._acked = self.received.bytes
+            self._quic.send_stream_data(event.stream_id, self._acked.to_bytes(_TOTAL, "big"))
             self.transmit()
         if event.end_stream:
             self.over.set()
@@ -102,33 +102,33 @@ async def _dial_bare(seconds: float, port: int) -> None:
     configuration = QuicConfiguration(is_client=True, alpn_protocols=[_ALPN], verify_mode=ssl.CERT_NONE)
     async with connect(HOST, port, configuration=configuration) as client:
         reader, writer = await client.create_stream()
-        sent = told = 0
+        sent = acked = 0
         end = time.perf_counter() + seconds
         while time.perf_counter() < end:
             writer.write(CHUNK)
             sent += len(CHUNK)
-            while sent - told > UNDER_WAY_BYTES:
-                told = int.from_bytes(await reader.readexactly(_TOTAL), "big")
+            while sent - acked > IN_FLIGHT_BYTES:
+                acked = int.from_bytes(await reader.readexactly(_TOTAL), "big")
         writer.write_eof()
-        while told < sent:  # closing early would lose unacknowledged data
-            told = int.from_bytes(await reader.readexactly(_TOTAL), "big")
+        while acked < sent:  # closing early would lose unacknowledged data
+            acked = int.from_bytes(await reader.readexactly(_TOTAL), "big")
 
 
 async def _serve_own() -> None:
     received, total, over = Received(), bytearray(), asyncio.Event()
 
-    def look() -> None:
+    def check_done() -> None:
         if len(total) == _TOTAL and received.bytes >= int.from_bytes(total, "big"):
             over.set()
 
     def on_link(link: Link) -> None:
         def events(data: bytes) -> None:
             received.add(len(data))
-            look()
+            check_done()
 
         def control(data: bytes) -> None:
             total.extend(data)
-            look()
+            check_done()
 
         link.on_events, link.on_control = events, control
 
@@ -146,7 +146,7 @@ async def _dial_own(seconds: float, port: int) -> None:
     while time.perf_counter() < end:
         link.send_events(CHUNK)
         sent += len(CHUNK)
-        await link.drained(UNDER_WAY_BYTES)
+        await link.drained(IN_FLIGHT_BYTES)
     link.send_control(sent.to_bytes(_TOTAL, "big"))
     await link.drained(0)
     await endpoint.close()

@@ -25,7 +25,7 @@ from meshnode.store.sqlite.database import Database
 
 _EVENTS = 2 * BATCH_EVENTS
 _PAGE = 4096
-_SINGLE_LOOKS = 64  # calls between clock reads
+_CALLS_PER_CHECK = 64  # calls between clock reads
 _ORDER = (*KEY, *COLUMNS)
 
 Call = Callable[[int], object]
@@ -86,9 +86,9 @@ def rate(call: Call, seconds: float) -> float:
     """Measure calls per second on one thread."""
     done, begun = 0, time.perf_counter()
     while (taken := time.perf_counter() - begun) < seconds:
-        for number in range(done, done + _SINGLE_LOOKS):
+        for number in range(done, done + _CALLS_PER_CHECK):
             call(number)
-        done += _SINGLE_LOOKS
+        done += _CALLS_PER_CHECK
     return done / taken
 
 

@@ -36,9 +36,9 @@ async def _stream(kind: str, seconds: float) -> float:
             assert server.stdout is not None
             if await server.stdout.readline():
                 await begin("dial")
-                if told := await server.stdout.readline():
-                    return float(told)
-            raise StoreError(f"the {kind} bulk stream failed: {await _last_words(processes)}")
+                if rate := await server.stdout.readline():
+                    return float(rate)
+            raise StoreError(f"the {kind} bulk stream failed: {await _last_error_line(processes)}")
     finally:
         for process in processes:
             if process.returncode is None:
@@ -46,9 +46,9 @@ async def _stream(kind: str, seconds: float) -> float:
             await process.wait()
 
 
-async def _last_words(processes: list[asyncio.subprocess.Process]) -> str:
+async def _last_error_line(processes: list[asyncio.subprocess.Process]) -> str:
     for process in processes:
         if process.returncode is None:
             process.kill()
-    said = [(await process.communicate())[1].decode(errors="replace").strip() for process in processes]
-    return next((text.splitlines()[-1] for text in said if text), "no output")
+    outputs = [(await process.communicate())[1].decode(errors="replace").strip() for process in processes]
+    return next((text.splitlines()[-1] for text in outputs if text), "no output")

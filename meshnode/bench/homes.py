@@ -31,14 +31,14 @@ async def create_founder_home(folder: Path) -> Home:
 async def create_member_homes(founder: Home, folders: list[Path], address: str) -> list[Home]:
     """Create member homes that have the benchmark table and know the founder's address."""
     async with open_local(founder, writing=True) as node:
-        homes = [await _let_in(node, folder, address) for folder in folders]
+        homes = [await _admit(node, folder, address) for folder in folders]
     for home in homes:
         async with open_local(home, writing=True) as node:
             await add_table(node)
     return homes
 
 
-async def _let_in(node: LocalNode, folder: Path, address: str) -> Home:
+async def _admit(node: LocalNode, folder: Path, address: str) -> Home:
     home = Home(folder, Config())
     home.prepare()
     home.begin(JOINING)

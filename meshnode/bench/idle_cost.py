@@ -20,9 +20,9 @@ _SETTLED: Final = (
 
 async def idle(folder: Path, peers: int, seconds: float) -> Idle:
     """Measure an idle node with one peer, then with all. The peers run in a separate process."""
-    async with create_peer_group(folder, peers) as they:
-        one = await _watched(they, 1, seconds)
-        everybody = await _watched(they, peers, seconds)
+    async with create_peer_group(folder, peers) as group:
+        one = await _idle_usage(group, 1, seconds)
+        everybody = await _idle_usage(group, peers, seconds)
     return Idle(
         peers=peers,
         one_cpu_percent=one[0],
@@ -34,23 +34,23 @@ async def idle(folder: Path, peers: int, seconds: float) -> Idle:
 
 async def fan_out(folder: Path, peers: int, events: int) -> FanOut:
     """Measure the writer's CPU time, in transactions of 500, until every peer has acknowledged the last write."""
-    async with create_peer_group(folder, peers) as they:
-        one = await _written(they, 1, 0, events)
-        everybody = await _written(they, peers, events, events)
+    async with create_peer_group(folder, peers) as group:
+        one = await _write_cpu_s(group, 1, 0, events)
+        everybody = await _write_cpu_s(group, peers, events, events)
     return FanOut(events=events, peers=peers, one_cpu_s=one, all_cpu_s=everybody)
 
 
-async def _watched(they: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
-    await they.start_peers(peers)
+async def _idle_usage(group: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
+    await group.start_peers(peers)
     await asyncio.sleep(SETTLE_S)
-    before = fine_cpu_s(they.node.pid)
+    before = fine_cpu_s(group.node.pid)
     await asyncio.sleep(seconds)
-    return (fine_cpu_s(they.node.pid) - before) / seconds * 100, memory_mb(they.node.pid)
+    return (fine_cpu_s(group.node.pid) - before) / seconds * 100, memory_mb(group.node.pid)
 
 
-async def _written(they: PeerGroup, peers: int, first: int, events: int) -> float:
-    await they.start_peers(peers)
-    before = fine_cpu_s(they.node.pid)
-    await write_rows(they.node.client, first, events)
-    await they.node.has(_SETTLED, peers)  # polling the node itself would count as its CPU time
-    return fine_cpu_s(they.node.pid) - before
+async def _write_cpu_s(group: PeerGroup, peers: int, first: int, events: int) -> float:
+    await group.start_peers(peers)
+    before = fine_cpu_s(group.node.pid)
+    await write_rows(group.node.client, first, events)
+    await group.node.has(_SETTLED, peers)  # polling the node itself would count as its CPU time
+    return fine_cpu_s(group.node.pid) - before

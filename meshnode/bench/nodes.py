@@ -23,7 +23,7 @@ from meshnode.home.directory import Home
 from meshnode.node.node import Node
 
 TIMEOUT_S: Final = 60.0
-LOOK_S: Final = 0.005  # polling interval
+POLL_S: Final = 0.005  # polling interval
 LOOPBACK: Final = "127.0.0.1"
 
 
@@ -68,10 +68,10 @@ async def run_module(module: str, *words: str) -> AsyncIterator[asyncio.subproce
     finally:
         assert process.stdin is not None
         process.stdin.close()
-        await _ended(process)
+        await _wait_or_kill(process)
 
 
-async def _ended(process: asyncio.subprocess.Process) -> None:
+async def _wait_or_kill(process: asyncio.subprocess.Process) -> None:
     """Wait for a process to exit, and kill it on timeout or cancellation."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -143,7 +143,7 @@ class NodeProcess:
         while not await self._answers():
             if self._process.returncode is not None or time.perf_counter() > end:
                 raise StoreError(f"the node in {self.home.path} did not start: try `meshnode --home … up` by hand")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def stop(self) -> None:
         """Stop the node with SIGTERM, or kill it after a timeout."""
@@ -152,7 +152,7 @@ class NodeProcess:
             return
         with suppress(ProcessLookupError):
             process.send_signal(signal.SIGTERM)
-        await _ended(process)
+        await _wait_or_kill(process)
 
     async def linked(self, count: int) -> None:
         """Wait for `count` connections. Raises StoreError on timeout."""
@@ -160,7 +160,7 @@ class NodeProcess:
         while sum(peer.linked for peer in await self.client.peers()) < count:
             if time.perf_counter() > end:
                 raise StoreError(f"timed out waiting for {count} local peers to connect: see `meshnode doctor`")
-            await asyncio.sleep(LOOK_S)
+            await asyncio.sleep(POLL_S)
 
     async def commits(self) -> int:
         """Return the number of committed transactions."""
@@ -183,7 +183,7 @@ class NodeProcess:
             while database.execute(sql, values).fetchone() is None:
                 if time.perf_counter() > end:
                     raise StoreError(f"a write did not reach the other node within {TIMEOUT_S:g} s")
-                await asyncio.sleep(LOOK_S / 2)
+                await asyncio.sleep(POLL_S / 2)
         return time.perf_counter()
 
     async def _answers(self) -> bool:

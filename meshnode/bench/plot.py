@@ -58,8 +58,8 @@ def _drawn(growth: Sequence[Window], ceiling: float | None) -> Iterator[str]:
     path = " ".join(f"{at:.1f},{height:.1f}" for at, height in points)
     yield f'<polyline points="{path}" fill="none" stroke="#26a" stroke-width="2"/>'
     for (at, height), each in zip(points, growth, strict=True):
-        told = f"<title>{each.events:,} events: {each.per_s:,.0f} per second</title>"
-        yield f'<circle cx="{at:.1f}" cy="{height:.1f}" r="4" fill="#26a">{told}</circle>'
+        tooltip = f"<title>{each.events:,} events: {each.per_s:,.0f} per second</title>"
+        yield f'<circle cx="{at:.1f}" cy="{height:.1f}" r="4" fill="#26a">{tooltip}</circle>'
 
 
 def _step(least: float) -> float:

@@ -87,8 +87,8 @@ def _lines(figures: Figures) -> Iterator[Line]:
         yield Line("growth", f"catch-up at {window.events:,} events", number(window.per_s), "events/s")
     yield from _of_catch_up(figures.growth_run, "growth")
     for name, value in ratios(figures).items():
-        what, meant = _RATIOS[name]
-        yield Line("ratio", what, number(value), "", meant and f"aim: {meant}")
+        what, target = _RATIOS[name]
+        yield Line("ratio", what, number(value), "", target and f"aim: {target}")
 
 
 def _of_ceilings(found: Ceilings | None) -> Iterator[Line]:

@@ -46,7 +46,7 @@ def loaded_home(options: argparse.Namespace) -> Home:
     return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
-def _unread_home(options: argparse.Namespace) -> Home:
+def _home_without_config(options: argparse.Namespace) -> Home:
     """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
     home.refuse_empty()
@@ -76,7 +76,7 @@ def _warnings_on_stderr() -> Iterator[None]:
 @asynccontextmanager
 async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | ReadOnlyNode]:
     """Yield the running node or a read-only one. Takes no lock."""
-    running = await _running(_unread_home(options))
+    running = await _running(_home_without_config(options))
     if running is not None:
         yield running
         return
@@ -89,7 +89,7 @@ async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Control
 @asynccontextmanager
 async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Operations]:
     """Yield a node for read operations that need more than the database. Takes no lock."""
-    running = await _running(_unread_home(options))
+    running = await _running(_home_without_config(options))
     if running is not None:
         yield running
         return
@@ -101,13 +101,13 @@ async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Oper
 
 @asynccontextmanager
 async def open_for_writing(
-    options: argparse.Namespace, verb: str, *, taking_back: bool = False
+    options: argparse.Namespace, command: str, *, taking_back: bool = False
 ) -> AsyncIterator[Operations]:
     """Yield a writable node. While waiting for the home's lock, watch for the control socket of a starting node."""
     from meshnode.control.client import ControlClient
 
-    home = _unread_home(options)
-    found = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    home = _home_without_config(options)
+    found = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         yield found
         await _warn_about_clock(found)
@@ -137,7 +137,7 @@ async def _running(home: Home) -> ControlClient | None:
 
 @asynccontextmanager
 async def open_for_config(
-    options: argparse.Namespace, verb: str | None
+    options: argparse.Namespace, command: str | None
 ) -> AsyncIterator[tuple[Home, Operations | None]]:
     """Yield the home, without reading its possibly invalid config, and the running node if there is one.
 
@@ -145,12 +145,12 @@ async def open_for_config(
     """
     from meshnode.control.client import ControlClient
 
-    home = _unread_home(options)
+    home = _home_without_config(options)
     found = await _running(home)
-    if verb is None or found is not None:
+    if command is None or found is not None:
         yield home, found
         return
-    taken = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    taken = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
     if isinstance(taken, ControlClient):
         yield home, taken
         return
@@ -159,19 +159,19 @@ async def open_for_config(
 
 
 @asynccontextmanager
-async def lock_stopped_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
+async def lock_stopped_home(options: argparse.Namespace, command: str) -> AsyncIterator[Home]:
     """Lock the home so that no node can run during the block."""
     home = loaded_home(options)
-    with await acquire_lock(home.lock_path, verb):
+    with await acquire_lock(home.lock_path, command):
         yield home
 
 
 @asynccontextmanager
-async def new_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
+async def new_home(options: argparse.Namespace, command: str) -> AsyncIterator[Home]:
     """Lock an empty home while a node is created in it."""
     home = resolve_home(options)
     home.refuse_founded()
     home.prepare()
-    with await acquire_lock(home.lock_path, verb):
+    with await acquire_lock(home.lock_path, command):
         home.refuse_founded()  # another process may have won the race
         yield home

@@ -21,21 +21,21 @@ _WHY: Final = {
 def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     """Yield a line for each peer that is behind or ahead of this node."""
     for peer in peers:
-        told = "" if peer.linked or peer.told_ms is None else f" (reported {ago(peer.told_ms)})"
+        age = "" if peer.linked or peer.told_ms is None else f" (reported {ago(peer.told_ms)})"
         if peer.via and peer.reported_ms is not None:
             state = "not in sync" if peer.behind or peer.ahead else "up to date"
             yield f"{_label(peer)}: {state}, reported through {printable(peer.via)} {ago(peer.reported_ms)}"
         if peer.groups_behind:
-            most = _most(peer, "behind", "no progress reported")
+            largest = _largest_gap(peer, "behind", "no progress reported")
             if peer.behind or peer.unconfirmed:
-                yield f"{_label(peer)}: {_groups(peer.groups_behind)} behind{most}{told}"
+                yield f"{_label(peer)}: {_groups(peer.groups_behind)} behind{largest}{age}"
             else:  # the peer acknowledged the events but has not reported applying them
-                missing = _most(peer, "behind", "no progress reported; the table may be missing there")
-                groups = f"{_groups(peer.groups_behind)}{missing}{told}"
+                missing = _largest_gap(peer, "behind", "no progress reported; the table may be missing there")
+                groups = f"{_groups(peer.groups_behind)}{missing}{age}"
                 yield f"{_label(peer)}: received all events but has not confirmed applying {groups}"
         if peer.groups_ahead:
-            most = _most(peer, "ahead", "nothing applied here")
-            yield f"{_label(peer)}: {_groups(peer.groups_ahead)} ahead of this node{most}{told}"
+            largest = _largest_gap(peer, "ahead", "nothing applied here")
+            yield f"{_label(peer)}: {_groups(peer.groups_ahead)} ahead of this node{largest}{age}"
 
 
 def own_lines(status: Status) -> Iterator[str]:
@@ -56,7 +56,7 @@ def span(ms: int) -> str:
     return "less than 1 ms"
 
 
-def _most(peer: PeerView, side: str, nothing: str) -> str:
+def _largest_gap(peer: PeerView, side: str, nothing: str) -> str:
     """Describe the largest listed gap on one side."""
     group = next((each for each in peer.groups if each.side == side), None)
     if group is None:

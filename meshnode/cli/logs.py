@@ -71,15 +71,15 @@ class JsonLines(logging.Formatter):
 
     def format(self, record: logging.LogRecord) -> str:
         line = line_of(record)
-        said = {name: sanitize(value) if isinstance(value, str) else value for name, value in line.values.items()}
-        whole: dict[str, object] = {"time": _time(record), "level": record.levelname.lower(), "event": line.event.value}
-        whole.update(said)
+        fields = {name: sanitize(value) if isinstance(value, str) else value for name, value in line.values.items()}
+        entry: dict[str, object] = {"time": _time(record), "level": record.levelname.lower(), "event": line.event.value}
+        entry.update(fields)
         if _left_out(record):
-            whole["left_out"] = _left_out(record)
+            entry["left_out"] = _left_out(record)
         trace = _trace(self, record)
         if trace:
-            whole["trace"] = [printable(each) for each in trace]
-        return json.dumps(whole, ensure_ascii=False, separators=(",", ":"))
+            entry["trace"] = [printable(each) for each in trace]
+        return json.dumps(entry, ensure_ascii=False, separators=(",", ":"))
 
 
 def _trace(formatter: logging.Formatter, record: logging.LogRecord) -> Sequence[str]:

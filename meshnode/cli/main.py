@@ -26,10 +26,10 @@ DEBUG_VARIABLE = "MESHNODE_DEBUG"
 _WITH_VALUE = ("--home", "--output", "--passphrase-fd")
 
 
-_NO_NUMBER = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$", re.DOTALL)
+_NUMBER_ERROR = re.compile(r"^argument (\S.*?): invalid (int|float) value: (.*)$", re.DOTALL)
 
 
-def _no_number(found: re.Match[str]) -> str:
+def _reword_number_error(found: re.Match[str]) -> str:
     """Reword an argparse error that names a Python type."""
     return f"{found[1]} takes {'a whole number' if found[2] == 'int' else 'a number'}, not {found[3]}"
 
@@ -38,8 +38,8 @@ class Parser(argparse.ArgumentParser):
     """An argument parser that raises one-line errors."""
 
     def error(self, message: str) -> NoReturn:
-        said = _NO_NUMBER.sub(_no_number, message)
-        raise UsageError(f"{said} (see `{self.prog} --help`)")
+        reason = _NUMBER_ERROR.sub(_reword_number_error, message)
+        raise UsageError(f"{reason} (see `{self.prog} --help`)")
 
     def format_help(self) -> str:
         """Format the help, importing the formatter on first use."""
@@ -52,29 +52,29 @@ class Parser(argparse.ArgumentParser):
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run one command line and return its exit code."""
     _use_utf8()
-    _leave_no_core()
+    _disable_core_dumps()
     words = list(sys.argv[1:] if arguments is None else arguments)
     try:
         code = _run(words)
         sys.stdout.flush()
         return code
     except MembershipError as error:
-        return _complain(error, FAILED)  # a permission failure, not a bad command line
+        return _report_error(error, FAILED)  # a permission failure, not a bad command line
     except UsageError as error:
-        return _complain(error, MISUSED)
+        return _report_error(error, MISUSED)
     except MeshError as error:
-        return _complain(error, FAILED)
+        return _report_error(error, FAILED)
     except KeyboardInterrupt:
         return INTERRUPTED
     except BrokenPipeError:
         os.dup2(os.open(os.devnull, os.O_WRONLY), sys.stdout.fileno())  # avoids a second error at exit
         return FAILED
     except Exception as error:
-        if isinstance(error, UnicodeEncodeError) and (wrong := _not_unicode(words)) is not None:
-            return _complain(UsageError(f"{wrong} is not UTF-8; names and text must be valid UTF-8"), MISUSED)
+        if isinstance(error, UnicodeEncodeError) and (wrong := _first_invalid_utf8(words)) is not None:
+            return _report_error(UsageError(f"{wrong} is not UTF-8; names and text must be valid UTF-8"), MISUSED)
         if os.environ.get(DEBUG_VARIABLE):
             raise
-        return _complain(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
+        return _report_error(MeshError(f"{_one_line(error)} (set {DEBUG_VARIABLE}=1 for a traceback)"), FAILED)
 
 
 def _run(arguments: list[str]) -> int:
@@ -84,19 +84,19 @@ def _run(arguments: list[str]) -> int:
 
 def parsed(arguments: list[str]) -> tuple[ModuleType, argparse.Namespace]:
     """Return the command's module and its options. Raises UsageError for an invalid command line."""
-    head, verb, tail = _split(arguments)
+    head, command, tail = _split(arguments)
     options = main_parser().parse_args(head)
-    if verb is None:
+    if command is None:
         raise UsageError("no command given; see `meshnode --help`")
-    module, parser = command_parser(verb)
+    module, parser = command_parser(command)
     parser.parse_args(tail, options)
     return module, options
 
 
-def command_parser(verb: str) -> tuple[ModuleType, Parser]:
+def command_parser(command: str) -> tuple[ModuleType, Parser]:
     """Return a command's module and parser. Raises UsageError for an unknown command."""
-    module = _command_module(verb)
-    parser = Parser(prog=f"meshnode {verb}", description=module.__doc__, allow_abbrev=False)
+    module = _command_module(command)
+    parser = Parser(prog=f"meshnode {command}", description=module.__doc__, allow_abbrev=False)
     module.configure(parser)
     add_global_options(parser)
     return module, parser
@@ -132,16 +132,16 @@ class _Version(argparse.Action):
         parser.exit()
 
 
-def _command_module(verb: str) -> ModuleType:
+def _command_module(command: str) -> ModuleType:
     modules = {spec.name: spec.import_path for spec in COMMANDS}
-    if verb not in modules:
-        near = difflib.get_close_matches(verb, modules, n=1)
+    if command not in modules:
+        near = difflib.get_close_matches(command, modules, n=1)
         hint = f", did you mean {near[0]!r}?" if near else "; see `meshnode --help`"
-        raise UsageError(f"unknown command {verb!r}{hint}")
-    return importlib.import_module(modules[verb])
+        raise UsageError(f"unknown command {command!r}{hint}")
+    return importlib.import_module(modules[command])
 
 
-def _complain(error: MeshError, code: int) -> int:
+def _report_error(error: MeshError, code: int) -> int:
     from meshnode.cli.output import printable
     from meshnode.util.log_events import redact_invites
 
@@ -149,7 +149,7 @@ def _complain(error: MeshError, code: int) -> int:
     return code
 
 
-def _not_unicode(words: Sequence[str]) -> str | None:
+def _first_invalid_utf8(words: Sequence[str]) -> str | None:
     """Return the first argument that is not valid UTF-8. Python decodes invalid bytes as lone surrogates."""
     return next((word for word in words if any("\ud800" <= each <= "\udfff" for each in word)), None)
 
@@ -168,7 +168,7 @@ def _use_utf8() -> None:
             reconfigure(encoding="utf-8", errors="backslashreplace")
 
 
-def _leave_no_core() -> None:
+def _disable_core_dumps() -> None:
     """Disable core dumps, which would expose decrypted keys and rows."""
     with suppress(ImportError):  # not available on Windows
         import resource

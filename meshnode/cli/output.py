@@ -10,9 +10,9 @@ from typing import Any
 
 from meshnode.api.json_values import to_json_builtins
 
-_STEERING = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, bidi and zero-width
-_UNSAFE = re.compile(f"[\x00-\x1f{_STEERING}]")
-_JSON_UNSAFE = re.compile(f"[{_STEERING}]")  # json.dumps escapes C0 itself
+_CONTROLS = "\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff"  # DEL, C1, bidi and zero-width
+_UNSAFE = re.compile(f"[\x00-\x1f{_CONTROLS}]")
+_JSON_UNSAFE = re.compile(f"[{_CONTROLS}]")  # json.dumps escapes C0 itself
 Row = Mapping[str, Any]
 
 

@@ -107,7 +107,7 @@ def test_bash_offers_every_verb_and_every_option(folder: Path) -> None:
     found = completed_by_bash(folder, lines)
     assert len(found) == 2 * len(names)
     for name, words, options in zip(names, found[::2], found[1::2], strict=True):
-        verbs = [word for word, _ in known()[name].verbs]
+        verbs = [word for word, _ in known()[name].commands]
         assert [word for word in words if word in verbs] == verbs, name
         assert sorted(options) == sorted(flag for flag, _ in known()[name].options), name
 
@@ -124,7 +124,7 @@ done
     ran = subprocess.run(["zsh", "-f", "-c", ask], input=f"{names}\n", cwd=folder, capture_output=True, text=True)
     assert (ran.returncode, ran.stderr) == (0, "")
     assert ran.stdout.splitlines() == [
-        f"{name}|{' '.join(word for word, _ in entry.verbs)}|{' '.join(flag for flag, _ in entry.options)}"
+        f"{name}|{' '.join(word for word, _ in entry.commands)}|{' '.join(flag for flag, _ in entry.options)}"
         for name, entry in known().items()
     ]
 
@@ -144,7 +144,7 @@ def test_fish_offers_every_verb_and_every_option(folder: Path) -> None:
     assert (ran.returncode, ran.stderr) == (0, "")
     answers = [answer.splitlines()[1:] for answer in ran.stdout.split("== ")[1:]]
     for (name, entry), words, options in zip(known().items(), answers[::2], answers[1::2], strict=True):
-        assert {word for word, _ in entry.verbs} <= set(words), name
+        assert {word for word, _ in entry.commands} <= set(words), name
         assert sorted(options) == sorted(flag for flag, _ in entry.options), name
 
 

@@ -101,11 +101,11 @@ def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any])
     lap = windows("lap")
     write(shown(lap, "Welcome").invite, "nonsense")
     press(lap, "Begin")
-    until(lap, lambda: "invite" in shown(lap, "Welcome").said["text"] and not hasattr(lap, "node"))
+    until(lap, lambda: "invite" in shown(lap, "Welcome").message["text"] and not hasattr(lap, "node"))
     shown(lap, "Welcome").invite.delete(0, "end")
     shown(lap, "Welcome").invite.insert(0, shown(desk, "Pairing").invite.get())
     press(lap, "Begin")
-    until(lap, lambda: desk.said["text"] == "connected to lap" and hasattr(lap, "node") and titles(lap) == ["Milk"])
+    until(lap, lambda: desk.message["text"] == "connected to lap" and hasattr(lap, "node") and titles(lap) == ["Milk"])
     press(desk, "Close")
     assert (shown(desk, "Pairing"), shown(lap, "Welcome")) == (None, None)
 
@@ -119,10 +119,15 @@ def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any])
         write(window.text, letter)
     for window in (desk, lap):
         window.node.set_online(True)
-    until(desk, lambda: desk.twice["text"] == lap.twice["text"] == "Conflicts: 1")
+    until(desk, lambda: desk.conflicts_button["text"] == lap.conflicts_button["text"] == "Conflicts: 1")
     press(desk, "Conflicts")
     press(shown(desk, "Conflict"), "desk: ")
-    until(desk, lambda: desk.twice["text"] == lap.twice["text"] == "Conflicts: 0" and text(desk) == text(lap))
+    until(
+        desk,
+        lambda: (
+            desk.conflicts_button["text"] == lap.conflicts_button["text"] == "Conflicts: 0" and text(desk) == text(lap)
+        ),
+    )
     assert "a" in text(lap)
 
     press(lap, "Delete")

@@ -37,32 +37,32 @@ class CompletionKind:
     words: tuple[str, ...] = ()
 
 
-def argument_kinds(command: Command, verbs: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
+def argument_kinds(command: Command, command_names: Sequence[str]) -> tuple[tuple[CompletionKind, ...], bool]:
     """Return the kind of each positional argument, and whether the last one repeats."""
-    found = [_kind(command, each.name, each.choices, verbs) for each in command.arguments]
+    found = [_kind(command, each.name, each.choices, command_names) for each in command.arguments]
     if command.name == "config set":
         return (found[0], CompletionKind(ANYTHING)), True  # a setting, then its value
     return tuple(found), bool(command.arguments) and command.arguments[-1].many
 
 
-def option_kind(command: Command, option: Option, verbs: Sequence[str]) -> CompletionKind | None:
+def option_kind(command: Command, option: Option, command_names: Sequence[str]) -> CompletionKind | None:
     """Return the kind of an option's value, or None if it takes no value."""
     if option.value is None:
         return None
     place = _BY_PLACE.get((command.name, option.flags[-1]))
-    return CompletionKind(place) if place else _kind(command, option.value, option.choices, verbs)
+    return CompletionKind(place) if place else _kind(command, option.value, option.choices, command_names)
 
 
-def _kind(command: Command, name: str, choices: tuple[str, ...], verbs: Sequence[str]) -> CompletionKind:
+def _kind(command: Command, name: str, choices: tuple[str, ...], command_names: Sequence[str]) -> CompletionKind:
     if choices:
         return CompletionKind("words", choices)
-    known = _words(command, name, verbs)
+    known = _words(command, name, command_names)
     if known:
         return CompletionKind("words", tuple(known))
     return CompletionKind(_BY_PLACE.get((command.name, name)) or _BY_NAME.get(name, ANYTHING))
 
 
-def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:
+def _words(command: Command, name: str, command_names: Sequence[str]) -> Sequence[str]:
     """Return fixed candidates that the parser does not declare as choices."""
     from meshnode.features.doctor.checks import CHECKS
     from meshnode.home.config import POLICY, SETTINGS
@@ -73,6 +73,6 @@ def _words(command: Command, name: str, verbs: Sequence[str]) -> Sequence[str]:
     known: dict[str, Sequence[str]] = {
         "CLASS": list(TableClass),
         "CHECK": [check.name for check in CHECKS],
-        "COMMAND": verbs,
+        "COMMAND": command_names,
     }
     return [str(word) for word in known.get(name, ())]

@@ -20,11 +20,11 @@ class Entry:
     """Completion data for one command."""
 
     name: str
-    verbs: tuple[tuple[str, str], ...]
+    commands: tuple[tuple[str, str], ...]
     options: tuple[tuple[str, str], ...]
     values: tuple[tuple[str, CompletionKind], ...]
     places: tuple[CompletionKind, ...]
-    goes_on: bool
+    repeats: bool
 
 
 def script(shell: str) -> str:
@@ -34,36 +34,36 @@ def script(shell: str) -> str:
     return template.replace("@TABLE@", table)
 
 
-def entries(whole: Command) -> Iterator[Entry]:
+def entries(root: Command) -> Iterator[Entry]:
     """Yield an entry for the program, then one for each command."""
-    verbs = [each.name for each in whole.commands]
-    for command in all_commands(whole):
-        values = [(flag, option_kind(command, option, verbs)) for option in command.options for flag in option.flags]
-        known, goes_on = argument_kinds(command, verbs)
+    commands = [each.name for each in root.commands]
+    for command in all_commands(root):
+        values = [(flag, option_kind(command, option, commands)) for option in command.options for flag in option.flags]
+        known, repeats = argument_kinds(command, commands)
         yield Entry(
             command.name,
             tuple((each.words[-1], each.about) for each in command.commands),
             tuple((flag, option.about) for option in command.options for flag in option.flags),
             tuple((flag, kind) for flag, kind in values if kind is not None),
             known,
-            goes_on,
+            repeats,
         )
 
 
 def _bash(entry: Entry) -> Iterator[str]:
     yield f"    '{entry.name}')"
-    yield f"        verbs='{' '.join(word for word, _ in entry.verbs)}'"
+    yield f"        verbs='{' '.join(word for word, _ in entry.commands)}'"
     yield f"        options='{' '.join(flag for flag, _ in entry.options)}'"
     yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.goes_on)} ;;"
+    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
 
 
 def _zsh(entry: Entry) -> Iterator[str]:
     yield f"    '{entry.name}')"
-    yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.verbs)})"
+    yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.commands)})"
     yield f"        flags=({' '.join(_quoted(f'{flag}:{_about(about)}') for flag, about in entry.options)})"
     yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.goes_on)} ;;"
+    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
 
 
 def _fish(entry: Entry) -> Iterator[str]:
@@ -71,11 +71,11 @@ def _fish(entry: Entry) -> Iterator[str]:
         return f"            set -g __meshnode_{name} {' '.join(_quoted(word, fish=True) for word in words)}".rstrip()
 
     yield f"        case '{entry.name}'"
-    yield listed("verbs", [f"{word}\t{_about(about)}" for word, about in entry.verbs])
+    yield listed("verbs", [f"{word}\t{_about(about)}" for word, about in entry.commands])
     yield listed("options", [f"{flag}\t{_about(about)}" for flag, about in entry.options])
     yield listed("values", [f"{flag} {_kind(kind)}" for flag, kind in entry.values])
     yield listed("places", [_kind(kind) for kind in entry.places])
-    yield listed("more", [str(int(entry.goes_on))])
+    yield listed("more", [str(int(entry.repeats))])
 
 
 RENDERERS: dict[str, Callable[[Entry], Iterator[str]]] = {"bash": _bash, "zsh": _zsh, "fish": _fish}

@@ -23,7 +23,7 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     console = None if as_json else Console()
     folder = _folder(keep)
     try:
-        result = asyncio.run(_played(Scenario(folder, Screen(console))))
+        result = asyncio.run(_run_scenario(Scenario(folder, Screen(console))))
     finally:
         if keep is None:
             shutil.rmtree(folder, ignore_errors=True)
@@ -34,7 +34,7 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     return 0 if result.converged else 1
 
 
-async def _played(story: Scenario) -> Result:
+async def _run_scenario(story: Scenario) -> Result:
     """Run the scenario, and stop its nodes if this process is signalled."""
     task = asyncio.ensure_future(story.run())
     for name in ("SIGTERM", "SIGHUP"):

@@ -17,7 +17,7 @@ from meshnode.errors import MeshError, StoreError
 from meshnode.home.directory import Home
 
 START_S = 20.0  # startup timeout
-LOOK_S = 0.05  # polling interval during startup
+POLL_S = 0.05  # polling interval during startup
 
 
 @dataclass(slots=True)
@@ -40,7 +40,7 @@ class DemoDevice:
         assert self._node is not None, f"{self.name} was not started"
         return self._node
 
-    async def verb(self, *arguments: str, stdin: str = "") -> str:
+    async def run_command(self, *arguments: str, stdin: str = "") -> str:
         """Run a command and return its output. Raises StoreError if it fails."""
         process = await asyncio.create_subprocess_exec(
             *self._command(*arguments),
@@ -55,7 +55,7 @@ class DemoDevice:
 
     async def command_json(self, *arguments: str, stdin: str = "") -> object:
         """Run a command with `--output json` and return the parsed result."""
-        return json.loads(await self.verb(*arguments, "--output", "json", stdin=stdin))
+        return json.loads(await self.run_command(*arguments, "--output", "json", stdin=stdin))
 
     async def start(self) -> None:
         """Run `meshnode up` and return once it answers."""
@@ -68,8 +68,8 @@ class DemoDevice:
             async with asyncio.timeout(START_S):
                 while not await self._answers():
                     if self.process.returncode is not None:
-                        raise StoreError(f"the node {self.name} exited while starting: {self._last_words()}")
-                    await asyncio.sleep(LOOK_S)
+                        raise StoreError(f"the node {self.name} exited while starting: {self._last_log_line()}")
+                    await asyncio.sleep(POLL_S)
         except TimeoutError as error:
             raise StoreError(f"the node {self.name} did not answer within {START_S:g} s: see {self.log}") from error
 
@@ -115,6 +115,6 @@ class DemoDevice:
     def _command(self, *arguments: str) -> list[str]:
         return [sys.executable, "-m", "meshnode", "--home", os.fspath(self.home), *arguments]
 
-    def _last_words(self) -> str:
+    def _last_log_line(self) -> str:
         lines = self.log.read_text(errors="replace").strip().splitlines()
         return lines[-1] if lines else "no output"

@@ -17,7 +17,7 @@ from meshnode.cli.demo.zones import COLUMNS, KEY, TABLE, zone_rows
 
 WAIT_S = 60.0  # timeout for convergence at each step
 HERE = ("--listen", "127.0.0.1")  # keep all traffic on loopback
-LOOK_S = 0.05  # polling interval for connections
+POLL_S = 0.05  # polling interval for connections
 SHARED_EDITS = 40  # rows that all three edit
 BURST = 60  # single writes under way when a node is killed
 
@@ -31,48 +31,48 @@ class Scenario:
     started: float = field(default_factory=time.monotonic)
     killed: list[int] = field(default_factory=list)
     cut_s: float = 0.0
-    cast: list[DemoDevice] = field(default_factory=list)
+    devices: list[DemoDevice] = field(default_factory=list)
 
     async def run(self) -> Result:
         """Run the scenario. Raises MeshError if a step fails."""
-        laptop, phone, nas = self.cast = [
+        laptop, phone, nas = self.devices = [
             DemoDevice(name, self.folder / name, HERE) for name in ("laptop", "phone", "nas")
         ]
         try:
-            async with self.screen.following(self.cast):
+            async with self.screen.following(self.devices):
                 await self._pair(laptop, phone, nas)
                 await self._load(laptop)
                 await self._edit_apart(laptop, phone, nas)
                 await self._settle("all three are connected again")
                 return await self._result()
         finally:
-            await asyncio.gather(*(actor.stop() for actor in self.cast))
+            await asyncio.gather(*(device.stop() for device in self.devices))
 
     async def _pair(self, laptop: DemoDevice, *joiners: DemoDevice) -> None:
-        self.screen.say("[bold]laptop[/bold] creates a mesh")
-        await laptop.verb("init", "--name", "laptop")
+        self.screen.log_step("[bold]laptop[/bold] creates a mesh")
+        await laptop.run_command("init", "--name", "laptop")
         await laptop.start()
         for joiner in joiners:
             invite = await laptop.node.invite(ttl_ms=5 * 60_000)
-            self.screen.say(f"[bold]{joiner.name}[/bold] joins with an invite")
-            await joiner.verb("join", "-", "--yes", "--name", joiner.name, stdin=invite.invite)
+            self.screen.log_step(f"[bold]{joiner.name}[/bold] joins with an invite")
+            await joiner.run_command("join", "-", "--yes", "--name", joiner.name, stdin=invite.invite)
             await joiner.start()
-        self.screen.say("every node connects to every other")
-        await asyncio.gather(*(self._linked(actor, len(joiners)) for actor in self.cast))
+        self.screen.log_step("every node connects to every other")
+        await asyncio.gather(*(self._linked(device, len(joiners)) for device in self.devices))
 
-    async def _linked(self, actor: DemoDevice, peers: int) -> None:
+    async def _linked(self, device: DemoDevice, peers: int) -> None:
         async with asyncio.timeout(WAIT_S):
-            while await self._links(actor) < peers:  # noqa: ASYNC110  # there is no event to wait for
-                await asyncio.sleep(LOOK_S)
+            while await self._links(device) < peers:  # noqa: ASYNC110  # there is no event to wait for
+                await asyncio.sleep(POLL_S)
 
-    async def _links(self, actor: DemoDevice) -> int:
-        return sum(peer.linked for peer in await actor.node.peers())
+    async def _links(self, device: DemoDevice) -> int:
+        return sum(peer.linked for peer in await device.node.peers())
 
     async def _load(self, laptop: DemoDevice) -> None:
-        for actor in self.cast:
-            await actor.node.add_table(TABLE, KEY, COLUMNS)
+        for device in self.devices:
+            await device.node.add_table(TABLE, KEY, COLUMNS)
         rows = zone_rows()
-        self.screen.say(f"[bold]laptop[/bold] loads the IANA zone table: {len(rows)} rows")
+        self.screen.log_step(f"[bold]laptop[/bold] loads the IANA zone table: {len(rows)} rows")
         for start in range(0, len(rows), ROWS_PER_IMPORT):
             await laptop.node.import_rows(TABLE, rows[start : start + ROWS_PER_IMPORT])
         await self._settle("every node has the table")
@@ -81,8 +81,8 @@ class Scenario:
         rows = zone_rows()[:SHARED_EDITS]
         cut_at = time.monotonic()
         await phone.node.set_online(False)
-        self.screen.say("[bold]phone[/bold] is [yellow]offline[/yellow] and keeps editing")
-        self.screen.say(f"the same {len(rows)} rows are edited on all three")
+        self.screen.log_step("[bold]phone[/bold] is [yellow]offline[/yellow] and keeps editing")
+        self.screen.log_step(f"the same {len(rows)} rows are edited on all three")
         await asyncio.gather(
             laptop.node.import_rows(TABLE, [_note(row, "laptop") for row in rows]),
             phone.node.import_rows(TABLE, [_note(row, "phone", comments="edited on the phone") for row in rows]),
@@ -91,10 +91,10 @@ class Scenario:
         await self._kill_while_writing(nas, rows)
         await laptop.node.import_rows(TABLE, [_note(row, "laptop again") for row in rows[: len(rows) // 2]])
         await nas.start()
-        self.screen.say("[bold]nas[/bold] is [green]restarted[/green]")
+        self.screen.log_step("[bold]nas[/bold] is [green]restarted[/green]")
         await phone.node.set_online(True)
         self.cut_s = time.monotonic() - cut_at
-        self.screen.say(f"[bold]phone[/bold] is [green]back[/green] after {self.cut_s:.1f} s")
+        self.screen.log_step(f"[bold]phone[/bold] is [green]back[/green] after {self.cut_s:.1f} s")
 
     async def _kill_while_writing(self, nas: DemoDevice, rows: list[RowChange]) -> None:
         """Kill the node during a burst of writes. Acknowledged writes must survive."""
@@ -113,18 +113,18 @@ class Scenario:
         await asyncio.wait({writing, asyncio.create_task(half.wait())}, return_when=asyncio.FIRST_COMPLETED)
         self.killed.append(await nas.kill())
         await asyncio.gather(writing, return_exceptions=True)
-        self.screen.say(f"[bold]nas[/bold] is [red]killed[/red] (SIGKILL) while writing, {len(written)} writes in")
+        self.screen.log_step(f"[bold]nas[/bold] is [red]killed[/red] (SIGKILL) while writing, {len(written)} writes in")
 
     async def _settle(self, what: str) -> None:
-        for actor in self.cast:
-            result = await actor.node.wait(timeout_s=WAIT_S)
+        for device in self.devices:
+            result = await device.node.wait(timeout_s=WAIT_S)
             if not result.complete:
                 behind = ", ".join(f"{peer.name} ({peer.reason})" for peer in result.behind) or result.reason
-                self.screen.say(f"[red]{actor.name} is still waiting for {behind}[/red]")
-        self.screen.say(what)
+                self.screen.log_step(f"[red]{device.name} is still waiting for {behind}[/red]")
+        self.screen.log_step(what)
 
     async def _result(self) -> Result:
-        nodes = [await self._node_result(actor) for actor in self.cast]
+        nodes = [await self._node_result(device) for device in self.devices]
         return Result(
             converged=len({(node.state_digest, node.rows) for node in nodes}) == 1 and nodes[0].rows > 0,
             nodes=nodes,
@@ -133,16 +133,16 @@ class Scenario:
             seconds=round(time.monotonic() - self.started, 3),
             killed=self.killed,
             cut_seconds=round(self.cut_s, 3),
-            discovery=(await self.cast[0].node.status()).discovery,
+            discovery=(await self.devices[0].node.status()).discovery,
         )
 
-    async def _node_result(self, actor: DemoDevice) -> NodeResult:
-        status = await actor.node.status()
-        digests = cast("list[dict[str, object]]", await actor.command_json("digest", TABLE))
+    async def _node_result(self, device: DemoDevice) -> NodeResult:
+        status = await device.node.status()
+        digests = cast("list[dict[str, object]]", await device.command_json("digest", TABLE))
         return NodeResult(
-            name=actor.name,
+            name=device.name,
             site=status.site,
-            home=str(actor.home),
+            home=str(device.home),
             state_digest=str(digests[0]["digest"]),
             rows=int(str(digests[0]["rows"])),
             events=status.events,

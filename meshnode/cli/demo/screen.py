@@ -16,7 +16,7 @@ from meshnode.api.views.common import Status
 from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.result import Result
 
-LOOKS_PER_S = 4  # refresh rate
+REFRESHES_PER_S = 4  # refresh rate
 LINES = 12  # log lines kept in view
 
 
@@ -29,7 +29,7 @@ class Screen:
         self._lines: list[str] = []
         self._states: dict[str, Status | None] = {}
 
-    def say(self, line: str) -> None:
+    def log_step(self, line: str) -> None:
         """Log a step."""
         stamped = f"[dim]{time.monotonic() - self._started:5.1f} s[/dim]  {line}"
         self._lines.append(stamped)
@@ -37,49 +37,49 @@ class Screen:
             self._console.print(stamped)
 
     @contextlib.asynccontextmanager
-    async def following(self, actors: list[DemoDevice]) -> AsyncIterator[None]:
+    async def following(self, devices: list[DemoDevice]) -> AsyncIterator[None]:
         """Refresh the table until the block ends."""
         if self._console is None or not self._console.is_terminal:
             yield
             return
-        with Live(self._picture(actors), console=self._console, refresh_per_second=LOOKS_PER_S) as live:
-            task = asyncio.create_task(self._follow(actors, live))
+        with Live(self._render(devices), console=self._console, refresh_per_second=REFRESHES_PER_S) as live:
+            task = asyncio.create_task(self._follow(devices, live))
             try:
                 yield
             finally:
                 task.cancel()
                 await asyncio.gather(task, return_exceptions=True)
-                await self._look(actors)
-                live.update(self._picture(actors), refresh=True)
+                await self._poll(devices)
+                live.update(self._render(devices), refresh=True)
 
-    async def _follow(self, actors: list[DemoDevice], live: Live) -> None:
+    async def _follow(self, devices: list[DemoDevice], live: Live) -> None:
         while True:
-            await self._look(actors)
-            live.update(self._picture(actors))
-            await asyncio.sleep(1 / LOOKS_PER_S)
+            await self._poll(devices)
+            live.update(self._render(devices))
+            await asyncio.sleep(1 / REFRESHES_PER_S)
 
-    async def _look(self, actors: list[DemoDevice]) -> None:
-        for actor in actors:
-            self._states[actor.name] = await actor.status()
+    async def _poll(self, devices: list[DemoDevice]) -> None:
+        for device in devices:
+            self._states[device.name] = await device.status()
 
-    def _picture(self, actors: list[DemoDevice]) -> Group:
+    def _render(self, devices: list[DemoDevice]) -> Group:
         table = Table(box=None, pad_edge=False, header_style="bold")
         for heading in ("node", "site", "state", "peers", "rows", "events", "lag"):
             table.add_column(heading, justify="right" if heading in ("rows", "events", "lag") else "left")
-        for actor in actors:
-            table.add_row(*_cells(actor, self._states.get(actor.name)))
+        for device in devices:
+            table.add_row(*_cells(device, self._states.get(device.name)))
         story = [Text.from_markup(line) for line in self._lines[-LINES:]]
         return Group(table, Text(""), *story)
 
 
-def _cells(actor: DemoDevice, status: Status | None) -> tuple[str, ...]:
+def _cells(device: DemoDevice, status: Status | None) -> tuple[str, ...]:
     if status is None:
-        state = "[yellow]starting[/yellow]" if actor.running else "[red]down[/red]"
-        return (actor.name, "", state, "", "", "", "")
+        state = "[yellow]starting[/yellow]" if device.running else "[red]down[/red]"
+        return (device.name, "", state, "", "", "", "")
     linked = [peer.name for peer in status.peers if peer.linked]
     lag = sum(peer.behind for peer in status.peers if not peer.retired)
     state = "[green]up[/green]" if status.online else "[yellow]offline[/yellow]"
-    return (actor.name, status.short, state, ", ".join(linked), str(status.rows), str(status.events), str(lag))
+    return (device.name, status.short, state, ", ".join(linked), str(status.rows), str(status.events), str(lag))
 
 
 def summary(console: Console, result: Result, keep: str | None) -> None:

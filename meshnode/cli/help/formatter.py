@@ -14,7 +14,7 @@ from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
 from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
 
 PROGRAM = "meshnode"
-WIDEST = 100  # columns; longer lines are hard to read
+MAX_WIDTH = 100  # columns; longer lines are hard to read
 GLOBAL = ("home", "output", "passphrase_fd", "help")  # omitted from usage lines
 _ENTRY = 2  # indentation of a list entry
 _HANGING = re.compile(r" *(\S+ {2,})?")
@@ -25,7 +25,7 @@ class Paragraphs(argparse.HelpFormatter):
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, max_help_position=26)
-        self._width = min(self._width, WIDEST)
+        self._width = min(self._width, MAX_WIDTH)
 
     def add_usage(
         self,
@@ -90,13 +90,13 @@ def add_help_sections(parser: argparse.ArgumentParser) -> None:
 def sections(name: str) -> list[str]:
     """Return the sections that follow a command's options. An empty name means the program itself."""
     exits = EXITS.get(name, {})
-    shown = examples_of(name)
-    heading = "example" if len(shown) == 1 else "examples"
+    examples = examples_of(name)
+    heading = "example" if len(examples) == 1 else "examples"
     return [
         _listed("exit codes", {str(code): what for code, what in exits.items()}),
         _listed("files", FILES.get(name, {})),
         _listed("environment", ENVIRONMENT.get(name, {})),
-        f"{heading}:\n" + "\n".join(f"  {line}" for line in shown) if shown else "",
+        f"{heading}:\n" + "\n".join(f"  {line}" for line in examples) if examples else "",
     ]
 
 

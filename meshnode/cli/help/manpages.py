@@ -19,14 +19,14 @@ _LINE = 60  # source line width before escaping
 
 def write_pages(folder: Path) -> int:
     """Write all pages and return their number."""
-    whole = build_command_tree()
+    root = build_command_tree()
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        for command in (whole, *whole.commands):
-            (folder / f"{page_name(command)}.{SECTION}").write_text(page(command, whole), encoding="utf-8")
+        for command in (root, *root.commands):
+            (folder / f"{page_name(command)}.{SECTION}").write_text(page(command, root), encoding="utf-8")
     except OSError as error:
         raise ConfigError(f"cannot write manual pages to {folder}: {reason_of(error)}") from error
-    return 1 + len(whole.commands)
+    return 1 + len(root.commands)
 
 
 def page_name(command: Command) -> str:
@@ -34,7 +34,7 @@ def page_name(command: Command) -> str:
     return "-".join(("meshnode", *command.words[:1]))
 
 
-def page(command: Command, whole: Command) -> str:
+def page(command: Command, root: Command) -> str:
     """Render the page of a command, including its subcommands."""
     name = page_name(command)
     about = "a peer-to-peer mesh node: plain SQLite tables that sync" if not command.words else command.about
@@ -52,26 +52,26 @@ def page(command: Command, whole: Command) -> str:
             lines += [f".SS {_text(title.capitalize())}"]
             for spec in specs:
                 lines += _entry(f"\\fBmeshnode\\-{_text(spec.name)}\\fR(1)", spec.summary)
-    lines += _own(command)
+    lines += _arguments_section(command)
     for sub in command.commands if command.words else ():
         lines += [f'.SH "{_text(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
-        lines += _own(sub)
+        lines += _arguments_section(sub)
     shared = [option for option in command.options if option.shared]
     lines += [".SH GLOBAL OPTIONS", *(line for option in shared for line in _option(option))]
     lines += _notes(command)
-    others = [page_name(each) for each in whole.commands] if not command.words else ["meshnode"]
+    others = [page_name(each) for each in root.commands] if not command.words else ["meshnode"]
     lines += [".SH SEE ALSO", ",\n".join(f"\\fB{_text(other)}\\fR(1)" for other in others)]
     return "\n".join(lines) + "\n"
 
 
 def _synopsis(command: Command) -> list[str]:
-    verb, rest = " ".join(("meshnode", *command.words)), command.usage
+    name, rest = " ".join(("meshnode", *command.words)), command.usage
     if not command.words:
         return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fICOMMAND\\fR ..."]
-    return [f"\\fB{_text(verb)}\\fR {_text(rest.removeprefix(verb).strip())}".rstrip()]
+    return [f"\\fB{_text(name)}\\fR {_text(rest.removeprefix(name).strip())}".rstrip()]
 
 
-def _own(command: Command) -> list[str]:
+def _arguments_section(command: Command) -> list[str]:
     """Render the arguments and the non-global options."""
     shown = [line for argument in command.arguments for line in _argument(argument)]
     shown += [line for option in command.options if not option.shared for line in _option(option)]
@@ -81,7 +81,7 @@ def _own(command: Command) -> list[str]:
 def _notes(command: Command) -> Iterator[str]:
     """Render exit codes, files, variables and examples, including those of subcommands."""
     for title, table in (("EXIT STATUS", EXITS), ("FILES", FILES), ("ENVIRONMENT", ENVIRONMENT)):
-        told = [
+        entries = [
             line
             for each in (command, *(command.commands if command.words else ()))
             for name, what in table.get(each.name, {}).items()
@@ -89,9 +89,9 @@ def _notes(command: Command) -> Iterator[str]:
                 f"\\fB{_text(str(name))}\\fR", f"{what}" + (f" ({each.name})" if each is not command else "")
             )
         ]
-        if told:
+        if entries:
             yield f".SH {title}"
-            yield from told
+            yield from entries
     if command.notes and command.words:
         yield ".SH NOTES"
         yield from _paragraphs(command.notes)

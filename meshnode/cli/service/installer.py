@@ -57,7 +57,7 @@ def install(service: Service, manager: Manager, run: ToolRunner, *, now: bool) -
             raise ConfigError(f"cannot create folder {path.parent}: {reason_of(error)}") from error
         write_private(path, text)
     did = [f"{'Wrote' if written else 'Nothing to change in'} {path}."]
-    did += _take(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
+    did += _run_steps(manager.start(service, now=now), run, f"wrote {path}, but the service did not start")
     starts = "The node is running and will start at each login." if now else "The node will start at the next login."
     notes = (starts, manager.advice(service), *((f"Note: {manager.untested}.",) if manager.untested else ()))
     return Done(manager.name, manager.label(service), str(path), tuple(did), notes)
@@ -71,7 +71,7 @@ def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
         return replace(done, did=(f"No service is installed for {service.home}.",))
     did, refused = [], None
     try:
-        did += _take(manager.stop(service), run, f"removed {path}, but the service may still be running")
+        did += _run_steps(manager.stop(service), run, f"removed {path}, but the service may still be running")
     except MeshError as error:
         refused = error  # still remove the files, so that it does not start again
     for file in manager.files(service):
@@ -79,7 +79,7 @@ def remove(service: Service, manager: Manager, run: ToolRunner) -> Done:
             file.unlink(missing_ok=True)
         except OSError as error:
             raise ConfigError(f"cannot remove {file}: {reason_of(error)}") from error
-    did += [f"Removed {path}.", *_take(manager.gone(service), run, f"removed {path}")]
+    did += [f"Removed {path}.", *_run_steps(manager.cleanup(service), run, f"removed {path}")]
     if refused is not None:
         raise refused
     return replace(done, did=tuple(did))
@@ -95,14 +95,14 @@ def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatu
             *(manager.name, manager.label(service), str(path), False, False, False),
             *("no service file", service.home, None, None, todo),
         )
-    said, state = manager.read(text, usual=service.usual), manager.state(service, run)
-    same = said is not None and _renewed(said, service, manager) == text
+    stored, state = manager.read(text, usual=service.usual), manager.state(service, run)
+    same = stored is not None and _renewed(stored, service, manager) == text
     return ServiceStatus(
-        *(manager.name, manager.label(service), str(path), True, state.enabled, state.running, state.said),
-        home=service.home if said is None else said.home,
-        program=None if said is None else shlex.join(said.program),
+        *(manager.name, manager.label(service), str(path), True, state.enabled, state.running, state.message),
+        home=service.home if stored is None else stored.home,
+        program=None if stored is None else shlex.join(stored.program),
         as_this_version=same,
-        todo="" if same else _todo(said),
+        todo="" if same else _todo(stored),
     )
 
 
@@ -111,19 +111,19 @@ def service_status(value: Done | ServiceStatus) -> dict[str, Any]:
     return asdict(value)
 
 
-def _renewed(said: Service, service: Service, manager: Manager) -> bytes | None:
+def _renewed(stored: Service, service: Service, manager: Manager) -> bytes | None:
     """Render the installed service as this version would, or return None if an edit made it invalid."""
     try:
-        return manager.text(replace(said, program=service.program, environment=service.environment))
+        return manager.text(replace(stored, program=service.program, environment=service.environment))
     except UsageError:
         return None
 
 
-def _todo(said: Service | None) -> str:
-    if said is None:
+def _todo(stored: Service | None) -> str:
+    if stored is None:
         return "the file was not written by meshnode: run `meshnode service install` to replace it"
-    if said.program and not os.access(said.program[0], os.X_OK):
-        return f"the program {said.program[0]} is missing: run `meshnode service install` to use the current one"
+    if stored.program and not os.access(stored.program[0], os.X_OK):
+        return f"the program {stored.program[0]} is missing: run `meshnode service install` to use the current one"
     return "the file is out of date: run `meshnode service install` to update it"
 
 
@@ -137,24 +137,24 @@ def _read(path: Path) -> bytes | None:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
 
-def _take(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
+def _run_steps(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
     """Run the steps in order. If a required step fails, raise an error that lists the remaining commands."""
     left = list(steps)
     did = []
     while left:
         ran = run(left[0].command)
         if ran.code and not left[0].optional:
-            raise _refused(ran, left, so_far)
+            raise _step_error(ran, left, so_far)
         if not ran.code:
             did.append(f"Ran `{_line(left[0])}`.")
         left.pop(0)
     return did
 
 
-def _refused(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
-    said = " ".join((ran.said or ran.out or f"exit code {ran.code}").split())
+def _step_error(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
+    reason = " ".join((ran.message or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
-    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {said}. To finish, run `{calls}` in a login session")
+    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {reason}. To finish, run `{calls}` in a login session")
 
 
 def _line(step: Step) -> str:

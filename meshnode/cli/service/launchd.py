@@ -19,8 +19,8 @@ class Launchd:
     name = "launchd"
     untested = "untested on macOS: the file follows the launchd documentation but has never been run"
 
-    def __init__(self, person: Path, user_id: int) -> None:
-        self._folder = person / "Library" / "LaunchAgents"
+    def __init__(self, user_home: Path, user_id: int) -> None:
+        self._folder = user_home / "Library" / "LaunchAgents"
         self._domain = f"gui/{user_id}"
 
     def label(self, service: Service) -> str:
@@ -34,7 +34,7 @@ class Launchd:
     def text(self, service: Service) -> bytes:
         """Render the property list. It sets no log file, because nothing would rotate it."""
         check_serializable(service)
-        said: dict[str, Any] = {
+        plist: dict[str, Any] = {
             "Label": self.label(service),
             "ProgramArguments": list(service.command),
             "RunAtLoad": True,
@@ -45,18 +45,18 @@ class Launchd:
             "Umask": 0o077,
         }
         if service.passphrase_file is not None:
-            said["StandardInPath"] = service.passphrase_file
+            plist["StandardInPath"] = service.passphrase_file
         if service.environment:
-            said["EnvironmentVariables"] = dict(service.environment)
-        return plistlib.dumps(said, sort_keys=False)
+            plist["EnvironmentVariables"] = dict(service.environment)
+        return plistlib.dumps(plist, sort_keys=False)
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
         """Parse a property list."""
         try:
-            said = plistlib.loads(text)
-            command = [str(word) for word in said["ProgramArguments"]]
-            environment = [(str(name), str(value)) for name, value in said.get("EnvironmentVariables", {}).items()]
-            passphrase_file = None if said.get("StandardInPath") is None else str(said["StandardInPath"])
+            plist = plistlib.loads(text)
+            command = [str(word) for word in plist["ProgramArguments"]]
+            environment = [(str(name), str(value)) for name, value in plist.get("EnvironmentVariables", {}).items()]
+            passphrase_file = None if plist.get("StandardInPath") is None else str(plist["StandardInPath"])
         except Exception:  # plistlib raises many exception types for malformed input
             return None
         return parse_service(command, usual=usual, passphrase_file=passphrase_file, environment=environment)
@@ -78,7 +78,7 @@ class Launchd:
         """Return the files to delete."""
         return [self.path(service)]
 
-    def gone(self, service: Service) -> Sequence[Step]:
+    def cleanup(self, service: Service) -> Sequence[Step]:
         """Return no steps: no cleanup is needed."""
         return []
 
@@ -86,7 +86,7 @@ class Launchd:
         """Query `launchctl print`, which fails if the agent is not loaded."""
         ran = run(("launchctl", "print", f"{self._domain}/{self.label(service)}"))
         if ran.code:
-            return State(False, False, ran.said)
+            return State(False, False, ran.message)
         running = any(line.strip() == "state = running" for line in ran.out.splitlines())
         return State(True, running, "loaded")
 

@@ -10,7 +10,7 @@ from typing import Protocol
 
 from meshnode.cli.service.description import Service
 
-ANSWER_S = 90.0  # `systemctl start` waits for the node, which a large database can delay
+TIMEOUT_S = 90.0  # `systemctl start` waits for the node, which a large database can delay
 _MISSING, _SLOW = 127, 124  # conventional shell exit codes
 
 
@@ -20,7 +20,7 @@ class ToolResult:
 
     code: int
     out: str = ""
-    said: str = ""
+    message: str = ""
 
 
 ToolRunner = Callable[[Sequence[str]], ToolResult]
@@ -41,7 +41,7 @@ class State:
 
     enabled: bool | None
     running: bool | None
-    said: str = ""
+    message: str = ""
 
 
 class Manager(Protocol):
@@ -71,7 +71,7 @@ class Manager(Protocol):
     def files(self, service: Service) -> Sequence[Path]:
         """Return the files to delete."""
 
-    def gone(self, service: Service) -> Sequence[Step]:
+    def cleanup(self, service: Service) -> Sequence[Step]:
         """Return the steps to run after deleting the files."""
 
     def state(self, service: Service, run: ToolRunner) -> State:
@@ -85,14 +85,14 @@ def run_tool(command: Sequence[str]) -> ToolResult:
     """Run a system tool non-interactively."""
     try:
         done = subprocess.run(  # noqa: S603 - our own arguments, no shell
-            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_S, check=False
+            command, stdin=subprocess.DEVNULL, capture_output=True, timeout=TIMEOUT_S, check=False
         )
     except FileNotFoundError:
-        return ToolResult(_MISSING, said=f"`{command[0]}` not found")
+        return ToolResult(_MISSING, message=f"`{command[0]}` not found")
     except subprocess.TimeoutExpired:
-        return ToolResult(_SLOW, said=f"timed out after {ANSWER_S:.0f} s")
+        return ToolResult(_SLOW, message=f"timed out after {TIMEOUT_S:.0f} s")
     except OSError as error:
-        return ToolResult(_MISSING, said=str(error))
+        return ToolResult(_MISSING, message=str(error))
     return ToolResult(
         done.returncode, *(stream.decode(errors="replace").strip() for stream in (done.stdout, done.stderr))
     )

@@ -24,7 +24,7 @@ StartLimitBurst=10
 Type=notify
 NotifyAccess=main
 ExecStart={command}
-{besides}Restart=on-failure
+{extra}Restart=on-failure
 RestartSec=10
 RestartPreventExitStatus=2
 TimeoutStartSec=900
@@ -52,9 +52,9 @@ class Systemd:
     name = "systemd"
     untested = ""
 
-    def __init__(self, environment: Mapping[str, str], person: Path) -> None:
-        told = environment.get("XDG_CONFIG_HOME", "")
-        configuration = Path(told) if told.startswith("/") else person / ".config"
+    def __init__(self, environment: Mapping[str, str], user_home: Path) -> None:
+        xdg = environment.get("XDG_CONFIG_HOME", "")
+        configuration = Path(xdg) if xdg.startswith("/") else user_home / ".config"
         self._folder = configuration / "systemd" / "user"
 
     def label(self, service: Service) -> str:
@@ -75,12 +75,12 @@ class Systemd:
         first, *rest = service.command
         if _REFUSED.search(first):
             raise UsageError(f"systemd cannot run a program with quotes or backslashes in its path: {first!r}")
-        besides = [f"Environment={_quoted(f'{name}={value}')}" for name, value in service.environment]
+        extra = [f"Environment={_quoted(f'{name}={value}')}" for name, value in service.environment]
         if service.passphrase_file is not None:
-            besides.append(_INPUT + _percent(service.passphrase_file))
+            extra.append(_INPUT + _percent(service.passphrase_file))
         command = " ".join(_quoted(word) for word in (f":{first}", *rest))
-        lines = "".join(f"{line}\n" for line in besides)
-        return _UNIT.format(about=_percent(service.home), command=command, besides=lines).encode()
+        lines = "".join(f"{line}\n" for line in extra)
+        return _UNIT.format(about=_percent(service.home), command=command, extra=lines).encode()
 
     def read(self, text: bytes, *, usual: bool) -> Service | None:
         """Parse a unit file."""
@@ -114,7 +114,7 @@ class Systemd:
         """Return the unit and the link that enables it."""
         return [self.path(service), self._folder / "default.target.wants" / self.label(service)]
 
-    def gone(self, service: Service) -> Sequence[Step]:
+    def cleanup(self, service: Service) -> Sequence[Step]:
         """Make systemd forget the unit and any failed state."""
         return [
             Step((*_USER, "daemon-reload"), optional=True),
@@ -125,11 +125,11 @@ class Systemd:
         """Query `systemctl show`."""
         ran = run((*_USER, "show", "--property=UnitFileState,ActiveState,Result", self.label(service)))
         if ran.code:
-            return State(None, None, ran.said)
-        told = dict(line.partition("=")[::2] for line in ran.out.splitlines())
-        active, result = told.get("ActiveState", ""), told.get("Result", "")
+            return State(None, None, ran.message)
+        properties = dict(line.partition("=")[::2] for line in ran.out.splitlines())
+        active, result = properties.get("ActiveState", ""), properties.get("Result", "")
         why = f" ({result})" if result not in ("", "success") else ""
-        return State(told.get("UnitFileState", "").startswith("enabled"), active == "active", active + why)
+        return State(properties.get("UnitFileState", "").startswith("enabled"), active == "active", active + why)
 
     def advice(self, service: Service) -> str:
         """Return a note about lingering and the journal."""

@@ -24,11 +24,11 @@ _TASK = """\
   <Triggers>
     <LogonTrigger>
       <Enabled>true</Enabled>
-{person}    </LogonTrigger>
+{user}    </LogonTrigger>
   </Triggers>
   <Principals>
     <Principal id="Author">
-{person}      <LogonType>InteractiveToken</LogonType>
+{user}      <LogonType>InteractiveToken</LogonType>
       <RunLevel>LeastPrivilege</RunLevel>
     </Principal>
   </Principals>
@@ -59,8 +59,8 @@ class Windows:
     untested = "untested on Windows: the file follows the Task Scheduler schema but has never been run"
 
     def __init__(self, environment: Mapping[str, str]) -> None:
-        domain, person = environment.get("USERDOMAIN", ""), environment.get("USERNAME", "")
-        self._person = f"{domain}\\{person}" if domain else person
+        domain, user = environment.get("USERDOMAIN", ""), environment.get("USERNAME", "")
+        self._user = f"{domain}\\{user}" if domain else user
 
     def label(self, service: Service) -> str:
         """Return the task's name in the meshnode task folder."""
@@ -87,8 +87,8 @@ class Windows:
         text = _TASK.format(
             namespace=_NAMESPACE,
             about=escape(f"meshnode (node in {service.home})"),
-            person=f"      <UserId>{escape(self._person)}</UserId>\n"
-            if self._person
+            user=f"      <UserId>{escape(self._user)}</UserId>\n"
+            if self._user
             else "",  # defaults to the user who registers the task
             command=escape(program),
             arguments=escape(subprocess.list2cmdline(rest)),
@@ -127,14 +127,14 @@ class Windows:
         """Return the files to delete."""
         return [self.path(service)]
 
-    def gone(self, service: Service) -> Sequence[Step]:
+    def cleanup(self, service: Service) -> Sequence[Step]:
         """Return no steps: no cleanup is needed."""
         return []
 
     def state(self, service: Service, run: ToolRunner) -> State:
         """Check whether the task exists. Its run state is localized text, so it is not parsed."""
         ran = run(("schtasks", "/Query", "/TN", self.label(service)))
-        return State(ran.code == 0, None, ran.said)
+        return State(ran.code == 0, None, ran.message)
 
     def advice(self, service: Service) -> str:
         """Return a note about the console window."""

@@ -41,13 +41,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
         help="read the new passphrase from this file descriptor (default: prompt)",
     )
     unprotect = actions.add_parser("unprotect", description="Remove the passphrase of the keys. Stop the node first.")
-    leaving = actions.add_parser(
+    export = actions.add_parser(
         "export", description="Export this device to move it to another machine. Stop the node first."
     )
-    leaving.add_argument("file", metavar="FILE", type=Path, help="the file to write, encrypted with a passphrase")
-    coming = actions.add_parser("import", description="Import an exported device into this home.")
-    coming.add_argument("file", metavar="FILE", type=Path, help="the file that `export` wrote")
-    coming.add_argument("--encrypt", action="store_true", help="encrypt the database if it is not already encrypted")
+    export.add_argument("file", metavar="FILE", type=Path, help="the file to write, encrypted with a passphrase")
+    import_parser = actions.add_parser("import", description="Import an exported device into this home.")
+    import_parser.add_argument("file", metavar="FILE", type=Path, help="the file that `export` wrote")
+    import_parser.add_argument(
+        "--encrypt", action="store_true", help="encrypt the database if it is not already encrypted"
+    )
     resume = actions.add_parser("resume", description="Keep this copy as the device, or cancel an export.")
     renew = actions.add_parser(
         "renew", description="Rejoin the mesh as a new device, using an invite. Stop the node first."
@@ -57,7 +59,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     renew.add_argument(
         "--timeout", type=float, default=60.0, metavar="S", help="seconds to look for the inviter (default: 60)"
     )
-    for each in (protect, unprotect, leaving, coming, resume, renew):
+    for each in (protect, unprotect, export, import_parser, resume, renew):
         add_global_options(each)
 
 
@@ -71,11 +73,11 @@ def run(options: argparse.Namespace) -> int:
         "resume": _resume,
         "renew": _renew,
     }[options.action]
-    done, says = action(options)
+    done, message = action(options)
     if options.output in ("json", "jsonl"):
         print_one(done, options.output)
     else:
-        print(says)
+        print(message)
     return 0
 
 
@@ -148,8 +150,8 @@ async def _imported(options: argparse.Namespace) -> MovedView:
 
 def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
     identity = connect.run(_resumed(options))
-    says = f"This copy continues as {printable(identity.name)!r} (site {identity.short})."
-    return identity, says + (f" Peers asked to resend its events: {identity.asked}." if identity.asked else "")
+    message = f"This copy continues as {printable(identity.name)!r} (site {identity.short})."
+    return identity, message + (f" Peers asked to resend its events: {identity.asked}." if identity.asked else "")
 
 
 async def _resumed(options: argparse.Namespace) -> IdentityView:
@@ -160,13 +162,13 @@ async def _resumed(options: argparse.Namespace) -> IdentityView:
 def _renew(options: argparse.Namespace) -> tuple[IdentityView, str]:
     check_timeout(options)
     identity = connect.run(_renewed(options, invite_text(options)[0]))
-    says = f"This copy is now a new device: {printable(identity.name)!r}, site {identity.short}."
+    message = f"This copy is now a new device: {printable(identity.name)!r}, site {identity.short}."
     if identity.former:
-        says += (
+        message += (
             f"\nIts former identity, {identity.former[:8]}, is still a member. If no other copy uses it, run "
             f"`meshnode retire {identity.former[:8]}`."
         )
-    return identity, says
+    return identity, message
 
 
 async def _renewed(options: argparse.Namespace, invite: str) -> IdentityView:

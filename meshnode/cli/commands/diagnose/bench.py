@@ -52,8 +52,8 @@ def run(options: argparse.Namespace) -> int:
     target = None if options.svg is None else _writable(options.svg)
     with tempfile.TemporaryDirectory(prefix="meshnode-bench-", dir=_folder(options.dir)) as folder:
         tune_gc()  # as `up` does
-        work = measure(FULL if options.full else QUICK, options.only, Path(folder), _say)
-        figures = asyncio.run(_to_its_end(work))
+        work = measure(FULL if options.full else QUICK, options.only, Path(folder), _print_progress)
+        figures = asyncio.run(_cancel_on_signal(work))
     if target is not None:
         from meshnode.bench.plot import svg
 
@@ -62,7 +62,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-async def _to_its_end(work: Coroutine[Any, Any, Figures]) -> Figures:
+async def _cancel_on_signal(work: Coroutine[Any, Any, Figures]) -> Figures:
     """Cancel the run on a signal. The nodes have their own sessions and would otherwise outlive it."""
     task = asyncio.ensure_future(work)
     for name in ("SIGTERM", "SIGHUP"):
@@ -87,7 +87,7 @@ def _print(figures: Figures, output: str | None) -> None:
         print_table(rows(lines(figures)), COLUMNS)
 
 
-def _say(text: str) -> None:
+def _print_progress(text: str) -> None:
     print(printable(text), file=sys.stderr, flush=True)
 
 

@@ -29,7 +29,7 @@ from meshnode.home.directory import Home
 from meshnode.model.formatting import pluralize
 
 CODES = {PASS: 0, WARN: 3, FAIL: 1}
-ANSWER_S = 30.0  # timeout for a running node's report
+TIMEOUT_S = 30.0  # timeout for a running node's report
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -56,10 +56,10 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
         tell("the running node")
         running = await ControlClient.connect(Home(path, Config()))  # its config.toml may be invalid
         if running is not None:
-            async with asyncio.timeout(ANSWER_S):
-                return _beside(await running.doctor(options.checks), options.checks)
+            async with asyncio.timeout(TIMEOUT_S):
+                return _with_version_check(await running.doctor(options.checks), options.checks)
     except TimeoutError:
-        unanswered = f"the node is running but did not answer within {ANSWER_S:.0f} s"
+        unanswered = f"the node is running but did not answer within {TIMEOUT_S:.0f} s"
     except BusyError as error:
         unanswered = str(error)
     except (MeshError, OSError) as error:
@@ -70,7 +70,7 @@ async def _doctor(options: argparse.Namespace, tell: ProgressCallback) -> Doctor
     )
 
 
-def _beside(found: DoctorView, checks: Sequence[str]) -> DoctorView:
+def _with_version_check(found: DoctorView, checks: Sequence[str]) -> DoctorView:
     """Add the comparison of this program's version with the running node's."""
     if checks and "versions" not in checks:
         return found

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
     from meshnode.node.read_only import ReadOnlyNode
 
 _TIME = "2026-11-30, 2026-11-30T17:00 (UTC unless an offset is given), or milliseconds since 1970"
-_SHOWN = (
+_COLUMNS = (
     *("position", "id", "site", "time", "logical", "table", "key", "op", "columns", "size", "verdict", "removed"),
     "fault",
 )
@@ -69,7 +69,7 @@ async def _events(options: argparse.Namespace, query: EventQuery) -> tuple[int, 
     seen = faults = 0
     table = options.output not in ("json", "jsonl")
     async with connect.open_for_reading(options) as operations:
-        rows: JsonRows | TableRows = TableRows(_SHOWN) if table else JsonRows(options.output)
+        rows: JsonRows | TableRows = TableRows(_COLUMNS) if table else JsonRows(options.output)
         async for page in _pages(operations, query, options.limit):
             shown: list[Any] = [_line(each) for each in page.events] if table else page.events
             rows.add(shown)

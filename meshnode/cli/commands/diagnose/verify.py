@@ -44,7 +44,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _verify(options: argparse.Namespace) -> VerifyReport:
-    show = _Shown() if sys.stderr.isatty() and options.output not in ("json", "jsonl") else None
+    show = _ProgressLine() if sys.stderr.isatty() and options.output not in ("json", "jsonl") else None
     async with connect.open_for_inspection(options) as operations:
         try:
             return await operations.verify(
@@ -55,7 +55,7 @@ async def _verify(options: argparse.Namespace) -> VerifyReport:
                 show.clear()
 
 
-class _Shown:
+class _ProgressLine:
     """A one-line progress display on the terminal."""
 
     def tell(self, progress: VerifyProgress) -> None:
@@ -84,12 +84,12 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
     differs = "" if table.equal else "yes" if table.compared else "not compared"
     note = f"{table.kind}: {table.note}" if table.kind else ""
     later = [(table.above_here, "here"), (table.above_there, "there")]
-    coming = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in later if number]
+    in_transit = [f"{pluralize(number, 'event')} more {where}, in transit" for number, where in later if number]
     return {
         "table": table.table,
         "events": _both(table.events_here, table.events_there),
         "rows": _both(table.rows_here, table.rows_there),
-        "differs": "; ".join(filter(None, [differs, *coming, note])),
+        "differs": "; ".join(filter(None, [differs, *in_transit, note])),
     }
 
 
@@ -140,8 +140,8 @@ def _verdict(report: VerifyReport) -> str:
 
 def _equal(tables: Sequence[ComparedTableView]) -> str:
     """Return "equal", qualified by anything that the comparison excluded."""
-    coming = sum(each.above_here + each.above_there for each in tables)
+    in_transit = sum(each.above_here + each.above_there for each in tables)
     apart = [f"{each.kind} of {each.table}" for each in tables if each.kind]
-    left_out = [f"{pluralize(coming, 'event')} in transit" if coming else "", ", ".join(apart)]
-    besides = "; ".join(filter(None, left_out))
-    return f"equal, excluding: {besides}" if besides else "equal"
+    left_out = [f"{pluralize(in_transit, 'event')} in transit" if in_transit else "", ", ".join(apart)]
+    exclusions = "; ".join(filter(None, left_out))
+    return f"equal, excluding: {exclusions}" if exclusions else "equal"

@@ -26,7 +26,7 @@ _MINUTES = INVITE_TTL_MS // 60_000
 _LONGEST_MINUTES = 7 * 24 * 60
 _WAIT_S = 3600.0  # timeout of one long poll
 
-_ENDS = {
+_FAILURES = {
     "denied": "request denied; the invite is no longer valid",
     "withdrawn": "the invite was withdrawn before any device joined",
     "burnt": "the invite was cancelled after too many failed attempts; create a new one",
@@ -78,7 +78,7 @@ async def _answer(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(who, options.output)
     else:
-        print(f"{_named(who)} is now a member." if approve else f"{_named(who)}: {_ENDS['denied']}.")
+        print(f"{_label(who)} is now a member." if approve else f"{_label(who)}: {_FAILURES['denied']}.")
     return 0
 
 
@@ -90,7 +90,7 @@ async def _list(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_many(found, options.output)
     elif not found:
-        _say("No open invites.")
+        _print_note("No open invites.")
     else:
         print_table([_row(each) for each in found])
     return 0
@@ -104,13 +104,13 @@ async def _withdraw(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
     else:
-        who = "" if view.who is None else f" The request from {_named(view.who)} was denied."
+        who = "" if view.who is None else f" The request from {_label(view.who)} was denied."
         print(f"Invite {view.id} withdrawn.{who}")
     return 0
 
 
 def _row(view: OpenInviteView) -> dict[str, str]:
-    who = "" if view.who is None else f"{_named(view.who)}"
+    who = "" if view.who is None else f"{_label(view.who)}"
     return {
         "id": view.id,
         "expires": time_text(view.expires_ms),
@@ -133,7 +133,7 @@ async def _invite(options: argparse.Namespace) -> int:
         if not (options.wait or options.confirm):
             return 0
         if not (await operations.status()).running:
-            _say("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
+            _print_note("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
             return 0
         return await _wait(operations, view, as_json=as_json)
 
@@ -142,48 +142,48 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
     """Wait until a device joins, asking for approval if the invite requires it."""
     seen = "open"
     while True:
-        came = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
-        if came.state == "asks" and came.who is not None and seen != "asks":
-            came = await _decide(operations, view, came.who, as_json=as_json)
-        seen = came.state
-        if seen == "joined" and came.who is not None:
+        result = await operations.invited(view.id, seen=seen, timeout_s=_WAIT_S)
+        if result.state == "asks" and result.who is not None and seen != "asks":
+            result = await _decide(operations, view, result.who, as_json=as_json)
+        seen = result.state
+        if seen == "joined" and result.who is not None:
             if as_json:
-                print(json_line(came.who))
+                print(json_line(result.who))
             else:
-                print(f"{_named(came.who)} joined.")
+                print(f"{_label(result.who)} joined.")
             return 0
-        if seen in _ENDS:
-            who = "" if came.who is None else f"{_named(came.who)}: "
-            raise PairingError(f"{who}{_ENDS[seen]}")
+        if seen in _FAILURES:
+            who = "" if result.who is None else f"{_label(result.who)}: "
+            raise PairingError(f"{who}{_FAILURES[seen]}")
 
 
 async def _decide(operations: Operations, view: InviteView, who: CandidateView, *, as_json: bool) -> InvitedView:
     """Prompt for approval until the request is decided, here or by another command."""
-    question = f"{_named(who)} has the invite and wants to join. Approve?"
-    moved = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
-    person = asyncio.ensure_future(_nobody() if as_json else ask_async(question))
+    question = f"{_label(who)} has the invite and wants to join. Approve?"
+    changed = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
+    answer = asyncio.ensure_future(_no_answer() if as_json else ask_async(question))
     try:
-        await asyncio.wait({person, moved}, return_when=asyncio.FIRST_COMPLETED)
-        if person.done() and person.result() is None:
-            _say(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
-        elif not moved.done():
-            await operations.decide(who.site, approve=person.result() or False)
-        return await moved
+        await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
+        if answer.done() and answer.result() is None:
+            _print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
+        elif not changed.done():
+            await operations.decide(who.site, approve=answer.result() or False)
+        return await changed
     finally:
-        for each in (person, moved):
+        for each in (answer, changed):
             each.cancel()
-        await asyncio.gather(person, moved, return_exceptions=True)
+        await asyncio.gather(answer, changed, return_exceptions=True)
 
 
-async def _nobody() -> bool | None:
+async def _no_answer() -> bool | None:
     return None
 
 
-def _named(who: CandidateView) -> str:
+def _label(who: CandidateView) -> str:
     return f"{printable(repr(who.name))} (site {who.short})"
 
 
-def _say(text: str) -> None:
+def _print_note(text: str) -> None:
     print(text, file=sys.stderr, flush=True)
 
 
@@ -195,7 +195,7 @@ def _print(view: InviteView, options: argparse.Namespace) -> None:
         # Invites are case-insensitive, and upper case makes the QR code a third smaller.
         segno.make(view.invite.upper(), error="l").terminal(compact=True)
     print(view.invite, flush=True)
-    _say(
+    _print_note(
         f"\nOn the other device, run `meshnode join INVITE` within {options.minutes:g} minutes. To keep the invite "
         "out of the process list, run `meshnode join -` and paste it.\nAnyone who sees the invite can use it, once. "
         "`meshnode up` must be running here."

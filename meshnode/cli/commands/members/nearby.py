@@ -21,7 +21,7 @@ from meshnode.limits import NEARBY_LONGEST_MS, NEARBY_TTL_MS
 _MINUTES = NEARBY_TTL_MS // 60_000
 _LONGEST_MINUTES = NEARBY_LONGEST_MS // 60_000
 _WAIT_S = 3600.0  # timeout of one long poll
-_SHOWN = ("name", "short", "mesh_tag", "addresses")
+_COLUMNS = ("name", "short", "mesh_tag", "addresses")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -43,7 +43,7 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError(f"--minutes takes a number above 0 and at most {_LONGEST_MINUTES}")
     if not (math.isfinite(options.seconds) and 0 < options.seconds <= 60):
         raise UsageError("--seconds takes a number above 0 and at most 60")
-    return connect.run(_open(options) if options.open else _look(options))
+    return connect.run(_open(options) if options.open else _list_devices(options))
 
 
 def format_pairing_code(code: str) -> str:
@@ -51,14 +51,14 @@ def format_pairing_code(code: str) -> str:
     return f"{code[:3]} {code[3:]}"
 
 
-async def _look(options: argparse.Namespace) -> int:
+async def _list_devices(options: argparse.Namespace) -> int:
     from meshnode.features.pairing.nearby_guest import nearby_devices
 
-    devices, trouble = await nearby_devices(connect.resolve_home(options).config, options.seconds)
+    devices, problem = await nearby_devices(connect.resolve_home(options).config, options.seconds)
     if devices or options.output in ("json", "jsonl"):
-        print_many(devices, options.output, _SHOWN)
+        print_many(devices, options.output, _COLUMNS)
     else:
-        why = f" ({printable(trouble)})" if trouble else ""
+        why = f" ({printable(problem)})" if problem else ""
         print(f"No device on this network is open to pairing{why}. Run `meshnode nearby --open` on a member.")
     return 0
 
@@ -71,13 +71,13 @@ async def _open(options: argparse.Namespace) -> int:
             if as_json:
                 print(json_line(opened), flush=True)
             else:
-                await _tell(operations, opened, options.minutes)
+                await _print_instructions(operations, opened, options.minutes)
             return await _follow(operations, as_json=as_json)
         finally:
             await operations.nearby_close()
 
 
-async def _tell(operations: Operations, opened: NearbyView, minutes: float) -> None:
+async def _print_instructions(operations: Operations, opened: NearbyView, minutes: float) -> None:
     status = await operations.status()
     print(f"{printable(repr(status.name))} (site {status.short}) is open to one nearby device for {minutes:g} minutes.")
     if opened.announced != "on":
@@ -92,10 +92,10 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
         if view.state == "asks" and view.who is not None:
             await _compare(operations, view, view.who)
         elif view.state == "joined" and view.who is not None:
-            print(json_line(view.who) if as_json else f"{_named(view.who)} joined.")
+            print(json_line(view.who) if as_json else f"{_label(view.who)} joined.")
             return 0
         elif view.state == "closed":
-            who = "" if view.who is None else f"{_named(view.who)}: "
+            who = "" if view.who is None else f"{_label(view.who)}: "
             raise PairingError(f"{who}no device joined: {view.reason}; run `meshnode nearby --open` to try again")
         seen = view.state
         view = await operations.nearby(seen=seen, timeout_s=_WAIT_S)
@@ -103,18 +103,18 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
 
 async def _compare(operations: Operations, view: NearbyView, who: CandidateView) -> None:
     """Prompt until the user answers or the other device disconnects."""
-    question = f"{_named(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
-    person = asyncio.ensure_future(ask_async(question))
-    moved = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))
+    question = f"{_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
+    answer = asyncio.ensure_future(ask_async(question))
+    changed = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))
     try:
-        await asyncio.wait({person, moved}, return_when=asyncio.FIRST_COMPLETED)
-        if person.done() and not moved.done():
-            await operations.nearby_answer(view.code, yes=person.result() or False)
+        await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
+        if answer.done() and not changed.done():
+            await operations.nearby_answer(view.code, yes=answer.result() or False)
     finally:
-        for each in (person, moved):
+        for each in (answer, changed):
             each.cancel()
-        await asyncio.gather(person, moved, return_exceptions=True)
+        await asyncio.gather(answer, changed, return_exceptions=True)
 
 
-def _named(who: CandidateView) -> str:
+def _label(who: CandidateView) -> str:
     return f"{printable(repr(who.name))} (site {who.short})"

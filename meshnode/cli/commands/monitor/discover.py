@@ -94,7 +94,7 @@ def _print(found: DiscoverView) -> None:
     _section(
         "Members",
         [
-            {"site": each.short, "name": each.name, "seen at": _places(each.seen), "dialed": each.dial.why}
+            {"site": each.short, "name": each.name, "seen at": _addresses(each.seen), "dialed": each.dial.why}
             for each in found.members
         ],
     )
@@ -102,13 +102,13 @@ def _print(found: DiscoverView) -> None:
         "Configured peer addresses",
         [{"address": each.address, "site": each.short, "dialed": each.dial.why} for each in found.peers],
     )
-    _section("This device's own announcement", [_stranger(each) for each in found.own])
-    _section("Non-members (never dialed)", [_stranger(each) for each in found.strangers])
+    _section("This device's own announcement", [_announcement_row(each) for each in found.own])
+    _section("Non-members (never dialed)", [_announcement_row(each) for each in found.strangers])
     if not (found.strangers or any(each.seen for each in found.members)):
-        print(f"\n{_nobody(found)}")
+        print(f"\n{_empty_reason(found)}")
 
 
-def _nobody(found: DiscoverView) -> str:
+def _empty_reason(found: DiscoverView) -> str:
     """Explain why no device was found."""
     if found.deaf:
         return f"Could not search the network: {printable(found.deaf)}."
@@ -122,7 +122,7 @@ def _nobody(found: DiscoverView) -> str:
     )
 
 
-def _stranger(seen: AnnouncementView) -> dict[str, str]:
+def _announcement_row(seen: AnnouncementView) -> dict[str, str]:
     return {
         "announced as": seen.instance,
         "site": seen.short,
@@ -133,7 +133,7 @@ def _stranger(seen: AnnouncementView) -> dict[str, str]:
     }
 
 
-def _places(seen: Sequence[AnnouncementView]) -> str:
+def _addresses(seen: Sequence[AnnouncementView]) -> str:
     return ", ".join(dict.fromkeys(address for each in seen for address in each.addresses)) or "not seen"
 
 

@@ -12,7 +12,7 @@ from meshnode.api.views.replication import FrontierView
 from meshnode.cli import connect
 from meshnode.cli.output import print_many
 
-_SHOWN = ("site", "name", "counter", "local")
+_COLUMNS = ("site", "name", "counter", "local")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -22,7 +22,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the counter of each site."""
-    print_many(connect.run(_frontier(options)), options.output, _SHOWN)
+    print_many(connect.run(_frontier(options)), options.output, _COLUMNS)
     if options.output not in ("json", "jsonl"):
         print("Ordering evidence only: these counters do not measure trust or sync progress.", file=sys.stderr)
     return 0

@@ -26,11 +26,11 @@ def run(options: argparse.Namespace) -> int:
     if options.output is None:
         sys.stdout.write(exposition(metrics))
     else:
-        print_many(_rows(metrics, for_people=options.output == "table"), options.output, _SHOWN)
+        print_many(_rows(metrics, for_people=options.output == "table"), options.output, _COLUMNS)
     return 0
 
 
-_SHOWN = ("metric", "labels", "value")
+_COLUMNS = ("metric", "labels", "value")
 
 
 async def _metrics(options: argparse.Namespace) -> list[MetricView]:

@@ -17,7 +17,7 @@ from meshnode.cli.output import TableRows, json_line, print_many, print_one, pri
 from meshnode.errors import UsageError
 from meshnode.model.formatting import time_text
 
-_SHOWN = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sample")
+_COLUMNS = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sample")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -48,7 +48,7 @@ def run(options: argparse.Namespace) -> int:
         if options.output in ("json", "jsonl"):
             print_many(found, options.output)
         else:
-            print_table([_line(each) for each in found], _SHOWN)
+            print_table([_line(each) for each in found], _COLUMNS)
     return 0
 
 

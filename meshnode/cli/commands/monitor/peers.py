@@ -12,7 +12,7 @@ from meshnode.api.views.common import PeerView
 from meshnode.cli import connect
 from meshnode.cli.output import print_many
 
-_SHOWN = ("short", "name", "role", "linked", "address", "behind", "ahead", "via", "note")
+_COLUMNS = ("short", "name", "role", "linked", "address", "behind", "ahead", "via", "note")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -21,7 +21,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the peers."""
-    print_many(connect.run(_peers(options)), options.output, _SHOWN)
+    print_many(connect.run(_peers(options)), options.output, _COLUMNS)
     return 0
 
 

@@ -25,14 +25,26 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_many(states, options.output)
         return 0
-    print_table([_row(state) for state in states], _SHOWN)
+    print_table([_row(state) for state in states], _COLUMNS)
     for state in states:
         for line in _details(state):
             print(f"{state.short} {line}")
     return 0
 
 
-_SHOWN = ("peer", "name", "path", "linked", "cursor", "staged", "next inbound", "behind", "lag ms", "requests", "again")
+_COLUMNS = (
+    "peer",
+    "name",
+    "path",
+    "linked",
+    "cursor",
+    "staged",
+    "next inbound",
+    "behind",
+    "lag ms",
+    "requests",
+    "again",
+)
 
 
 async def _states(options: argparse.Namespace) -> list[SyncStateView]:

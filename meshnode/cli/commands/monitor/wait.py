@@ -17,14 +17,14 @@ from meshnode.errors import UsageError
 
 BEHIND = 2  # exit code
 _DEFAULT_TIMEOUT_S = 60.0  # seconds
-_LOOK_S = 0.2  # polling interval while the node starts
+_POLL_S = 0.2  # polling interval while the node starts
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
     """Declare the flags."""
-    whom = parser.add_mutually_exclusive_group()
-    whom.add_argument("--all", action="store_true", help="wait for every member that is not retired (the default)")
-    whom.add_argument("--live", action="store_true", help="wait only for connected members; at least one must connect")
+    group = parser.add_mutually_exclusive_group()
+    group.add_argument("--all", action="store_true", help="wait for every member that is not retired (the default)")
+    group.add_argument("--live", action="store_true", help="wait only for connected members; at least one must connect")
     parser.add_argument(
         "--timeout", type=float, default=_DEFAULT_TIMEOUT_S, metavar="S", help="timeout in seconds (default: 60)"
     )
@@ -48,17 +48,17 @@ async def _wait(options: argparse.Namespace) -> WaitResult:
     from meshnode.node.read_only import ReadOnlyNode
 
     clock = asyncio.get_running_loop().time
-    end, said = clock() + options.timeout, False
+    end, announced = clock() + options.timeout, False
     while True:
         async with connect.open_for_reading(options) as operations:
             result = await operations.wait(timeout_s=max(0.0, end - clock()), live_only=options.live)
             running = not isinstance(operations, ReadOnlyNode)
         if result.complete or running or clock() >= end:
             return result
-        if not said:
+        if not announced:
             print("meshnode: waiting for a node to start; run `meshnode up` if needed", file=sys.stderr)
-            said = True
-        await asyncio.sleep(min(_LOOK_S, max(0.0, end - clock())))
+            announced = True
+        await asyncio.sleep(min(_POLL_S, max(0.0, end - clock())))
 
 
 def _behind_text(result: WaitResult) -> str:

@@ -21,11 +21,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Create the mesh and print the next steps."""
-    found, words = connect.run(_found(options))
+    created, words = connect.run(_create(options))
     if options.output in ("json", "jsonl"):
-        print_one(found, options.output)
+        print_one(created, options.output)
         return 0
-    print(mesh_created_text(found))
+    print(mesh_created_text(created))
     print("Next: run `meshnode up` to start the node, then `meshnode invite` to add a device.")
     if sys.stdout.isatty():  # keep the recovery words out of logs
         print(
@@ -35,7 +35,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-async def _found(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:
+async def _create(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str]]:
     """Create the mesh, and return it with the recovery words."""
     from meshnode.home.mnemonic import encode_mnemonic
     from meshnode.runtime.bootstrap import create_mesh
@@ -45,12 +45,12 @@ async def _found(options: argparse.Namespace) -> tuple[MeshCreatedView, list[str
         return view, encode_mnemonic(home.recovery_key().seed)
 
 
-def mesh_created_text(found: MeshCreatedView) -> str:
+def mesh_created_text(created: MeshCreatedView) -> str:
     """Describe a new mesh and what to do with its recovery key."""
     return (
-        f"Created mesh {found.mesh_tag}; this device is {printable(found.name)!r}, site {found.short}, "
-        f"in {found.home}\n"
-        f"Move {found.recovery_key} to a safe place off this device: it gives full control of the mesh."
+        f"Created mesh {created.mesh_tag}; this device is {printable(created.name)!r}, site {created.short}, "
+        f"in {created.home}\n"
+        f"Move {created.recovery_key} to a safe place off this device: it gives full control of the mesh."
     )
 
 

@@ -65,7 +65,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
     for each in (adding, removing, showing):
         each.add_argument(
-            "--manager", choices=MANAGERS, default=_usual_manager(), help="service manager (default: this system's)"
+            "--manager", choices=MANAGERS, default=_default_manager(), help="service manager (default: this system's)"
         )
         add_global_options(each)
 
@@ -81,44 +81,44 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     if options.action == "status":
         found = inspect(service, manager, tool)
         if found.installed and found.running is None:  # the manager's answer is missing or localized
-            found = replace(found, running=_held(Home(service.home, Config())))
+            found = replace(found, running=_is_locked(Home(service.home, Config())))
         _print_status(found, options.output)
         return RUNS if found.running else NOT_RUNNING if found.installed else NOT_INSTALLED
     if options.action == "remove":
-        _tell(remove(service, manager, tool), options.output)
+        _print_result(remove(service, manager, tool), options.output)
         return 0
     if options.print:
         sys.stdout.write(manager.text(service).decode("utf-16" if manager.name == "windows" else "utf-8"))
         _note(service, manager)
         return 0
     home = Home(service.home)
-    warning = _refuse_unstartable(home, service)
-    if not options.no_start and _held(home) and not inspect(service, manager, tool).running:
+    warning = _check_startable(home, service)
+    if not options.no_start and _is_locked(home) and not inspect(service, manager, tool).running:
         raise BusyError(f"{busy_text(home.lock_path)}, or install with --no-start")
     done = install(service, manager, tool, now=not options.no_start)
     if warning:
         done = replace(done, notes=(*done.notes, warning))
-    _tell(done, options.output)
+    _print_result(done, options.output)
     return 0
 
 
 def manager_of(name: str) -> Manager:
     """Return the named service manager for the current user."""
-    person = Path.home()
+    user_home = Path.home()
     if name == "launchd":
         from meshnode.cli.service.launchd import Launchd
 
-        return Launchd(person, os.getuid() if hasattr(os, "getuid") else 0)
+        return Launchd(user_home, os.getuid() if hasattr(os, "getuid") else 0)
     if name == "windows":
         from meshnode.cli.service.windows import Windows
 
         return Windows(os.environ)
     from meshnode.cli.service.systemd import Systemd
 
-    return Systemd(os.environ, person)
+    return Systemd(os.environ, user_home)
 
 
-def _usual_manager() -> str:
+def _default_manager() -> str:
     return {"darwin": "launchd", "win32": "windows"}.get(sys.platform, "systemd")
 
 
@@ -135,7 +135,7 @@ def _service(options: argparse.Namespace) -> Service:
     )
 
 
-def _held(home: Home) -> bool:
+def _is_locked(home: Home) -> bool:
     """Return whether a process holds the home's lock."""
     lock = try_lock(home.lock_path, "service") if home.founded else None
     if lock is not None:
@@ -143,7 +143,7 @@ def _held(home: Home) -> bool:
     return home.founded and lock is None
 
 
-def _refuse_unstartable(home: Home, service: Service) -> str:
+def _check_startable(home: Home, service: Service) -> str:
     """Raise if the service could not start. Otherwise return a warning, which may be empty."""
     home.refuse_joining()
     if not home.founded:
@@ -169,14 +169,14 @@ def _note(service: Service, manager: Manager) -> None:
     if manager.untested:
         print(f"Note: {manager.untested}.", file=sys.stderr)
     try:
-        warning = _refuse_unstartable(Home(service.home), service)
+        warning = _check_startable(Home(service.home), service)
     except MeshError as error:
         warning = f"This service would not start on this machine, so `install` would refuse it: {error}"
     if warning:
         print(f"Note: {printable(warning)}", file=sys.stderr)
 
 
-def _tell(done: Any, output: str | None) -> None:
+def _print_result(done: Any, output: str | None) -> None:
     if output in ("json", "jsonl"):
         print_one(service_status(done), output)
         return

@@ -59,7 +59,7 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _up(options: argparse.Namespace) -> None:
-    hangup = _heed_hangup()  # first, because an unhandled SIGHUP kills the process
+    hangup = _watch_sighup()  # first, because an unhandled SIGHUP kills the process
     home = connect.resolve_home(options)
     home.prepare()
     _config(home.config, options)  # reject invalid options before creating a mesh
@@ -68,7 +68,7 @@ async def _up(options: argparse.Namespace) -> None:
         raise BusyError(busy_text(home.lock_path))
     if not home.founded:
         home.refuse_joining()
-        await _found(home, options)
+        await _create(home, options)
     home = home.reloaded()
 
     from meshnode.control.metrics_port import metrics_port
@@ -102,7 +102,7 @@ async def _up(options: argparse.Namespace) -> None:
             closed.result()  # re-raises the error that stopped the node
 
 
-async def _found(home: Home, options: argparse.Namespace) -> None:
+async def _create(home: Home, options: argparse.Namespace) -> None:
     from meshnode.runtime.bootstrap import create_mesh
 
     view = await create_mesh(home, name=options.name or platform.node() or "meshnode")
@@ -123,20 +123,20 @@ def _config(config: Config, options: argparse.Namespace) -> Config:
     )
 
 
-def _heed_hangup() -> asyncio.Event:
+def _watch_sighup() -> asyncio.Event:
     """Return an event that SIGHUP sets."""
-    asked = asyncio.Event()
+    requested = asyncio.Event()
     hangup = getattr(signal, "SIGHUP", None)  # absent on Windows
     if hangup is not None:
-        asyncio.get_running_loop().add_signal_handler(hangup, asked.set)
-    return asked
+        asyncio.get_running_loop().add_signal_handler(hangup, requested.set)
+    return requested
 
 
-async def _reload_on_hangup(node: Node, asked: asyncio.Event) -> None:
+async def _reload_on_hangup(node: Node, requested: asyncio.Event) -> None:
     """Reload config.toml on each SIGHUP. An invalid file is logged and ignored."""
     while True:
-        await asked.wait()
-        asked.clear()
+        await requested.wait()
+        requested.clear()
         await _reload(node)
 
 

@@ -64,15 +64,15 @@ def configure(parser: argparse.ArgumentParser) -> None:
     )
 
 
-def _action(actions: Any, name: str, does: str) -> argparse.ArgumentParser:
-    said = "\n".join(
+def _action(actions: Any, name: str, summary: str) -> argparse.ArgumentParser:
+    reference = "\n".join(
         f"  {each.name} = {value_text(each.default)}\n      {setting_description(each.name)}"
         for each in SETTINGS.values()
     )
     parser: argparse.ArgumentParser = actions.add_parser(
         name,
-        description=does,
-        epilog=f"settings, with their defaults:\n{said}",
+        description=summary,
+        epilog=f"settings, with their defaults:\n{reference}",
         allow_abbrev=False,
     )
     add_global_options(parser)
@@ -111,7 +111,7 @@ def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) ->
     path = Home(connect.home_path(options), Config(database=each.after)).database_path
     if not path.exists():
         back = f"`meshnode config set database {shlex.quote(each.before)}`"
-        what = f"{path} does not exist: stop the node and move the database there, or undo with {back}"
+        what = f"{path} summary not exist: stop the node and move the database there, or undo with {back}"
         print(printable(f"meshnode: {what}; the node cannot start until then"), file=sys.stderr)
 
 
@@ -137,10 +137,10 @@ def _show(options: argparse.Namespace) -> int:
 
 async def _view(options: argparse.Namespace) -> ConfigView:
     async with connect.open_for_config(options, None) as (home, node):
-        return await (node or _alone(home)).config()
+        return await (node or _offline_config(home)).config()
 
 
-def _alone(home: Home) -> ConfigOperations:
+def _offline_config(home: Home) -> ConfigOperations:
     """Return the config operations of a stopped node."""
     from meshnode.features.settings.service import ConfigOperations
 
@@ -148,8 +148,8 @@ def _alone(home: Home) -> ConfigOperations:
 
 
 def _line(each: SettingView) -> dict[str, Any]:
-    said = {name: _shown(getattr(each, name)) for name in ("setting", "value", "default", "source")}
-    return {**said, "applies": "immediately" if each.applies == "live" else "on restart"}
+    row = {name: _shown(getattr(each, name)) for name in ("setting", "value", "default", "source")}
+    return {**row, "applies": "immediately" if each.applies == "live" else "on restart"}
 
 
 def _shown(value: Any) -> Any:
@@ -162,7 +162,7 @@ def _shown(value: Any) -> Any:
 async def _set(options: argparse.Namespace, values: Mapping[str, Any]) -> ConfigReceipt:
     async with connect.open_for_config(options, "config set") as (home, node):
         if node is None:
-            return await _alone(home).set_config(values)
+            return await _offline_config(home).set_config(values)
         return await _confirmed(home, node, await node.set_config(values), values)
 
 
@@ -170,7 +170,7 @@ async def _apply(options: argparse.Namespace, text: str) -> ConfigReceipt:
     wanted = {name: getattr(parse_config_text(text).config, name) for name in SETTINGS}
     async with connect.open_for_config(options, "config apply") as (home, node):
         if node is None:
-            return await _alone(home).apply_config(text)
+            return await _offline_config(home).apply_config(text)
         return await _confirmed(home, node, await node.apply_config(text), wanted)
 
 
@@ -184,10 +184,10 @@ async def _confirmed(home: Home, node: Operations, receipt: ConfigReceipt, wante
 
     with suppress(ConfigError):  # a concurrent edit made the file invalid
         for _ in range(CONFIRMS):
-            said, answer = load_config(home.config_path), await node.reload()
-            if answer.site != receipt.site or any(getattr(said, name) != value for name, value in wanted.items()):
+            on_disk, answer = load_config(home.config_path), await node.reload()
+            if answer.site != receipt.site or any(getattr(on_disk, name) != value for name, value in wanted.items()):
                 break
-            if answer.digest == config_digest(said):
+            if answer.digest == config_digest(on_disk):
                 return msgspec.structs.replace(receipt, reloaded=True, restart_required=answer.restart_required)
     return msgspec.structs.replace(receipt, reloaded=False)
 

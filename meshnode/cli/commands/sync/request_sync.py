@@ -13,7 +13,7 @@ from meshnode.api.views.replication import SyncRequest
 from meshnode.cli import connect
 from meshnode.cli.output import print_many, print_one
 
-_SHOWN = ("short", "name", "table", "linked", "id")
+_COLUMNS = ("short", "name", "table", "linked", "id")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -30,7 +30,7 @@ def run(options: argparse.Namespace) -> int:
     if options.output == "json":
         print_one(receipt, options.output)
     else:
-        print_many(receipt.asked, options.output, _SHOWN)
+        print_many(receipt.asked, options.output, _COLUMNS)
     return 0
 
 

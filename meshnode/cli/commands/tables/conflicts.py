@@ -52,11 +52,11 @@ def configure(parser: argparse.ArgumentParser) -> None:
         metavar="SITE|NAME",
         help="the device whose value to keep: name, site id or short id",
     )
-    leaving = actions.add_parser(
+    acknowledging = actions.add_parser(
         "acknowledge", description="Dismiss a conflict and keep the current value. It is not reported again."
     )
-    leaving.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
-    for each in (resolving, leaving):
+    acknowledging.add_argument("id", metavar="ID", help="the conflict id, or its first eight digits")
+    for each in (resolving, acknowledging):
         add_global_options(each)
 
 
@@ -74,11 +74,11 @@ def run(options: argparse.Namespace) -> int:
     if options.output in ("json", "jsonl"):
         print_many(found, options.output)
     else:
-        print_table([_row(each) for each in found], _SHOWN)
+        print_table([_row(each) for each in found], _COLUMNS)
     return 0
 
 
-_SHOWN = ("id", "when", "table", "key", "column", "ours", "theirs", "by", "shown", "certainty", "status")
+_COLUMNS = ("id", "when", "table", "key", "column", "ours", "theirs", "by", "shown", "certainty", "status")
 
 
 async def _list(options: argparse.Namespace) -> list[ConflictView]:
@@ -98,10 +98,10 @@ def _row(conflict: ConflictView) -> dict[str, object]:
         "id": conflict.id[:_SHORT],
         "when": time_text(max(conflict.ours.hlc, conflict.theirs.hlc)[0]),
         "table": conflict.table,
-        "key": _cut(conflict.key),
+        "key": _truncate(conflict.key),
         "column": "(the row)" if conflict.column is None else conflict.column,
-        "ours": _said(conflict, conflict.ours),
-        "theirs": _said(conflict, conflict.theirs),
+        "ours": _side_value(conflict, conflict.ours),
+        "theirs": _side_value(conflict, conflict.theirs),
         "by": conflict.theirs.name or conflict.theirs.site[:_SHORT],
         "shown": conflict.shown,
         "certainty": conflict.certainty,
@@ -109,14 +109,14 @@ def _row(conflict: ConflictView) -> dict[str, object]:
     }
 
 
-def _said(conflict: ConflictView, side: SideView) -> str:
+def _side_value(conflict: ConflictView, side: SideView) -> str:
     if not side.kept:
         return "(not kept)"
     if side.left_out:
         return "(large)"
-    return "(deleted)" if conflict.column is None and side.value is None else _cut(side.value)
+    return "(deleted)" if conflict.column is None and side.value is None else _truncate(side.value)
 
 
-def _cut(value: object) -> str:
+def _truncate(value: object) -> str:
     text = cell(value)
     return text if len(text) <= _VALUE_CHARACTERS else f"{text[: _VALUE_CHARACTERS - 1]}…"

@@ -15,7 +15,7 @@ from meshnode.cli.output import cell, print_one, print_table
 from meshnode.errors import NotFoundError, UsageError
 
 _SHORT = 8  # digits of a site id in a table (profile §3)
-_SHOWN = ("column", "state", "value", "site", "hlc")
+_COLUMNS = ("column", "state", "value", "site", "hlc")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -66,7 +66,7 @@ def _print(found: RowExplanation) -> None:
         head["horizon"] = found.horizon
     print_one(head, None)
     print()
-    print_table([_line(each) for each in found.columns], _SHOWN)
+    print_table([_line(each) for each in found.columns], _COLUMNS)
 
 
 def _line(column: CellView) -> dict[str, Any]:

@@ -57,7 +57,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand."""
     if options.action == "list":
-        print_many([_shown(table) for table in connect.run(_list(options))], options.output, _SHOWN)
+        print_many([_shown(table) for table in connect.run(_list(options))], options.output, _COLUMNS)
         return 0
     parse_table(options.table)
     if options.table_class is not None:
@@ -69,7 +69,7 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-_SHOWN = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
+_COLUMNS = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
 
 
 async def _list(options: argparse.Namespace) -> list[TableView]:
