@@ -1,11 +1,10 @@
-"""How fast verbs answer on a node with a long log, start-up included. A measurement, not a test:
+"""Benchmark command response time, including startup, on a node with a long log.
 
     python tests/bench/answering.py [--events 1000000] [--rows 200000] [--rounds 5] [--folder DIR] [--verbs status]
 
-A home is founded in which this device wrote every event and two members, who were let in and never linked, have none
-of them: the most that a peer can be behind. With `--folder` it is kept there, and found again. Each verb is run in a
-process of its own, without a running node and with one; told are the shortest of the rounds, what the process used of
-a processor in the best of them, and the load of the machine.
+The node wrote every event, and its two members have none of them, which is the worst case for lag. `--folder` keeps the
+home for reuse. Each command runs in its own process, with and without a running node. The output shows the best wall
+and CPU times, and the machine's load.
 """
 
 from __future__ import annotations

@@ -1,8 +1,8 @@
-"""How many events a second one core authors, verifies and applies, durably. A measurement, not a test:
+"""Benchmark how many events per second one core writes, verifies and durably applies.
 
     python tests/bench/apply_rate.py [--events 20000] [--batch 512] [--rows 20000] [--profile]
 
-`durable` means as in production: WAL, synchronous=FULL, one transaction per batch.
+`durable` means the production settings: WAL, synchronous=FULL, one transaction per batch.
 """
 
 from __future__ import annotations

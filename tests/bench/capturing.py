@@ -1,9 +1,9 @@
-"""What adopting costs an application, and how late its SQL is a row elsewhere, on a machine that does nothing else.
+"""Benchmark the overhead and sync latency of an adopted database. Run it on an idle machine.
 
-`python tests/bench/capturing.py` times the same writes to a plain table and to an adopted one, a transaction each and
-in bulk, from this process and with no node running, and to a table whose triggers do nothing: what no capture by
-triggers can undercut, since SQLite updates and deletes in two passes once there is any. Then how long a write by SQL
-takes to be a visible row of another node on loopback, at the median; and what the pair costs while nothing happens.
+`python tests/bench/capturing.py` times single and bulk writes, with no node running, to a plain table, an adopted
+table, and a table with empty triggers. The last is the lower bound for any trigger-based capture, because SQLite
+updates and deletes in two passes once a trigger exists. It then measures the median time until an SQL write is visible
+on another node on loopback, and the idle cost of both nodes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""How late a live write is while 100,000 events catch up between two processes on loopback. A measurement, not a test:
+"""Benchmark write latency during a catch-up of 100,000 events between two processes on loopback.
 
 python tests/bench/catching_up.py [--rows 100000] [--runs 1] [--no-live]
 """

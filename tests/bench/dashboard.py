@@ -1,7 +1,7 @@
-"""How soon the dashboard's pages paint on loopback: a table of 100,000 rows, its log, and a mesh of 50 members.
+"""Benchmark dashboard paint times on loopback, with a table of 100,000 rows, its log, and 50 members.
 
-`python tests/bench/dashboard.py [ROWS]` prints, for each page, the browser's own first contentful paint, how long the
-node took to answer, and how many nodes the page has. The bound is 500 ms.
+`python tests/bench/dashboard.py [ROWS]` prints each page's first contentful paint, response time and DOM node count.
+The limit is 500 ms.
 """
 
 from __future__ import annotations

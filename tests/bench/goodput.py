@@ -1,11 +1,10 @@
-"""How fast one bulk stream is through our endpoint and through bare aioquic. A measurement, not a test:
+"""Benchmark one bulk stream through meshnode's endpoint and through bare aioquic.
 
     python tests/bench/goodput.py [--mib 16] [--runs 5] [--json]
 
-Sender and receiver are two processes on loopback. Bare aioquic is its own `connect` and `serve` at their default
-settings, which is what somebody has who builds on it without more; ours is two `Endpoint`s at theirs. Runs of the two
-alternate, so that a machine that is busy for a while is so for both. Goodput is bytes of the stream by the seconds from
-the first write until the receiver said, in one byte back, that it has all of them.
+Sender and receiver are two processes on loopback, and both implementations use their default settings. Runs alternate
+so that machine load affects both. Goodput is the stream size divided by the time from the first write to the receiver's
+one-byte confirmation.
 """
 
 from __future__ import annotations

@@ -1,12 +1,11 @@
-"""How the store grows: apply rate, bytes and memory with ever more events in the log. A measurement, not a test:
+"""Benchmark apply rate, disk use and memory as the log grows.
 
     python tests/bench/growth.py [--sizes 10000 100000 1000000] [--rows 10000] [--measure 5120] [--rounds 5]
 
-Events are made and verified on the way, and applied durably (WAL, synchronous=FULL, a transaction per batch). First a
-database of each size is written; then, round by round, a copy of each takes in `--measure` further events, so that a
-busy moment of the machine strikes every size alike. `--rows` is the number of rows that the events are spread over,
-in every database; with 0 it is a tenth of the size, so that tables grow as well as logs. The ratios are of the
-medians to that of the smallest size.
+Events are generated, verified and applied durably (WAL, synchronous=FULL, one transaction per batch). A database of
+each size is built first. In each round, a copy of each then applies `--measure` more events, so that machine load
+affects all sizes equally. `--rows` is the number of rows that the events cover; 0 means a tenth of the size, so that
+tables grow with the log. Ratios compare each median with that of the smallest size.
 """
 
 from __future__ import annotations

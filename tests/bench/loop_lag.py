@@ -1,13 +1,11 @@
-"""How long an embedded node keeps its program's event loop, while 100,000 events come in. A measurement, not a test:
+"""Benchmark how long an embedded node blocks its program's event loop while it receives 100,000 events.
 
 python tests/bench/loop_lag.py [--rows 100000] [--quiet] [--blocking] [--no-freeze] [--slow 5] [--switch 5]
 
-The node runs on the program's own loop, or with `--blocking` on the thread of a `BlockingNode`, and every method of the
-API is called meanwhile.
+The node runs on the program's loop, or with `--blocking` on a `BlockingNode` thread, while every API method is called.
 
-`late` is by how much
-a sleep of a millisecond was late: what a window or a request would feel, waiting for the interpreter's lock included,
-and on a busy machine for a core. `busy` is the processor time of single callbacks: what of it is this program's doing.
+`late` is the overshoot of a 1 ms sleep, including waits for the GIL or a core: the delay that a UI or request would
+see. `busy` is the CPU time of single callbacks: the share that this program causes.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""How fast two node processes on loopback are: bulk load, catching up, and single writes. A measurement, not a test:
+"""Benchmark bulk load, catch-up and single writes between two node processes on loopback.
 
     python tests/bench/loopback.py [--rows 10000] [--writes 200] [--json]
 
-Rows count when they are visible at the receiver, which is after they were verified and are on disk there. Catching up
-and single writes are those of `meshnode bench`; bulk load is what goes out while it is being written.
+A row counts once the receiver has verified and stored it. Catch-up and single writes are the scenarios of `meshnode
+bench`; in bulk load, rows are sent while they are being written.
 """
 
 from __future__ import annotations

@@ -1,9 +1,9 @@
-"""How many bytes a full mesh of eight sends over what sending each event once to each node needs. A measurement:
+"""Benchmark the traffic of a full mesh of eight, relative to sending each event once to each node.
 
     python tests/bench/mesh_bytes.py [--quic] [--writes 60] [--json]
 
-Stream bytes of all nodes in both directions, acks and watermarks included, greetings excluded; over memory links in
-virtual time, where the figures are always the same, or between whole nodes over QUIC on loopback.
+Counts stream bytes in both directions, including acks and watermarks but not handshakes. It uses deterministic
+in-memory links in virtual time, or full nodes over QUIC on loopback.
 """
 
 from __future__ import annotations

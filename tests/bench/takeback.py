@@ -1,9 +1,9 @@
-"""What it costs to take back everything of one member: the longest transaction, and memory. A measurement, not a test:
+"""Benchmark the longest transaction and the memory needed to purge all events of a retired member.
 
     python tests/bench/takeback.py [--events 50000] [--others 50000] [--rows 0]
 
-`--events` by the member that is retired and `--others` by another one lie in the log, over `--rows` rows (0: a quarter
-of the former). Durable (WAL, synchronous=FULL). Without `--folder` the database lies in the temporary folder.
+The log holds `--events` by the retired member and `--others` by another, over `--rows` rows (0: a quarter of
+`--events`). Writes are durable (WAL, synchronous=FULL). Without `--folder`, the database is in the temporary folder.
 """
 
 from __future__ import annotations

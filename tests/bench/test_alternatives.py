@@ -1,4 +1,4 @@
-"""The table of other programs at the same work: this node's line, and what it says of one that is not installed."""
+"""The comparison with alternative sync systems."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def test_what_is_there_is_measured_and_of_the_rest_it_says_how_to_install_it(tmp_path: Path) -> None:
+def test_installed_systems_are_measured_and_missing_ones_get_install_hints(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "tests.bench.alternatives", "--only", "meshnode", "--only", "hyperbee", "--json"]
     numbers = ["--changes", "100", "--live", "2", "--dir", str(tmp_path), "--npm", str(tmp_path)]
     found = subprocess.run([*command, *numbers], cwd=ROOT, capture_output=True, text=True, check=True)

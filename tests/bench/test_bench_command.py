@@ -1,4 +1,4 @@
-"""`meshnode bench` as it is called: what it prints where, what it leaves, and what it refuses before it measures."""
+"""`meshnode bench`: output formats, files and argument validation."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(plan, "QUICK", replace(plan.QUICK, apply_s=0.001, apply_events=300))
 
 
-def test_one_line_of_json_and_a_picture(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_json_and_svg_output(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     folder, picture = tmp_path / "new" / "disk", tmp_path / "growth.svg"
     assert main(["bench", "--only", "apply", "--json", "--dir", str(folder), "--svg", str(picture)]) == 0
     out, err = capsys.readouterr()
@@ -28,7 +28,7 @@ def test_one_line_of_json_and_a_picture(tmp_path: Path, capsys: pytest.CaptureFi
     assert picture.read_text().startswith("<svg ")
 
 
-def test_a_table_by_default_and_a_line_a_figure(capsys: pytest.CaptureFixture[str]) -> None:
+def test_table_and_jsonl_output(capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["bench", "--only", "apply"]) == 0
     head, names, *rows = capsys.readouterr().out.splitlines()
     assert head.startswith("meshnode ")
@@ -46,7 +46,7 @@ def test_a_table_by_default_and_a_line_a_figure(capsys: pytest.CaptureFixture[st
         (("--dir", "file"), "cannot create folder"),
     ],
 )
-def test_what_cannot_be_used_is_said_at_once(
+def test_invalid_arguments_fail_before_measuring(
     words: tuple[str, ...],
     said: str,
     tmp_path: Path,

@@ -1,4 +1,4 @@
-"""What `meshnode bench` makes of its figures: ratios, medians, windows, fsyncs; table, line and picture."""
+"""Benchmark results: ratios, medians, windows, fsync estimates and their presentation."""
 
 from __future__ import annotations
 
@@ -59,7 +59,7 @@ WHOLE = Figures(
 )  # fmt: skip
 
 
-def test_ratios_are_of_figures_of_one_run() -> None:
+def test_ratios_use_figures_from_the_same_run() -> None:
     found = ratios(WHOLE)
     assert found.pop("apply_to_verify") == pytest.approx(15 / 19)  # of the verify that was measured in turn with it
     assert found.pop("catchup_to_verify") == pytest.approx(0.5)
@@ -75,7 +75,7 @@ def test_ratios_are_of_figures_of_one_run() -> None:
     )
 
 
-def test_what_was_not_measured_has_no_ratio() -> None:
+def test_skipped_scenarios_have_no_ratio() -> None:
     assert ratios(Figures(machine=MACHINE)) == {}
     assert ratios(Figures(machine=MACHINE, author=WHOLE.author)) == {}
     both = Figures(machine=MACHINE, catch_up=CATCH_UP, apply=WHOLE.apply)
@@ -84,7 +84,7 @@ def test_what_was_not_measured_has_no_ratio() -> None:
     assert ratios(nothing) == {"goodput_to_aioquic": 0.0}
 
 
-def test_the_median_of_rounds_is_taken_number_by_number() -> None:
+def test_median_is_taken_per_field() -> None:
     rounds = [
         Live(writes=10, median_ms=one, p99_ms=two, max_ms=9.0) for one, two in ((1.0, 8.0), (3.0, 4.0), (2.0, 6.0))
     ]
@@ -94,14 +94,14 @@ def test_the_median_of_rounds_is_taken_number_by_number() -> None:
     assert percentile([5.0], 0.99) == 5.0
 
 
-def test_windows_tell_how_fast_the_last_events_before_each_size_came() -> None:
+def test_windows_give_the_rate_just_before_each_size() -> None:
     samples = [(0.0, 0), (0.5, 500), (1.0, 1_000), (3.0, 2_000), (4.0, 2_500)]
     found = {each.events: each.per_s for each in windows(samples)}
     assert found == pytest.approx({1_000: 1_000.0, 2_000: 500.0, 2_500: 500.0})
     assert windows([(0.0, 0), (0.0, 10)]) == ()  # too fast for this clock: no rate, and no error
 
 
-def test_fsyncs_are_those_of_commits_and_of_checkpoints(tmp_path: Path) -> None:
+def test_fsyncs_count_commits_and_checkpoints(tmp_path: Path) -> None:
     path = tmp_path / "a.db"
     with closing(sqlite3.connect(path, isolation_level=None)) as database:
         assert wal_sequence(path) is None
@@ -115,7 +115,7 @@ def test_fsyncs_are_those_of_commits_and_of_checkpoints(tmp_path: Path) -> None:
     assert fsyncs(5, None, None) == 5
 
 
-def test_the_object_has_what_programs_look_for() -> None:
+def test_json_has_the_expected_fields() -> None:
     found = json.loads(json.dumps(as_object(WHOLE)))
     assert next(iter(found)) == "ratios"
     assert {"apply_to_verify", "catchup_to_verify"} <= set(found["ratios"])
@@ -149,11 +149,11 @@ def test_the_table_names_every_figure_once() -> None:
 @pytest.mark.parametrize(
     ("value", "shown"), [(12_345.6, "12,346"), (12.34, "12.3"), (1.234, "1.23"), (0.1234, "0.123"), (0.0, "0.000")]
 )
-def test_numbers_have_the_digits_that_count(value: float, shown: str) -> None:
+def test_numbers_keep_significant_digits(value: float, shown: str) -> None:
     assert number(value) == shown
 
 
-def test_the_picture_has_a_point_for_each_size_and_the_ceiling() -> None:
+def test_plot_has_a_point_per_size_and_the_ceiling() -> None:
     root = ElementTree.fromstring(svg(WHOLE))
     texts = [each.text for each in root.iter("{http://www.w3.org/2000/svg}text")]
     assert len(list(root.iter("{http://www.w3.org/2000/svg}circle"))) == 2

@@ -1,4 +1,4 @@
-"""Each scenario of `meshnode bench`, with next to nothing to do: it runs to its end and finds figures."""
+"""Each benchmark scenario completes and produces results on a tiny workload."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ def positive(figure: Figure | None) -> bool:
     return all(value > 0 for value in numbers.values())
 
 
-async def test_what_needs_no_second_node(tmp_path: Path) -> None:
+async def test_single_node_scenarios(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "ceilings", "author", "apply")
     assert positive(found.ceilings)
     assert positive(found.author)
@@ -88,7 +88,7 @@ async def test_a_bulk_stream(tmp_path: Path) -> None:
     assert positive(found.goodput)
 
 
-async def test_a_node_that_is_given_up_while_it_starts_is_ended(tmp_path: Path) -> None:
+async def test_cancelled_startup_stops_the_node(tmp_path: Path) -> None:
     node = NodeProcess(await create_founder_home(tmp_path / "a"), free_port())
     starting = asyncio.create_task(node.__aenter__())
     while not node.begun:  # noqa: ASYNC110  # nothing tells of it
@@ -99,7 +99,7 @@ async def test_a_node_that_is_given_up_while_it_starts_is_ended(tmp_path: Path) 
     assert not node.runs
 
 
-async def test_a_scenario_that_is_none_is_said_before_anything_runs(tmp_path: Path) -> None:
+async def test_unknown_scenario_fails_before_anything_runs(tmp_path: Path) -> None:
     with pytest.raises(UsageError, match="unknown scenario 'fast': choose ceilings, "):
         await found_by(tmp_path, "fast")
     assert "catch-up" in SCENARIOS

@@ -1,10 +1,10 @@
-"""How long `verify` takes to find one difference between two nodes on loopback. A measurement, not a test:
+"""Benchmark how long `verify` takes to find a difference between two nodes on loopback.
 
     python tests/bench/verifying.py [--events 1000000] [--rows 0] [--folder DIR]
 
-Two nodes hold the same `--events` events over `--rows` rows (0: as many as events). In the log of one of them an event
-is then deleted by hand, and in its table a value is changed. Each node is a process of its own; what is told is the
-time of `meshnode verify`, the memory of both processes, and what was found.
+Two node processes hold the same `--events` events over `--rows` rows (0: one row per event). One event is then deleted
+and one value changed directly in one database. The output shows the time of `meshnode verify`, the memory of both
+processes, and the findings.
 """
 
 from __future__ import annotations

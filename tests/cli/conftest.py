@@ -1,4 +1,4 @@
-"""A home, and a node in memory that answers the verbs there as if it ran in it."""
+"""Fixtures: a home, and an in-memory node that serves its control socket."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Fields of a command line as values: `=` takes text as the column's type, `:=` takes JSON."""
+"""Parsing of `COLUMN=TEXT` and `COLUMN:=JSON` arguments."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ TABLE = TableView(
         ("odd::=null", "odd:", None),
     ],
 )
-def test_a_field_is_a_value(field: str, name: str, value: object) -> None:
+def test_field_parses_to_a_value(field: str, name: str, value: object) -> None:
     found = parse_fields([field], TABLE)
     assert found == {name: value}
     assert type(found[name]) is type(value)
@@ -75,12 +75,12 @@ def test_a_field_is_a_value(field: str, name: str, value: object) -> None:
         ("text=\udcff", "Unicode"),
     ],
 )
-def test_a_bad_field_is_one_clear_error(field: str, says: str) -> None:
+def test_invalid_field_gives_a_clear_error(field: str, says: str) -> None:
     with pytest.raises(UsageError, match=says.replace("(", r"\(")):
         parse_fields([field], TABLE)
 
 
-def test_a_column_that_is_not_there_is_named_with_the_nearest() -> None:
+def test_unknown_column_suggests_the_closest_name() -> None:
     with pytest.raises(NotFoundError, match="did you mean 'text'"):
         parse_fields(["txt=x"], TABLE)
 
@@ -109,5 +109,5 @@ def test_values_are_split_into_key_and_columns() -> None:
         ("DECIMAL(10,5)", "numeric"),
     ],
 )
-def test_affinities_are_those_of_sqlite(declared: str, kind: str) -> None:
+def test_affinities_match_sqlite(declared: str, kind: str) -> None:
     assert affinity(declared) == kind

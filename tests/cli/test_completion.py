@@ -1,4 +1,4 @@
-"""Words that shells complete: all that the parsers know, and names from the database, which nothing ever evaluates."""
+"""Shell completion of commands, options and names from the database, which must never be evaluated."""
 
 from __future__ import annotations
 
@@ -101,7 +101,7 @@ done
     return [answer.split("\x1f") if answer else [] for answer in ran.stdout.split("\0")[:-1]]
 
 
-def test_bash_offers_every_verb_and_every_option(folder: Path) -> None:
+def test_bash_offers_every_command_and_option(folder: Path) -> None:
     names = list(known())
     lines = [[*name.split(), last] for name in names for last in ("", "-")]
     found = completed_by_bash(folder, lines)
@@ -112,7 +112,7 @@ def test_bash_offers_every_verb_and_every_option(folder: Path) -> None:
         assert sorted(options) == sorted(flag for flag, _ in known()[name].options), name
 
 
-def test_zsh_knows_every_verb_and_every_option(folder: Path) -> None:
+def test_zsh_offers_every_command_and_option(folder: Path) -> None:
     (folder / "script").write_text(script("zsh"))
     names = "\n".join(known())
     ask = """\
@@ -129,7 +129,7 @@ done
     ]
 
 
-def test_fish_offers_every_verb_and_every_option(folder: Path) -> None:
+def test_fish_offers_every_command_and_option(folder: Path) -> None:
     (folder / "script").write_text(script("fish"))
     lines = "".join(f"meshnode {name} {last}".replace("  ", " ") + "\n" for name in known() for last in ("", "-"))
     ask = 'source ./script; while read -l line; echo "== $line"; complete -C "$line" | string split -f 1 \\t; end'
@@ -173,7 +173,7 @@ PARTIAL = {
 }
 
 
-def test_partial_lines_are_completed_by_what_they_say(folder: Path) -> None:
+def test_candidates_depend_on_the_partial_line(folder: Path) -> None:
     found = completed_by_bash(folder, [line.split(" ") for line in PARTIAL])
     assert {line: sorted(words) for line, words in zip(PARTIAL, found, strict=True)} == {
         line: sorted(words) for line, words in PARTIAL.items()
@@ -192,7 +192,7 @@ async def home(tmp_path: Path) -> Path:
     return path
 
 
-def test_words_come_from_the_database_without_a_trace(home: Path) -> None:
+def test_reading_candidates_has_no_side_effects(home: Path) -> None:
     before = sorted((path.name, path.stat().st_mtime_ns) for path in home.iterdir())
     assert completion_words("tables", str(home)) == [HOSTILE, "notes"]
     assert completion_words("members", str(home)) == ["desk"]
@@ -205,14 +205,14 @@ def test_words_come_from_the_database_without_a_trace(home: Path) -> None:
     assert completion_words("tables", str(home)) == [HOSTILE, "notes"]
 
 
-async def test_the_program_prints_them_for_the_scripts(home: Path) -> None:
+async def test_words_option_prints_the_candidates(home: Path) -> None:
     shown = await meshnode("completion", "--words", "tables", home=home)
     assert (shown.code, shown.out, shown.err) == (0, f"{HOSTILE}\nnotes\n", "")
 
 
 @pytest.mark.parametrize("kind", [*ASKED, "nonsense"])
 @pytest.mark.parametrize("content", [None, b"", b"SQLite format 3\x00" + b"x" * 5000, b"\x91" * 5000], ids=range(4))
-def test_where_nothing_can_be_read_nothing_is_offered(tmp_path: Path, kind: str, content: bytes | None) -> None:
+def test_unreadable_database_gives_no_candidates(tmp_path: Path, kind: str, content: bytes | None) -> None:
     if content is not None:
         (tmp_path / "meshnode.db").write_bytes(content)
     (tmp_path / "config.toml").write_text("database = [" if content == b"" else "")
@@ -230,7 +230,7 @@ def test_a_locked_database_is_not_waited_for(home: Path) -> None:
         assert time.monotonic() - asked < WAITING_S
 
 
-def test_asking_for_words_loads_next_to_nothing() -> None:
+def test_reading_candidates_imports_few_modules() -> None:
     code = (
         "import sys; from meshnode.cli.main import main;"
         "main(['--home', '/nowhere', 'completion', '--words', 'tables']);"
@@ -248,7 +248,7 @@ def test_asking_for_words_loads_next_to_nothing() -> None:
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_what_a_peer_named_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
+def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, folder: Path, home: Path) -> None:
     (folder / "script").write_text(script(shell))
     typed = [f"meshnode --home {home} status --outp\tjsonl\r", f"meshnode --home {home} get a\tlast\r"]
     called = as_typed(shell, folder, typed)
@@ -311,17 +311,17 @@ def test_the_manual_puts_each_script_where_its_shell_finds_it(folder: Path) -> N
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-async def test_the_verb_prints_the_script(shell: str, tmp_path: Path) -> None:
+async def test_command_prints_the_script(shell: str, tmp_path: Path) -> None:
     printed = await meshnode("completion", shell, home=tmp_path)
     assert (printed.code, printed.out) == (0, script(shell))
 
 
 @pytest.mark.parametrize("shell", SHELLS)
-def test_the_script_is_one_of_its_shell(shell: str) -> None:
+def test_script_has_valid_syntax(shell: str) -> None:
     assert not re.search("@[A-Z]+@", script(shell))
     subprocess.run([shell, "-n"], input=script(shell), text=True, check=True)
 
 
-async def test_without_a_shell_it_says_which_there_are(tmp_path: Path) -> None:
+async def test_missing_shell_lists_the_choices(tmp_path: Path) -> None:
     asked = await meshnode("completion", home=tmp_path)
     assert (asked.code, "bash, zsh, fish" in asked.err) == (2, True)

@@ -1,4 +1,4 @@
-"""`conform`: every vector file passes, and a run that finds something wrong says what and fails."""
+"""`meshnode conform` passes every vector and reports failures."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ def test_all_ten_files_are_there() -> None:
     assert len(FILES) == 10
 
 
-async def test_the_verb_prints_a_result_per_file(tmp_path: Path) -> None:
+async def test_command_prints_a_result_per_file(tmp_path: Path) -> None:
     shutil.copy(VECTORS / "hlc.json", tmp_path)
     result = await meshnode("conform", str(tmp_path), "--output", "json", home=tmp_path)
     assert (result.code, result.json) == (0, {"hlc.json": {"passed": 34, "failed": 0, "failures": []}})
@@ -45,6 +45,6 @@ async def test_a_wrong_vector_and_an_unknown_file_fail_the_run(tmp_path: Path) -
 
 @pytest.mark.parametrize("content", ["", "[]", "{}", '{"cases": 1}', '{"encode": [{}]}', "[" * 100_000])
 @pytest.mark.parametrize("name", FILES)
-def test_a_file_that_is_no_vector_file_is_a_failure_and_no_crash(tmp_path: Path, name: str, content: str) -> None:
+def test_invalid_vector_file_fails_without_crashing(tmp_path: Path, name: str, content: str) -> None:
     (tmp_path / name).write_text(content)
     assert run_folder(tmp_path)[name].failed > 0

@@ -1,4 +1,4 @@
-"""The control API between two ends in one process: values, errors, streams, permissions, both kinds of address."""
+"""The control API within one process: values, errors, streams, permissions and both address types."""
 
 from __future__ import annotations
 
@@ -60,7 +60,7 @@ async def client_of(home: Home) -> ControlClient:
     return client
 
 
-async def test_every_kind_of_value_comes_back_as_it_went(home: Home, node: MemoryNode) -> None:
+async def test_every_value_type_round_trips(home: Home, node: MemoryNode) -> None:
     client = await client_of(home)
     await client.add_table("notes", {"id": "TEXT"}, {"a": "", "b": ""})
     values = {
@@ -166,7 +166,7 @@ async def test_errors_keep_class_message_and_code(home: Home, node: MemoryNode, 
     assert getattr(caught.value, "code", None) == getattr(error, "code", None)
 
 
-async def test_an_unexpected_error_is_one_line_and_the_server_lives_on(home: Home, node: MemoryNode) -> None:
+async def test_server_survives_an_unexpected_error_and_reports_one_line(home: Home, node: MemoryNode) -> None:
     node.failure = ZeroDivisionError("secret detail")
     client = await client_of(home)
     with pytest.raises(MeshError, match="its log says more"):
@@ -202,7 +202,7 @@ async def test_the_socket_is_private_and_gone_afterwards(home: Home) -> None:
     home.path.rmdir()
 
 
-async def test_a_scraper_gets_text_and_needs_the_token_as_anybody(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_metrics_are_text_and_require_the_token(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(control_address_module, "_UNIX_PATH_BYTES", 0)
     node = MemoryNode()
     async with ControlServer(node, home):
@@ -221,7 +221,7 @@ async def test_a_scraper_gets_text_and_needs_the_token_as_anybody(home: Home, mo
     home.path.rmdir()
 
 
-async def test_a_socket_left_by_a_killed_node_is_no_node_and_is_replaced(home: Home) -> None:
+async def test_stale_socket_is_ignored_and_replaced(home: Home) -> None:
     import socket
 
     with socket.socket(socket.AF_UNIX) as left:
@@ -233,7 +233,7 @@ async def test_a_socket_left_by_a_killed_node_is_no_node_and_is_replaced(home: H
 
 
 @pytest.mark.parametrize("longest", [103, 0], ids=["socket", "port"])
-async def test_a_second_server_of_a_home_is_refused_and_the_first_goes_on(
+async def test_second_server_is_refused_and_the_first_keeps_running(
     longest: int, home: Home, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(control_address_module, "_UNIX_PATH_BYTES", longest)
@@ -244,7 +244,9 @@ async def test_a_second_server_of_a_home_is_refused_and_the_first_goes_on(
     home.path.rmdir()
 
 
-async def test_loopback_with_a_token_where_there_is_no_unix_socket(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_loopback_and_token_replace_an_unavailable_unix_socket(
+    home: Home, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(control_address_module, "_UNIX_PATH_BYTES", 0)
     async with ControlServer(MemoryNode(), home):
         assert not home.socket_path.exists()
@@ -278,7 +280,7 @@ async def test_loopback_with_a_token_where_there_is_no_unix_socket(home: Home, m
         ("nothing", b"", 404, "no such operation"),
     ],
 )
-async def test_bad_requests_are_one_clear_error(
+async def test_bad_requests_give_a_clear_error(
     home: Home, node: MemoryNode, operation: str, body: bytes, status: int, says: str
 ) -> None:
     address = control_address(home)
@@ -300,7 +302,7 @@ async def test_a_long_wait_is_cut_into_short_ones(
 
 
 @pytest.mark.parametrize("operation", ["wait", "invited", "nearby", "leave", "discover"])
-async def test_a_node_that_stops_lets_go_of_who_waits(
+async def test_shutdown_releases_waiting_clients(
     operation: str, home: Home, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     waiting = asyncio.Event()

@@ -1,4 +1,4 @@
-"""Help: each verb says what it does, what each of its words means and what comes of it, and shows how; so do pages."""
+"""The command registry, `--help` and the manual pages."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_examples_belong_to_their_registry_entry() -> None:
 
 
 @pytest.mark.parametrize("name", ["", *NAMES], ids=lambda name: name.replace(" ", "-") or "program")
-def test_help_explains_every_word_and_can_be_read(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_help_describes_every_argument_and_fits_the_terminal(name: str, monkeypatch: pytest.MonkeyPatch) -> None:
     command = commands()[name]
     dumb = [option.flags[-1] for option in command.options if not option.about]
     dumb += [argument.name for argument in command.arguments if not argument.about]
@@ -59,7 +59,7 @@ def test_help_explains_every_word_and_can_be_read(name: str, monkeypatch: pytest
 
 
 @pytest.mark.parametrize("name", NAMES, ids=lambda name: name.replace(" ", "-"))
-def test_each_example_is_a_command_line_of_the_verb(name: str) -> None:
+def test_every_example_parses(name: str) -> None:
     assert examples_of(name)
     for line in examples_of(name):
         program, *arguments = shlex.split(re.split(" [<>] ", line)[0])
@@ -68,18 +68,18 @@ def test_each_example_is_a_command_line_of_the_verb(name: str) -> None:
         assert callable(module.run)
 
 
-def test_what_is_said_is_said_of_commands_that_there_are() -> None:
+def test_reference_tables_name_existing_commands() -> None:
     for table in (EXITS, FILES, ENVIRONMENT):
         assert set(table) <= set(commands())
 
 
-def test_every_verb_is_in_one_group() -> None:
+def test_every_command_is_in_one_group() -> None:
     named = [spec.name for specs in commands_by_group().values() for spec in specs]
     assert sorted(named) == sorted({spec.name for spec in COMMANDS})
 
 
 @pytest.mark.parametrize("name", ["", "up", "table add", "service install"], ids=lambda name: name.replace(" ", "-"))
-def test_the_verb_help_says_the_same(name: str, capsys: pytest.CaptureFixture[str]) -> None:
+def test_help_command_matches_the_help_flag(name: str, capsys: pytest.CaptureFixture[str]) -> None:
     assert main(["help", *name.split()]) == 0
     shown = capsys.readouterr().out
     with pytest.raises(SystemExit):
@@ -93,13 +93,13 @@ def test_the_verb_help_says_the_same(name: str, capsys: pytest.CaptureFixture[st
     [(["tabel"], "'table'"), (["table", "ad"], "add, list, class"), (["up", "x"], "it has none")],
     ids=["no-verb", "no-verb-of-it", "none-at-all"],
 )
-async def test_what_there_is_not_is_one_line(tmp_path: Path, words: list[str], says: str) -> None:
+async def test_unknown_command_gives_a_one_line_error(tmp_path: Path, words: list[str], says: str) -> None:
     asked = await meshnode("help", *words, home=tmp_path)
     assert (asked.code, asked.err.count("\n")) == (2, 1)
     assert says in asked.err.replace("class, list", "list, class")
 
 
-def test_text_is_filled_by_its_form() -> None:
+def test_wrapping_preserves_paragraphs_and_lists() -> None:
     text = (
         "One two\nthree.\n\nList:\n  ab    one two three four\n  long line of words\n      deeper text that goes\nEnd."
     )
@@ -122,13 +122,13 @@ def pages(tmp_path_factory: pytest.TempPathFactory) -> Path:
     return folder
 
 
-def test_the_pages_are_without_a_fault(pages: Path) -> None:
+def test_manual_pages_pass_lint(pages: Path) -> None:
     files = sorted(map(str, pages.iterdir()))
     judged = subprocess.run(["mandoc", "-Tlint", "-Wwarning", *files], capture_output=True, text=True)
     assert judged.stdout + judged.stderr == ""
 
 
-def test_a_page_says_what_help_says(pages: Path) -> None:
+def test_manual_pages_match_the_help(pages: Path) -> None:
     for verb, _, does, *_ in COMMANDS:
         file = str(pages / f"meshnode-{verb}.1")
         shown = subprocess.run(["mandoc", "-Tutf8", "-Owidth=1000", file], capture_output=True, text=True, check=True)
@@ -140,7 +140,7 @@ def test_a_page_says_what_help_says(pages: Path) -> None:
             assert [each for each in told if each.replace("…", "...") not in text] == [], name
 
 
-async def test_pages_that_cannot_be_written_are_one_line(tmp_path: Path) -> None:
+async def test_unwritable_manual_pages_give_a_one_line_error(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     asked = await meshnode("help", "--man", str(tmp_path / "file"), home=tmp_path)
     assert (asked.code, asked.err.count("\n")) == (2, 1)

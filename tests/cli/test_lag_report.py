@@ -1,4 +1,4 @@
-"""The lines of `meshnode status` that say how far behind whom: short, in one unit, without control characters."""
+"""The lag lines of `meshnode status`."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def test_one_line_for_each_side_with_the_largest_gap() -> None:
     ]
 
 
-def test_what_was_never_told_is_said_so() -> None:
+def test_unreported_progress_is_labelled() -> None:
     groups = [group("behind", None), group("ahead", None, "t")]
     assert lines(groups_behind=12, groups_ahead=1, groups=groups) == [
         "nas: 12 groups behind, largest gap: notes from desk, no progress reported",
@@ -47,7 +47,7 @@ def test_what_was_never_told_is_said_so() -> None:
     ]
 
 
-def test_who_has_all_events_and_did_not_say_so_yet_is_not_called_behind() -> None:
+def test_peer_with_all_events_but_no_confirmation_is_not_called_behind() -> None:
     assert lines(groups_behind=1, groups=[group("behind", 600_000)], behind=0) == [
         "nas: received all events but has not confirmed applying 1 group, largest gap: notes from desk, 10 min"
     ]
@@ -56,7 +56,7 @@ def test_who_has_all_events_and_did_not_say_so_yet_is_not_called_behind() -> Non
     )
 
 
-def test_of_an_absent_peer_the_age_of_its_word_is_told() -> None:
+def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
     assert list(lag_report.peer_lines([peer])) == [
@@ -98,7 +98,7 @@ def lagging(reason: str, gap_ms: int | None, **changes: object) -> LaggingView:
     return replace(LaggingView(site=SITE, name="lap", table="t", reason=reason, known=(9, 0), gap_ms=gap_ms), **changes)
 
 
-def test_this_nodes_own_lag_has_its_reason() -> None:
+def test_local_lag_includes_the_reason() -> None:
     views = [
         lagging("held", None, events=4),
         lagging("rejected", 60_000, table="*.*"),
@@ -125,7 +125,7 @@ class LateNode(MemoryNode):
         return [replace(PEER, linked=True, groups_behind=1, groups=[group("behind", 4_000, name="a\x1b[0m")])]
 
 
-async def test_status_prints_them_and_json_has_the_list(tmp_path: Path) -> None:
+async def test_status_shows_lag_as_text_and_json(tmp_path: Path) -> None:
     home = Home(tmp_path / "n", Config())
     home.prepare()
     home.write_incarnation(bytes(16))

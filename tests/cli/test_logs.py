@@ -1,4 +1,4 @@
-"""The log of a running node: one line an event, whatever a peer says in it, as text or JSON, at a bounded rate."""
+"""Node logging: one line per event, escaping, text and JSON formats, and rate limits."""
 
 from __future__ import annotations
 
@@ -33,7 +33,7 @@ def record(event: LogEvent = LogEvent.LINK_DOWN, at: float = 0.0, **values: obje
 
 
 @given(st.text(max_size=2 * VALUE_CHARACTERS))
-def test_a_peers_words_stay_one_value_of_one_line(words: str) -> None:
+def test_peer_text_stays_one_value_on_one_line(words: str) -> None:
     text = TextLines().format(record(peer="1eed29b1", reason=words, by="peer"))
     assert text.isprintable()
     assert len(text) < VALUE_CHARACTERS * 12
@@ -46,7 +46,7 @@ def test_a_peers_words_stay_one_value_of_one_line(words: str) -> None:
     assert json.loads(whole)["event"] == "link-down"
 
 
-def test_both_forms_say_the_same() -> None:
+def test_text_and_json_have_the_same_content() -> None:
     values = {"peer": "1eed29b1", "address": "[fe80::1%2]:4747", "events": 3, "seconds": 0.25, "reason": "a b=c"}
     text = TextLines().format(record(LogEvent.LINK_UP, 1_800_000_000.125, **values))
     assert text == (
@@ -57,7 +57,7 @@ def test_both_forms_say_the_same() -> None:
     assert said == {"time": "2027-01-15T08:00:00.125Z", "level": "info", "event": "link-up", **values}
 
 
-def test_a_traceback_cannot_pass_for_lines_of_the_log(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_traceback_cannot_forge_log_lines(monkeypatch: pytest.MonkeyPatch) -> None:
     for form in ("text", "json"):
         written = io.StringIO()
         monkeypatch.setattr("sys.stderr", written)
@@ -73,7 +73,7 @@ def test_a_traceback_cannot_pass_for_lines_of_the_log(monkeypatch: pytest.Monkey
         assert "\x1b" not in written.getvalue()
 
 
-def test_a_library_is_heard_from_warnings_on_and_as_one_event(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_library_warnings_are_logged_as_one_event_type(monkeypatch: pytest.MonkeyPatch) -> None:
     written = io.StringIO()
     monkeypatch.setattr("sys.stderr", written)
     log_to_stderr(level="debug", form="json")
@@ -83,7 +83,7 @@ def test_a_library_is_heard_from_warnings_on_and_as_one_event(monkeypatch: pytes
     assert json.loads(line)["text"] == "said twice\\nfake"
 
 
-def test_nobody_can_cause_lines_without_end() -> None:
+def test_log_lines_are_rate_limited() -> None:
     limit = Limit()
     passed = [each for each in range(1000) if limit.filter(record(at=each / 100, peer="1eed29b1"))]
     assert len(passed) == LINES
@@ -95,13 +95,13 @@ def test_nobody_can_cause_lines_without_end() -> None:
     assert json.loads(JsonLines().format(later))["left_out"] == 1000 - LINES
 
 
-def test_invented_names_share_one_bound() -> None:
+def test_excess_subjects_share_one_rate_limit() -> None:
     limit = Limit()
     passed = sum(limit.filter(record(at=1, peer=f"{number:08x}")) for number in range(10 * SUBJECTS))
     assert passed == SUBJECTS + LINES
 
 
-async def test_a_node_speaks_json_and_nothing_else(tmp_path: Path) -> None:
+async def test_json_log_contains_only_json(tmp_path: Path) -> None:
     quiet = ("--listen", "127.0.0.1", "--no-mdns")
     process = Process(tmp_path / "n", *quiet, "--log-format", "json", "--log-level", "debug")
     async with process:

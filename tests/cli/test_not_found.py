@@ -48,11 +48,11 @@ NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members
 NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # what they name is on the network, or asked of a running node
 
 
-def test_every_verb_is_looked_at() -> None:
+def test_every_command_is_covered() -> None:
     assert {spec.name for spec in COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
 
 
-def test_what_is_not_there_is_code_1(
+def test_missing_item_exits_1(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def said(*words: str) -> tuple[int, str, str]:

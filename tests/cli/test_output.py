@@ -1,4 +1,4 @@
-"""What is printed cannot steer a terminal or turn a line around, whoever chose it."""
+"""Output escapes terminal control characters and bidirectional overrides."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from meshnode.cli.output import json_line, printable
 STEERING = [chr(each) for each in (*range(0x20), *range(0x7F, 0xA0), 0x061C, 0x200E, *range(0x2028, 0x202F), 0x2066)]
 
 
-def test_neither_as_a_table_nor_as_json() -> None:
+def test_control_characters_are_escaped_in_tables_and_json() -> None:
     for each in STEERING:
         assert each not in printable(each)
         assert each not in json_line({each: [each]})

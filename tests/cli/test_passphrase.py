@@ -1,4 +1,4 @@
-"""Keys under a passphrase, as a person and as a service manager give it: once, unseen, and told nowhere."""
+"""Passphrase-protected keys: prompts, file descriptors and the keyring."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ async def founded(home: Path) -> Result:
     return result
 
 
-async def test_a_home_under_a_passphrase_opens_with_it_alone(tmp_path: Path) -> None:
+async def test_protected_home_opens_only_with_its_passphrase(tmp_path: Path) -> None:
     home = tmp_path / "n"
     made = await founded(home)
     keys = NodeHome(home).site_key_path, NodeHome(home).recovery_key_path
@@ -63,7 +63,7 @@ async def test_a_home_under_a_passphrase_opens_with_it_alone(tmp_path: Path) -> 
     assert not any(SAID.encode() in file.read_bytes() for file in home.iterdir() if file.is_file())
 
 
-async def test_a_running_node_asks_once_and_its_verbs_never(tmp_path: Path) -> None:
+async def test_running_node_asks_once_and_commands_never_ask(tmp_path: Path) -> None:
     home = tmp_path / "n"
     await founded(home)
     process = await start("up", "--listen", "127.0.0.1", "--no-mdns", "--verbose", *FD, home=home)
@@ -84,7 +84,7 @@ async def test_a_running_node_asks_once_and_its_verbs_never(tmp_path: Path) -> N
     assert SAID.encode() not in log + rest + status.out.encode()
 
 
-async def test_the_recovery_key_signs_from_a_file_under_a_passphrase(tmp_path: Path) -> None:
+async def test_recovery_key_signs_from_a_protected_file(tmp_path: Path) -> None:
     """While a node runs too: it reads the file, and is told what opens it."""
     home, key = tmp_path / "n", tmp_path / "safe.key"
     await founded(home)
@@ -130,7 +130,7 @@ async def test_a_command_takes_the_passphrase_once_however_often_it_opens_the_ho
     assert (left.code, "has left the mesh" in left.out) == (0, True), left
 
 
-async def test_a_passphrase_is_changed_and_taken_off(tmp_path: Path) -> None:
+async def test_passphrase_can_be_changed_and_removed(tmp_path: Path) -> None:
     home = tmp_path / "n"
     assert (await meshnode("init", home=home)).code == 0
     key = NodeHome(home).site_key()
@@ -166,16 +166,14 @@ async def test_a_passphrase_is_changed_and_taken_off(tmp_path: Path) -> None:
         (["--passphrase-fd", "0"], b"x" * 5000, "1 to 1024 bytes"),
     ],
 )
-async def test_a_passphrase_that_cannot_be_had_leaves_no_home(
-    tmp_path: Path, flags: list[str], stdin: bytes, says: str
-) -> None:
+async def test_unavailable_passphrase_leaves_no_home(tmp_path: Path, flags: list[str], stdin: bytes, says: str) -> None:
     result = await meshnode("init", *flags, home=tmp_path / "n", stdin=stdin)
     assert (result.code, says in result.err) == (2, True), result
     assert not NodeHome(tmp_path / "n").founded
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
 
 
-async def test_the_keyring_keeps_it_and_nobody_is_asked(tmp_path: Path) -> None:
+async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "ring"
     env = ring("FileRing", file)
     assert (await meshnode("init", home=home)).code == 0
@@ -200,7 +198,7 @@ async def test_the_keyring_keeps_it_and_nobody_is_asked(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("name", "says"), [("LockedRing", "dismissed"), ("ForgetfulRing", "does not come back")])
-async def test_a_keyring_that_keeps_nothing_changes_nothing(tmp_path: Path, name: str, says: str) -> None:
+async def test_keyring_that_fails_to_store_changes_nothing(tmp_path: Path, name: str, says: str) -> None:
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     before = (tmp_path / "n" / "site.key").read_bytes()
     result = await said("identity", "protect", "--keyring", home=tmp_path / "n", env=ring(name, tmp_path / "ring"))
@@ -225,7 +223,7 @@ async def test_the_missing_extra_is_named(tmp_path: Path) -> None:
     assert (result.code, "meshnode[keyring]" in result.err) == (2, True), result
 
 
-async def test_an_embedded_node_takes_it_with_its_home(tmp_path: Path) -> None:
+async def test_embedded_node_takes_the_passphrase_from_its_home(tmp_path: Path) -> None:
     async with Node(Home(tmp_path / "n", passphrase=SAID), config=loopback()) as node:
         site = (await node.status()).site
     assert is_protected(tmp_path / "n" / "site.key")
@@ -241,7 +239,7 @@ async def test_an_embedded_node_takes_it_with_its_home(tmp_path: Path) -> None:
     assert SAID not in repr(Home(tmp_path, passphrase=SAID).passphrase)
 
 
-async def test_no_key_beside_the_site_key_is_left_as_it_was(tmp_path: Path) -> None:
+async def test_protection_covers_the_other_key_files(tmp_path: Path) -> None:
     """A renewal that did not reach its inviter leaves a key for its next try."""
     async with Node(tmp_path / "n", config=loopback()):
         pass
@@ -256,7 +254,7 @@ async def test_no_key_beside_the_site_key_is_left_as_it_was(tmp_path: Path) -> N
     assert NodeHome(home.path, passphrase=SAID).renewed_key() == new
 
 
-async def test_protecting_that_is_cut_short_is_done_again(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_interrupted_protect_can_be_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async with Node(tmp_path / "n", config=loopback()):
         pass
     home, wanted = NodeHome(tmp_path / "n"), key_file.write_private
@@ -303,7 +301,7 @@ async def test_a_key_that_was_being_written_is_not_left_behind(tmp_path: Path, w
         assert not list(home.path.glob(".*"))
 
 
-def test_what_does_not_fit_leaves_no_draft(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_full_disk_leaves_no_temporary_file(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     def full(_: int) -> None:
         raise OSError(errno.ENOSPC, "No space left on device")
 

@@ -1,4 +1,4 @@
-"""Files of rows: what the formats mean, and that one bad row costs itself alone."""
+"""Reading CSV, TSV and JSONL files. A bad row does not affect the others."""
 
 from __future__ import annotations
 
@@ -39,11 +39,11 @@ def test_header_names_the_columns_in_any_order() -> None:
     assert values(b"n,id,title\n7,a,Milk\n") == [{"n": 7, "id": "a", "title": "Milk"}]
 
 
-def test_tsv_is_tabs() -> None:
+def test_tsv_is_split_on_tabs() -> None:
     assert values(b"id\ttitle\na\tb,c\n", "tsv") == [{"id": "a", "title": "b,c"}]
 
 
-def test_a_byte_order_mark_is_no_part_of_the_first_name() -> None:
+def test_byte_order_mark_is_stripped() -> None:
     assert values(b'\xef\xbb\xbf"id",title\na,b\n') == [{"id": "a", "title": "b"}]
     assert values(b'\xef\xbb\xbf{"id": "a"}\n', "jsonl") == [{"id": "a"}]
 
@@ -57,7 +57,7 @@ def test_quoting_keeps_delimiters_quotes_and_line_breaks_and_lines_are_counted()
     assert found[2].problem == "3 fields, but the header has 2"
 
 
-def test_empty_cells_are_empty_text_or_null_and_blank_lines_nothing() -> None:
+def test_empty_cells_become_empty_text_or_null_and_blank_lines_are_skipped() -> None:
     assert values(b"id,title,n,x,raw\n\na,,,,\n\n") == [{"id": "a", "title": "", "n": None, "x": None, "raw": None}]
 
 
@@ -85,7 +85,7 @@ def test_a_bad_row_is_named_with_its_line_and_the_next_is_read(row: bytes, says:
     assert found[1].line == 3
 
 
-def test_an_endless_quote_names_the_row_that_opened_it() -> None:
+def test_unterminated_quote_reports_its_first_line() -> None:
     found = read(b'id,title\na,b\nc,"d\ne,f\n')
     assert [(each.line, each.problem) for each in found[1:]] == [(3, "a quoted field begins here and never ends")]
 
@@ -107,7 +107,7 @@ def test_a_file_without_a_usable_header_is_one_error(data: bytes, line: int, say
     assert caught.value.line == line
 
 
-def test_utf16_is_named_and_read_when_told() -> None:
+def test_utf16_is_detected_and_read_with_an_explicit_encoding() -> None:
     data = "\ufeffid,title\na,ü\n".encode("utf-16-le")
     with pytest.raises(UsageError, match="UTF-16"):
         check_bom(data, "utf-8")
@@ -115,11 +115,11 @@ def test_utf16_is_named_and_read_when_told() -> None:
     assert values("id,title\na,ü\n".encode("utf-16"), encoding="utf-16") == [{"id": "a", "title": "ü"}]
 
 
-def test_other_encodings_are_read_when_told() -> None:
+def test_explicit_encodings_are_supported() -> None:
     assert values("id,title\na,ü\n".encode("latin-1"), encoding="latin-1") == [{"id": "a", "title": "ü"}]
 
 
-def test_huge_fields_are_read_up_to_the_bound_and_cost_only_themselves(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_oversized_field_invalidates_only_its_row(monkeypatch: pytest.MonkeyPatch) -> None:
     big = b"x" * 1_000_000
     assert values(b"id,title\na," + big + b"\n")[0]["title"] == big.decode()
     monkeypatch.setattr(row_readers, "LINE_CHARACTERS", 1000)
@@ -178,12 +178,12 @@ def test_a_bad_object_is_named_with_its_line_and_the_next_is_read(line: bytes, s
         ("-", b"id,title", "csv"),
     ],
 )
-def test_the_format_is_told_by_name_or_by_the_first_character(name: str, first: bytes, kind: str) -> None:
+def test_format_is_detected_from_the_name_or_first_character(name: str, first: bytes, kind: str) -> None:
     assert detect_format(name, first) == kind
 
 
 @given(st.binary(max_size=300), st.sampled_from(["csv", "tsv", "jsonl"]))
-def test_no_bytes_raise_anything_but_the_one_error(data: bytes, kind: str) -> None:
+def test_arbitrary_bytes_raise_only_unreadable_error(data: bytes, kind: str) -> None:
     try:
         found = read((b"" if kind == "jsonl" else b"id\n") + data, kind)
     except UnreadableError:

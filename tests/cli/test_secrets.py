@@ -1,4 +1,4 @@
-"""Secrets stay where they belong: no invite in an error or a log line, no key in what is printed but its words."""
+"""Invites and keys do not leak into errors, logs or output."""
 
 from __future__ import annotations
 
@@ -29,7 +29,7 @@ async def test_no_error_repeats_an_invite(tmp_path: Path, arguments: list[str]) 
     assert INVITE[20:40] not in result.out + result.err
 
 
-def test_no_log_line_repeats_an_invite_or_steers_the_terminal(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_log_lines_contain_no_invites_or_control_characters(monkeypatch: pytest.MonkeyPatch) -> None:
     written = io.StringIO()
     monkeypatch.setattr("sys.stderr", written)
     log_to_stderr(level="debug")
@@ -42,7 +42,7 @@ def test_no_log_line_repeats_an_invite_or_steers_the_terminal(monkeypatch: pytes
 
 
 @pytest.mark.parametrize("unseen", [0x1B, 0x0A, 0x9B, 0x061C, 0x200B, 0x200E, 0x202E, 0x2028, 0x2060, 0x2066, 0xFEFF])
-def test_a_name_is_not_made_to_look_like_another(unseen: int) -> None:
+def test_name_cannot_imitate_another(unseen: int) -> None:
     shown = printable(f"d{chr(unseen)}esk")
     assert shown != "desk"
     assert shown.isascii()
@@ -63,7 +63,7 @@ def test_a_view_of_an_invite_does_not_show_it() -> None:
 
 
 @given(st.binary(min_size=32, max_size=32))
-def test_words_give_back_the_key(seed: bytes) -> None:
+def test_recovery_words_decode_to_the_key(seed: bytes) -> None:
     words = encode_mnemonic(seed)
     assert len(words) == 17
     assert decode_mnemonic(" ".join(words).upper().replace(" ", "-", 3)) == seed

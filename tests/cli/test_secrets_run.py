@@ -1,4 +1,4 @@
-"""A full run, as people do it, tells no secret: not in output, errors, logs, metrics or lists of processes."""
+"""An end-to-end run leaks no secret into output, errors, logs, metrics or process lists."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ def output(result: Result) -> bytes:
 
 
 @pytest.mark.parametrize("form", range(6))
-def test_every_form_would_be_found(form: int) -> None:
+def test_detector_finds_every_encoding_of_a_secret(form: int) -> None:
     secret = bytes(range(200, 232))
     place = b"some text around " + list(forms(secret))[form].upper() + b" it"
     if form == 0:
@@ -104,7 +104,7 @@ class Run:
             self.places[f"the log of node {number}"] = out + err
 
 
-async def test_no_secret_is_told_in_a_full_run(tmp_path: Path) -> None:
+async def test_full_run_leaks_no_secret(tmp_path: Path) -> None:
     """With passphrases that cost what they cost: the nodes are in interpreters of their own."""
     run = Run()
     a, b, safe = tmp_path / FOLDER / "a", tmp_path / "b", tmp_path / "safe.key"
@@ -154,9 +154,7 @@ async def test_no_secret_is_told_in_a_full_run(tmp_path: Path) -> None:
     assert told({"name": b"desk"}, run.places), "what is no secret is found"
 
 
-async def test_no_secret_is_told_by_nodes_whose_tls_keys_are_known(
-    tmp_path: Path, caplog: pytest.LogCaptureFixture
-) -> None:
+async def test_nodes_with_known_tls_keys_leak_no_secret(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     """They live in memory alone, so this is looked at in one process, with every library at its loudest."""
     caplog.set_level(logging.DEBUG)
     for name in ("quic", "asyncio", "zeroconf", "meshnode"):

@@ -1,4 +1,4 @@
-"""The files that `service` writes: exact for a usual node, and read back by other parsers where a path is hostile."""
+"""Generated service files: exact default content, and unusual paths checked with independent parsers."""
 
 from __future__ import annotations
 
@@ -81,7 +81,7 @@ def runnable(word: str) -> str:
     return re.sub(r"[\\'\"]", "_", word)
 
 
-def test_the_unit_of_a_usual_node_is_this_one() -> None:
+def test_default_unit_has_the_expected_text() -> None:
     assert systemd().text(USUAL).decode() == UNIT
     assert systemd().path(USUAL) == Path("/home/ada/.config/systemd/user/meshnode.service")
     assert Systemd({"XDG_CONFIG_HOME": "/c"}, Path("/home/ada")).path(USUAL) == Path("/c/systemd/user/meshnode.service")
@@ -94,7 +94,7 @@ def test_two_homes_have_two_names() -> None:
 
 
 @pytest.mark.parametrize("number", range(len(HOSTILE)))
-def test_a_unit_of_hostile_paths_says_what_was_meant(number: int) -> None:
+def test_unit_preserves_hostile_paths(number: int) -> None:
     word = HOSTILE[number]
     program = (f"/opt/{runnable(word)}/python", *USUAL.program[1:])
     file = None if word[-1] in " \\" else f"/mnt/{word}"
@@ -114,14 +114,14 @@ def test_a_unit_of_hostile_paths_says_what_was_meant(number: int) -> None:
     "manager", [systemd(), Launchd(Path("/Users/ada"), 501), windows()], ids=lambda each: each.name
 )
 @pytest.mark.parametrize("word", ["a\nExecStart=/bin/sh", "a\rb", "a\0", "\x1b[2J", "\x85", "\udcff"], ids=ascii)
-def test_what_no_line_can_hold_is_refused(manager: Systemd | Launchd | Windows, word: str) -> None:
+def test_unserializable_paths_are_refused(manager: Systemd | Launchd | Windows, word: str) -> None:
     for service in (replace(USUAL, home=f"/{word}"), replace(USUAL, program=(f"/{word}", "-P"))):
         with pytest.raises(UsageError, match="service"):
             manager.text(service)
 
 
 @pytest.mark.parametrize("ending", ["/mnt/a ", "/mnt/a\\"], ids=["space", "backslash"])
-def test_a_unit_cannot_name_every_file(ending: str) -> None:
+def test_unit_refuses_unsupported_passphrase_file_names(ending: str) -> None:
     with pytest.raises(UsageError, match="rename"):
         systemd().text(replace(USUAL, passphrase_file=ending))
 
@@ -132,7 +132,7 @@ def test_a_program_that_systemd_would_not_run_is_refused(path: str) -> None:
         systemd().text(replace(USUAL, program=(path, *USUAL.program[1:])))
 
 
-def test_systemd_itself_takes_the_units(tmp_path: Path) -> None:
+def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     """It looks for the program, so it finds a hostile path only if it unquotes it to what was meant."""
     units = []
     for number, word in enumerate(HOSTILE):
@@ -159,7 +159,7 @@ def verified(*units: Path) -> str:
 
 
 @pytest.mark.parametrize("number", range(len(HOSTILE)))
-def test_an_agent_of_launchd_says_what_was_meant(number: int) -> None:
+def test_launchd_agent_preserves_its_values(number: int) -> None:
     launchd = Launchd(Path("/Users/ada"), 501)
     word = HOSTILE[number]
     service = Service((f"/opt/{word}", "-P"), f"/{word}", False, "info", f"/m/{word}", (("PYTHONPATH", word),))
@@ -182,7 +182,7 @@ def test_an_agent_of_launchd_says_what_was_meant(number: int) -> None:
 
 
 @pytest.mark.parametrize("number", range(len(HOSTILE)))
-def test_a_task_of_windows_says_what_was_meant(number: int) -> None:
+def test_windows_task_preserves_its_values(number: int) -> None:
     word = HOSTILE[number]
     service = Service((f"C:\\{word}\\python.exe", "-P"), f"C:\\{word}", False, "info")
     if re.search("%.+%", word):
@@ -200,7 +200,7 @@ def test_a_task_of_windows_says_what_was_meant(number: int) -> None:
     assert windows().read(text, usual=False) == service
 
 
-def test_a_task_printed_elsewhere_names_nobody() -> None:
+def test_task_printed_on_another_system_has_no_user_id() -> None:
     service = Service(("python", "-m", "meshnode"), "C:/home", usual=False)
     assert windows().text(service).decode("utf-16").count("<UserId>DESK\\ada &amp; co</UserId>") == 2
     text = Windows({}).text(service)
@@ -208,7 +208,7 @@ def test_a_task_printed_elsewhere_names_nobody() -> None:
     assert Windows({}).read(text, usual=False) == service
 
 
-def test_windows_says_what_it_cannot_do() -> None:
+def test_windows_refuses_unsupported_options() -> None:
     for service, says in [
         (replace(USUAL, passphrase_file="C:\\p"), "keyring"),
         (replace(USUAL, environment=(("PYTHONPATH", "x"),)), "PYTHONPATH"),
@@ -232,18 +232,18 @@ def test_windows_says_what_it_cannot_do() -> None:
     ],
     ids=range(5),
 )
-def test_a_file_of_another_hand_is_of_no_service(manager: Systemd | Launchd | Windows, text: bytes) -> None:
+def test_foreign_file_parses_to_none(manager: Systemd | Launchd | Windows, text: bytes) -> None:
     assert manager.read(text, usual=True) is None
 
 
-def test_a_command_is_ours_or_none() -> None:
+def test_only_generated_command_lines_are_parsed() -> None:
     command = [*USUAL.command, "--port", "1"]
     assert parse_service(USUAL.command, usual=True, passphrase_file=None, environment=()) == USUAL
     assert parse_service(command, usual=True, passphrase_file=None, environment=()) is None
     assert parse_service(["x", "--home"], usual=True, passphrase_file=None, environment=()) is None
 
 
-def test_the_program_is_the_interpreter_and_searches_no_folder_that_it_starts_in(tmp_path: Path) -> None:
+def test_program_does_not_import_from_the_working_directory(tmp_path: Path) -> None:
     (tmp_path / "meshnode").mkdir()
     (tmp_path / "meshnode" / "__main__.py").write_text("print('another one')")
     shown = subprocess.run(
@@ -255,7 +255,7 @@ def test_the_program_is_the_interpreter_and_searches_no_folder_that_it_starts_in
 
 
 @pytest.mark.parametrize("words", [["--home", "/h\n", "up"], ["--home", "/h", "up", "--passphrase-fd", "0"]], ids=len)
-def test_an_agent_that_another_hand_changed_is_only_compared(tmp_path: Path, words: list[str]) -> None:
+def test_edited_agent_is_only_compared(tmp_path: Path, words: list[str]) -> None:
     manager = Launchd(tmp_path, 501)
     manager.path(USUAL).parent.mkdir(parents=True)
     text = plistlib.dumps({"ProgramArguments": [*USUAL.program, *words], "StandardInPath": 0})
@@ -264,7 +264,7 @@ def test_an_agent_that_another_hand_changed_is_only_compared(tmp_path: Path, wor
     assert (found.installed, found.as_this_version) == (True, False)
 
 
-def test_a_pipe_in_the_place_of_a_unit_keeps_nobody_waiting(tmp_path: Path) -> None:
+def test_pipe_in_place_of_a_unit_does_not_block(tmp_path: Path) -> None:
     manager = Systemd({"XDG_CONFIG_HOME": str(tmp_path)}, tmp_path)
     manager.path(USUAL).parent.mkdir(parents=True)
     os.mkfifo(manager.path(USUAL))

@@ -1,4 +1,4 @@
-"""A service as systemd starts it: by the words of its unit, told when it is up, and ended by SIGTERM."""
+"""Running a unit's command line as systemd does, with readiness notification and SIGTERM."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.service_words import line_of, systemd_words
 from meshnode.cli.sd_notify import notify
 
 
-async def test_the_node_of_a_unit_says_when_it_is_up_and_ends_at_once(tmp_path: Path) -> None:
+async def test_node_reports_readiness_and_stops_promptly(tmp_path: Path) -> None:
     home = tmp_path / "a %h $HOME 'b'"
     assert (await meshnode("init", home=home)).code == 0
     quiet = await meshnode("config", "set", "mdns_enabled", "false", "listen", "127.0.0.1", home=home)
@@ -56,7 +56,7 @@ async def told(listening: socket.socket) -> str:
 
 
 @pytest.mark.parametrize("kind", ["path", "abstract"])
-def test_a_state_goes_to_the_socket_that_is_named(tmp_path: Path, kind: str) -> None:
+def test_state_is_sent_to_the_notify_socket(tmp_path: Path, kind: str) -> None:
     name = str(tmp_path / "socket") if kind == "path" else f"@meshnode-{os.getpid()}"
     with socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM) as listening:
         listening.bind(name.replace("@", "\0"))
@@ -65,5 +65,5 @@ def test_a_state_goes_to_the_socket_that_is_named(tmp_path: Path, kind: str) -> 
 
 
 @pytest.mark.parametrize("name", ["", "/nowhere/socket", "relative", "@" + "x" * 500])
-def test_nobody_who_listens_is_no_harm(name: str) -> None:
+def test_missing_listener_is_ignored(name: str) -> None:
     notify("READY=1", {"NOTIFY_SOCKET": name} if name else {})

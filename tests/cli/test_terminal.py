@@ -1,4 +1,4 @@
-"""A passphrase that is typed at a terminal: asked for, not shown, and as slow as it is for everybody."""
+"""Passphrase prompts and progress output on a real terminal."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meshnode.home.mnemonic import decode_mnemonic
 SAID = "correct horse battery"
 
 
-def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
+def test_passphrase_is_prompted_for_without_echo(tmp_path: Path) -> None:
     home, word = tmp_path / "n", SAID.encode() + b"\n"
     twice = [("New passphrase:", word), ("Repeat passphrase:", word)]
     code, shown = at_terminal("init", "--passphrase", home=home, typed=twice)
@@ -31,7 +31,7 @@ def test_at_a_terminal_it_is_asked_for_and_not_shown(tmp_path: Path) -> None:
     assert (code, "do not match" in shown) == (2, True), shown
 
 
-def test_at_a_terminal_a_doctor_says_what_it_looks_at_and_takes_that_away(tmp_path: Path) -> None:
+def test_doctor_shows_and_clears_its_progress(tmp_path: Path) -> None:
     code, shown = at_terminal("doctor", "disk", home=tmp_path / "n", typed=[])
     assert code == 1
     assert "checking home …" in shown

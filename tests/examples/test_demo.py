@@ -1,4 +1,4 @@
-"""What a reader runs first runs: the demo, as a script sees it."""
+"""`meshnode demo` with JSON output."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""The notes example as a person uses it: two windows on one screen, paired, written in, and a conflict decided."""
+"""The notes example: two windows pair, sync edits and resolve a conflict."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _below(widget: tk.Misc) -> Iterator[tk.Misc]:
         yield from _below(child)
 
 
-def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any]) -> None:
+def test_two_windows_pair_and_stay_in_sync(windows: Callable[[str], Any]) -> None:
     desk = windows("desk")
     press(desk, "Begin")
     until(desk, lambda: hasattr(desk, "node"))

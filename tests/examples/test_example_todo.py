@@ -1,4 +1,4 @@
-"""The to-do example as a browser asks it: two pages of two devices, over HTTP."""
+"""The to-do example: two devices, driven over HTTP."""
 
 from __future__ import annotations
 
@@ -67,7 +67,7 @@ async def served(todo: Any) -> AsyncIterator[Page]:
             await serving
 
 
-async def test_two_pages_show_the_same(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_two_pages_stay_in_sync(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "examples")
     todo_web = importlib.import_module("todo_web")
 

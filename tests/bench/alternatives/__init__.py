@@ -1,1 +1,1 @@
-"""The same work by other programs that keep data equal, each one optional: `python -m tests.bench.alternatives`."""
+"""Benchmarks optional alternative sync systems on the same workload: `python -m tests.bench.alternatives`."""

@@ -1,11 +1,11 @@
-"""This project's node and others at the same work in one run, and one table; what is not installed says how to.
+"""Compare meshnode with the alternatives in one run, and print install hints for those that are missing.
 
     python -m tests.bench.alternatives [--python PROGRAM] [--node PROGRAM] [--npm FOLDER] [--only NAME] [--json]
 
-10,000 changes of rows with five columns and 114 bytes of values, and 200 live writes. `--python` is an interpreter in
-which this project and the Python peers are installed, `--npm` the folder that has `node_modules`, `--node` a Node of
-version 22 or later. The figures are comparable only with what the last column says: what a peer signs, and what is on
-the disk when it counts a change as there.
+The workload is 10,000 changes to rows with five columns (114 bytes of values), then 200 live writes. `--python` is an
+interpreter with meshnode and the Python peers installed, `--npm` the folder containing `node_modules`, and `--node`
+Node 22 or later. Read the figures with the last column, which states what each system signs and what it has persisted
+when it counts a change.
 """
 
 from __future__ import annotations

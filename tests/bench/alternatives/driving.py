@@ -1,7 +1,7 @@
-"""Runs one peer as two processes: A writes all changes and serves them, B is loaded and idle until it is told.
+"""Runs one system as two processes: A writes and serves all changes, while B waits for the signal to connect.
 
-B then connects; the clock stops when everything that A announced is there, written out and readable. After that A
-writes one row at a time with the time in it, and B subtracts when it can read it.
+The clock stops when B has stored and can read everything that A announced. A then writes single timestamped rows, and B
+measures their latency.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""Two members of one mesh for the peers that run this project's own engine: A makes both homes, B opens its own."""
+"""Two member homes for the peers that use meshnode's engine. A creates both, and B opens its own."""
 
 from __future__ import annotations
 

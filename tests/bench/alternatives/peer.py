@@ -1,7 +1,7 @@
-"""What every Python peer shares: the 10,000 changes, and the lines in which `driving.py` speaks with its process.
+"""The workload and line protocol shared by the Python peers.
 
-5,000 rows are written twice; the columns i, title, body (90 characters), done and rank have 114 bytes of values. A line
-on standard output is a JSON object; a word on standard input is what to do next.
+5,000 rows are written twice. The columns i, title, body (90 characters), done and rank hold 114 bytes of values. A peer
+writes JSON lines to standard output, and reads one-word commands from `driving.py` on standard input.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""`export-events` and `import-events` as two people with a stick use them: two homes and no network."""
+"""`export-events` and `import-events` between two homes without a network."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def names(folder: Path) -> list[str]:
     return [each.name for each in folder.iterdir() if "bundle" in each.name]
 
 
-def test_to_and_fro_on_a_stick_until_both_are_equal(homes: tuple[Path, Path], tmp_path: Path) -> None:
+def test_exchanging_bundles_converges(homes: tuple[Path, Path], tmp_path: Path) -> None:
     a, b = homes
     stick, back = str(tmp_path / "stick.bundle"), str(tmp_path / "back.bundle")
     done(a, "put", "notes", "id=n1", "title=Milk")
@@ -74,7 +74,7 @@ def test_to_and_fro_on_a_stick_until_both_are_equal(homes: tuple[Path, Path], tm
     assert done(b, "check").out.startswith("clean")
 
 
-def test_what_cannot_be_done_is_one_line_and_changes_nothing(homes: tuple[Path, Path], tmp_path: Path) -> None:
+def test_errors_are_one_line_and_change_nothing(homes: tuple[Path, Path], tmp_path: Path) -> None:
     a, b = homes
     stick = tmp_path / "stick.bundle"
     done(a, "put", "notes", "id=n1", "title=Milk")
@@ -97,7 +97,7 @@ def test_what_cannot_be_done_is_one_line_and_changes_nothing(homes: tuple[Path, 
     assert names(tmp_path) == ["stick.bundle"]
 
 
-def test_a_rejected_event_is_an_exit_code(
+def test_rejected_event_sets_the_exit_code(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     a, b = homes
@@ -119,7 +119,7 @@ async def test_through_standard_output_and_input(homes: tuple[Path, Path]) -> No
     assert (taken.code, "1 applied" in taken.out) == (0, True)
 
 
-async def test_through_nodes_that_run(
+async def test_bundles_work_through_running_nodes(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The file is named to the node, which reads and writes it; its links hear of what came in."""
@@ -148,7 +148,7 @@ async def test_through_nodes_that_run(
         assert await right.digest() == await left.digest()
 
 
-async def test_who_hangs_up_leaves_no_half_of_a_bundle(
+async def test_client_disconnect_leaves_no_partial_bundle(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("meshnode.features.bundles.service.PROGRESS_INTERVAL_S", 0.0)
@@ -160,7 +160,7 @@ async def test_who_hangs_up_leaves_no_half_of_a_bundle(
     assert names(tmp_path) == []
 
 
-async def test_a_copy_that_may_not_publish_writes_none(homes: tuple[Path, Path], tmp_path: Path) -> None:
+async def test_copy_that_may_not_publish_cannot_export(homes: tuple[Path, Path], tmp_path: Path) -> None:
     (homes[0] / "incarnation").unlink()
     result = await asyncio.to_thread(call, homes[0], "export-events", str(tmp_path / "x"))
     assert (result.code, "identity resume" in result.err) == (2, True)

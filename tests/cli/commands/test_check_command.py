@@ -1,4 +1,4 @@
-"""`check` as a script uses it: over the store alone and through a running node; exit code 1 names what differs."""
+"""`meshnode check`, with and without a running node."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from meshnode.home.config import Config
 from meshnode.home.directory import Home
 
 
-async def test_check_over_the_store_alone(tmp_path: Path) -> None:
+async def test_check_without_a_running_node(tmp_path: Path) -> None:
     home = tmp_path / "n"
     assert (await meshnode("init", home=home)).code == 0
     assert (await meshnode("table", "add", "notes", "--key", "id:TEXT", "--column", "n:INTEGER", home=home)).code == 0
@@ -56,7 +56,7 @@ async def test_check_asks_a_running_node_and_prints_no_control_characters(tmp_pa
     assert bad.out.endswith(f"1 difference: 0 events, 0 rows of 0 tables; {given}\n")
 
 
-async def test_a_node_that_runs_checks_itself(tmp_path: Path) -> None:
+async def test_running_node_checks_itself(tmp_path: Path) -> None:
     async with Node(tmp_path / "n") as node:
         await node.add_table("notes", key={"id": "TEXT"}, columns={"n": "INTEGER"})
         await node.put("notes", {"id": "n1"}, {"n": 1})
@@ -64,7 +64,7 @@ async def test_a_node_that_runs_checks_itself(tmp_path: Path) -> None:
     assert (report.count, report.events, report.rows, report.given) == (0, 1, 1, 0)
 
 
-async def test_a_node_that_runs_mends_itself_and_doctor_says_that_it_should(tmp_path: Path) -> None:
+async def test_doctor_suggests_repair_and_running_node_repairs_itself(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=Config(port=0, listen="127.0.0.1", mdns_enabled=False)) as node:
         await node.add_table("notes", key={"id": "TEXT"}, columns={"n": "INTEGER"})
         for number in range(3):

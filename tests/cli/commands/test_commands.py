@@ -1,4 +1,4 @@
-"""The verbs as scripts spell them, against a node behind its control socket: output, exit codes, one clear line."""
+"""Output, exit codes and errors of commands that use a node's control socket."""
 
 from __future__ import annotations
 
@@ -51,7 +51,7 @@ async def test_table_add_and_list(home: Home, node: MemoryNode) -> None:
     assert [json.loads(line)["table"] for line in before.out.splitlines()] == ["notes", "s.t"]
 
 
-async def test_the_class_of_a_table_and_the_policy(home: Home, node: MemoryNode) -> None:
+async def test_table_class_and_policy(home: Home, node: MemoryNode) -> None:
     added = await meshnode(
         "table", "add", "t", "--key", "id:TEXT", "--class", "raw", "--output", "json", home=home.path
     )
@@ -81,7 +81,7 @@ async def test_the_class_of_a_table_and_the_policy(home: Home, node: MemoryNode)
         complains(await meshnode(*words, home=home.path), 2, says)
 
 
-async def test_which_copy_of_a_database_this_is(home: Home, node: MemoryNode) -> None:
+async def test_identity_commands(home: Home, node: MemoryNode) -> None:
     said = await meshnode("identity", "resume", home=home.path)
     assert (said.code, said.out) == (
         0,
@@ -95,7 +95,7 @@ async def test_which_copy_of_a_database_this_is(home: Home, node: MemoryNode) ->
     complains(await meshnode("identity", "renew", "x", "--timeout", "0", home=home.path), 2, "--timeout")
 
 
-async def test_the_state_of_the_delivery(home: Home, node: MemoryNode) -> None:
+async def test_delivery_state_commands(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("sync-state", home=home.path)
     assert shown.code == 0
     assert "\x1b" not in shown.out
@@ -172,7 +172,7 @@ async def test_watch_prints_changes_as_they_happen(home: Home, node: MemoryNode)
     assert (process.returncode, err) == (130, b"")
 
 
-async def test_output_into_a_closed_pipe_is_no_traceback(home: Home, node: MemoryNode) -> None:
+async def test_closed_pipe_causes_no_traceback(home: Home, node: MemoryNode) -> None:
     for number in range(3000):
         await node.put("notes", {"id": f"n{number}"}, {"title": "x" * 100})
     process = await start("rows", "notes", "--output", "jsonl", home=home.path)
@@ -204,7 +204,7 @@ async def test_status_peers_digest_invite(home: Home, node: MemoryNode) -> None:
     assert (await meshnode("invite", home=home.path)).out == "meshnode-invite:abc\n"
 
 
-async def test_who_is_in(home: Home, node: MemoryNode) -> None:
+async def test_members(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("members", home=home.path)
     assert shown.code == 0
     assert "\x1b" not in shown.out
@@ -248,12 +248,12 @@ async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: P
     assert (await meshnode("leave", "--yes", "--output", "json", home=home.path)).json["untold"] == ["nas"]
 
 
-async def test_a_device_that_may_not_is_no_fault_of_the_command_line(home: Home, node: MemoryNode) -> None:
+async def test_permission_failure_is_not_a_usage_error(home: Home, node: MemoryNode) -> None:
     node.failure = MembershipError("this device was retired")
     complains(await meshnode("status", home=home.path), 1, "was retired")
 
 
-async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
+async def test_wait_lists_members_that_are_behind(home: Home, node: MemoryNode) -> None:
     assert (await meshnode("wait", "--all", "--timeout", "0.1", home=home.path)).code == 0
     node.complete = False
     complains(
@@ -299,7 +299,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
         (["init"], 2, "already"),
     ],
 )
-async def test_a_wrong_command_line_is_one_clear_line(
+async def test_invalid_command_line_gives_a_one_line_error(
     home: Home, node: MemoryNode, arguments: list[str], code: int, says: str
 ) -> None:
     result = await meshnode(*arguments, home=home.path)
@@ -309,12 +309,12 @@ async def test_a_wrong_command_line_is_one_clear_line(
         complains(result, code, says)
 
 
-async def test_bytes_that_are_no_text_are_one_clear_line(home: Home, node: MemoryNode) -> None:
+async def test_invalid_utf8_gives_a_one_line_error(home: Home, node: MemoryNode) -> None:
     complains(await meshnode("put", "notes", "id=a", "title=\udcff", home=home.path), 2, "no UTF-8")
     complains(await meshnode("conflicts", "--table", "\udcff", home=home.path), 2, "not UTF-8")
 
 
-async def test_a_broken_settings_file_is_one_clear_line(home: Home) -> None:
+async def test_invalid_config_gives_a_one_line_error(home: Home) -> None:
     home.config_path.write_text("prot = 1\n")
     complains(await meshnode("status", home=home.path), 2, "did you mean 'port'")
 
@@ -323,7 +323,7 @@ async def test_a_home_without_a_node_says_how_to_make_one(tmp_path: Path) -> Non
     complains(await meshnode("status", home=tmp_path / "none"), 1, "meshnode init")
 
 
-async def test_a_writing_verb_finds_the_node_that_starts_while_it_waits(home: Home) -> None:
+async def test_write_command_uses_a_node_that_starts_while_it_waits(home: Home) -> None:
     lock = try_lock(home.lock_path, "up")
     assert lock is not None
     process = await start("put", "notes", "id=a", home=home.path)
@@ -346,7 +346,7 @@ async def test_version_and_help(home: Home) -> None:
     assert all(result.code == 0 and "usage: meshnode" in result.out for result in helps)
 
 
-async def test_a_fault_of_the_program_is_one_line_unless_asked_for_more(
+async def test_internal_error_shows_a_traceback_only_in_debug_mode(
     home: Home, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def fault(_arguments: list[str]) -> int:

@@ -1,4 +1,4 @@
-"""The verbs when no node runs: they open the store themselves, on a real home made by `init`."""
+"""Commands that open the database directly because no node is running."""
 
 from __future__ import annotations
 
@@ -57,7 +57,7 @@ async def test_put_get_rm(home: Path) -> None:
     assert (await meshnode("rm", "notes", "id=n1", home=home)).code == 1
 
 
-async def test_what_is_so_of_every_row_ends_an_import(home: Path, tmp_path: Path) -> None:
+async def test_error_affecting_every_row_stops_the_import(home: Path, tmp_path: Path) -> None:
     file = tmp_path / "notes.jsonl"
     file.write_text("".join(f'{{"id": "n{number}", "title": "t"}}\n' for number in range(50)))
     assert (await meshnode("leave", "--yes", home=home)).code == 0
@@ -134,7 +134,7 @@ async def test_many_writers_at_once_lose_nothing(home: Path) -> None:
         (["table", "add", "nowhere"], "nowhere"),
     ],
 )
-async def test_a_table_that_cannot_be_one_is_one_clear_line(home: Path, arguments: list[str], says: str) -> None:
+async def test_invalid_table_gives_a_one_line_error(home: Path, arguments: list[str], says: str) -> None:
     result = await meshnode(*arguments, home=home)
     if result.code == 0 and not says:
         return
@@ -166,7 +166,7 @@ async def test_the_policy_is_written_to_the_settings_and_kept_by_the_store(home:
     assert (unknown.code, "add it first" in unknown.err) == (1, True)
 
 
-async def test_the_verbs_that_drop_history(home: Path) -> None:
+async def test_retention_commands(home: Path) -> None:
     for title in ("one", "two", "three"):
         assert (await meshnode("put", "notes", "id=n1", f"title={title}", home=home)).code == 0
     compacted = await meshnode("compact", "--output", "json", home=home)
@@ -203,7 +203,7 @@ async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None
     assert (status.json["unusable"], status.json["notices"]) == ({}, [])
 
 
-async def test_a_write_to_a_forgotten_row_says_how_to_end_that(home: Path) -> None:
+async def test_write_to_a_forgotten_row_suggests_undo(home: Path) -> None:
     assert (await meshnode("put", "notes", "id=n1", "title=Milk", home=home)).code == 0
     assert (await meshnode("forget", "notes", "id=n1", home=home)).code == 0
     refused = await meshnode("put", "notes", "id=n1", "title=again", home=home)

@@ -1,4 +1,4 @@
-"""`meshnode config` as a person uses it, with a running node and without: three forms of output, clear errors."""
+"""`meshnode config`, with and without a running node."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ def said(home: Path, capsys: pytest.CaptureFixture[str], *words: str) -> tuple[i
     return code, *capsys.readouterr()
 
 
-def test_show_tells_where_each_value_comes_from(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_show_reports_the_source_of_each_value(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, out, _ = said(home, capsys, "show")
     assert (code, out.splitlines()[0].split()) == (0, ["setting", "value", "default", "source", "applies"])
     assert [line.split()[0] for line in out.splitlines()[1:]] == list(SETTINGS)
@@ -47,7 +47,7 @@ def test_show_tells_where_each_value_comes_from(home: Path, capsys: pytest.Captu
     assert "UDP port" in said(home, capsys, "show", "port")[1]
 
 
-def test_set_says_what_changed_once(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_set_reports_only_actual_changes(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     change = ("set", "replay_budget_days", "30", "peers", '["nas:4747"]', "mdns_enabled", "off")
     assert said(home, capsys, *change)[:2] == (
         0,
@@ -57,7 +57,7 @@ def test_set_says_what_changed_once(home: Path, capsys: pytest.CaptureFixture[st
     assert load_config(home / "config.toml").peers == ["nas:4747"]
 
 
-def test_a_database_that_is_not_there_is_taken_with_a_warning(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_missing_database_is_accepted_with_a_warning(home: Path, capsys: pytest.CaptureFixture[str]) -> None:
     code, _, warning = said(home, capsys, "set", "database", "app.db")
     assert (code, f"{home / 'app.db'} does not exist" in warning) == (0, True)
     assert "meshnode config set database ''" in warning
@@ -81,7 +81,7 @@ def test_a_database_that_is_not_there_is_taken_with_a_warning(home: Path, capsys
     ],
     ids=[str(number) for number in range(9)],
 )
-def test_what_cannot_be_is_one_line_and_changes_nothing(
+def test_invalid_change_gives_a_one_line_error_and_changes_nothing(
     home: Path, capsys: pytest.CaptureFixture[str], words: list[str], says: str
 ) -> None:
     before = (home / "config.toml").read_bytes()
@@ -91,7 +91,7 @@ def test_what_cannot_be_is_one_line_and_changes_nothing(
     assert (home / "config.toml").read_bytes() == before
 
 
-def test_check_names_every_fault(home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
+def test_check_lists_every_error(home: Path, tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     assert said(home, capsys, "check")[:2] == (0, f"{home / 'config.toml'} is valid\n")
     file = tmp_path / "new.toml"
     file.write_text("prot = 1\n\nport = 'x'\n")
@@ -113,7 +113,7 @@ def test_help_has_every_setting_and_an_example(capsys: pytest.CaptureFixture[str
         assert [setting.about for setting in SETTINGS.values() if setting.about[1:] not in out] == []
 
 
-async def test_two_at_once_lose_nothing(home: Path) -> None:
+async def test_concurrent_changes_are_all_kept(home: Path) -> None:
     both = (("replay_budget_days", "30"), ("max_links", "5"), ("trusted_ssids", '["Home"]'))
     done = await asyncio.gather(*(meshnode("config", "set", *each, home=home) for each in both))
     assert [each.code for each in done] == [0, 0, 0]
@@ -122,7 +122,7 @@ async def test_two_at_once_lose_nothing(home: Path) -> None:
     )
 
 
-async def test_a_receipt_is_believed_only_if_the_node_answers_with_the_digest_of_this_file(home: Path) -> None:
+async def test_reload_is_confirmed_only_by_a_matching_digest(home: Path) -> None:
     """The node here takes what it is told and writes no file, as one of another home would."""
     node = MemoryNode()
     async with ControlServer(node, Home(home, Config())):

@@ -1,4 +1,4 @@
-"""`meshnode conflicts` as scripts and people spell it, against a node behind its control socket."""
+"""`meshnode conflicts` through the control socket."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ async def test_the_list_in_json_and_as_a_table(home: Home) -> None:
     assert "1970-01-01T00:00:00.006Z" in table.out
 
 
-async def test_deciding_one(home: Home) -> None:
+async def test_resolve_and_acknowledge(home: Home) -> None:
     done = await meshnode("conflicts", "resolve", CONFLICT.id, "--prefer", "nas", "--output", "json", home=home.path)
     assert done.json == {
         "id": CONFLICT.id,
@@ -72,14 +72,14 @@ async def test_deciding_one(home: Home) -> None:
     ],
     ids=["limit", "table", "whose", "nobody", "action"],
 )
-async def test_what_cannot_be_used_is_one_line(home: Home, words: list[str], says: str) -> None:
+async def test_invalid_arguments_give_a_one_line_error(home: Home, words: list[str], says: str) -> None:
     result = await meshnode("conflicts", *words, home=home.path)
     assert result.code in (1, 2)
     assert says in result.err
     assert (result.out, result.err.count("\n")) == ("", 1)
 
 
-async def test_changes_among_them_cross_the_control_socket(home: Home) -> None:
+async def test_conflict_changes_stream_over_the_control_socket(home: Home) -> None:
     client = await ControlClient.connect(home)
     assert client is not None
     assert [each async for each in client.conflict_changes(since=0)] == [CONFLICT]

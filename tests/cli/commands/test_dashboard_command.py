@@ -1,4 +1,4 @@
-"""`meshnode dashboard`: the way in is printed and opened in the browser, and stands on no command line."""
+"""`meshnode dashboard` prints and opens a sign-in URL without putting it on a command line."""
 
 from __future__ import annotations
 
@@ -39,7 +39,7 @@ def answers(url: str) -> int:
         connection.close()
 
 
-async def test_the_way_in_is_printed_and_works_once(home: Home, node: MemoryNode) -> None:
+async def test_url_is_printed_and_works_once(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", "--no-browser", "--output", "json", home=home.path)
     assert set(shown.json) == {"url", "expires_ms"}
     assert 0 < shown.json["expires_ms"] - time.time() * 1000 <= sessions.TICKET_S * 1000
@@ -51,9 +51,7 @@ async def test_the_way_in_is_printed_and_works_once(home: Home, node: MemoryNode
     assert not login_page_path(home.path).exists()
 
 
-async def test_the_browser_gets_it_in_a_file_that_is_its_owners_alone(
-    home: Home, node: MemoryNode, tmp_path: Path
-) -> None:
+async def test_browser_gets_the_url_in_a_private_file(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     browser, seen = tmp_path / "browser", tmp_path / "seen"
     browser.write_text(BROWSER.format(seen=seen))
     browser.chmod(0o700)
@@ -65,19 +63,19 @@ async def test_the_browser_gets_it_in_a_file_that_is_its_owners_alone(
     assert stat.S_IMODE(login_page_path(home.path).stat().st_mode) == 0o600
 
 
-async def test_where_no_browser_can_be_opened_the_address_is_enough(home: Home, node: MemoryNode) -> None:
+async def test_url_is_printed_if_no_browser_opens(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("dashboard", home=home.path, env={"BROWSER": "/bin/false", "PATH": "", "DISPLAY": ""})
     assert shown.code == 0
     assert "Open the URL" in shown.err
 
 
-async def test_where_no_node_runs_it_says_what_to_do(home: Home) -> None:
+async def test_error_without_a_node_suggests_up(home: Home) -> None:
     shown = await meshnode("dashboard", home=home.path)
     assert (shown.code, shown.out) == (1, "")
     assert "`meshnode up`" in shown.err
 
 
-async def test_nothing_listens_before_it_was_asked_for_or_after_the_node_stopped(home: Home) -> None:
+async def test_dashboard_listens_only_between_first_use_and_shutdown(home: Home) -> None:
     await DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path).close()
     port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
     view = await port.open()
@@ -89,7 +87,7 @@ async def test_nothing_listens_before_it_was_asked_for_or_after_the_node_stopped
         await asyncio.to_thread(answers, view.url)
 
 
-async def test_the_file_goes_when_it_is_of_no_use_any_more(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_login_file_is_removed_when_it_expires(home: Home, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(dashboard, "TICKET_S", 0.05)
     login_page_path(home.path).write_text("left by a verb")
     port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)
@@ -100,7 +98,7 @@ async def test_the_file_goes_when_it_is_of_no_use_any_more(home: Home, monkeypat
     await port.close()
 
 
-async def test_the_port_that_the_settings_name_is_used_or_said(home: Home) -> None:
+async def test_configured_port_is_used_or_reported_as_unavailable(home: Home) -> None:
     with socket.socket() as taken:
         taken.bind(("127.0.0.1", 0))
         taken.listen()
@@ -136,7 +134,7 @@ async def test_the_next_node_takes_the_same_port_unless_another_program_has_it(h
         await opened()
 
 
-async def test_a_way_in_that_a_killed_node_left_goes_as_the_next_one_starts(tmp_path: Path) -> None:
+async def test_stale_login_file_is_removed_at_startup(tmp_path: Path) -> None:
     home = Home(tmp_path / "n", Config())
     home.prepare()
     login_page_path(home.path).write_text("left by a node that was killed")

@@ -1,4 +1,4 @@
-"""`meshnode discover` against a node behind its control socket: tables, JSON, nothing that steers a terminal."""
+"""`meshnode discover` through the control socket: tables, JSON and escaping."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshnode.home.directory import Home
 OWN = AnnouncementView(instance="desk-0a0b0c0d", standing="own", reason="this very node")
 
 
-async def test_members_strangers_and_interfaces_stand_apart_with_their_reasons(home: Home, node: MemoryNode) -> None:
+async def test_members_non_members_and_interfaces_have_separate_sections(home: Home, node: MemoryNode) -> None:
     shown = await meshnode("discover", "--seconds", "0", home=home.path)
     assert (shown.code, node.waits) == (0, [0.0])
     parts = dict(part.partition(":\n")[::2] for part in shown.out.split("\n\n"))
@@ -30,7 +30,7 @@ async def test_members_strangers_and_interfaces_stand_apart_with_their_reasons(h
     assert "\x1b" not in shown.out
 
 
-async def test_json_is_one_object_and_jsonl_one_a_line_with_its_kind(home: Home, node: MemoryNode) -> None:
+async def test_json_and_jsonl_output(home: Home, node: MemoryNode) -> None:
     whole = await meshnode("discover", "--seconds", "0", "--output", "json", home=home.path)
     assert whole.json["members"][0]["dial"]["state"] == "linked"
     lines = await meshnode("discover", "--seconds", "0", "--output", "jsonl", home=home.path)
@@ -41,7 +41,7 @@ async def test_json_is_one_object_and_jsonl_one_a_line_with_its_kind(home: Home,
 
 
 @pytest.mark.parametrize("seconds", ["-1", "61", "nan", "soon"])
-async def test_seconds_that_cannot_be_are_a_misuse(home: Home, seconds: str) -> None:
+async def test_invalid_seconds_are_a_usage_error(home: Home, seconds: str) -> None:
     refused = await meshnode("discover", "--seconds", seconds, home=home.path)
     assert (refused.code, refused.out, refused.err.count("\n")) == (2, "", 1)
     assert f"--seconds takes a number from 0 to 60, not {seconds!r}" in refused.err
@@ -52,7 +52,7 @@ async def test_status_names_the_interfaces_that_are_skipped(home: Home, node: Me
     assert "discovery: off; not on docker0 (see `meshnode discover`)" in shown.out
 
 
-async def test_status_says_once_where_it_is_quiet_and_what_turned_mdns_off(
+async def test_status_reports_quiet_interfaces_once_and_why_mdns_is_off(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     status = await node.status()
@@ -80,7 +80,7 @@ async def test_status_says_once_where_it_is_quiet_and_what_turned_mdns_off(
     ],
     ids=["deaf", "nobody", "own", "no-node"],
 )
-async def test_nobody_is_said_with_what_is_known_of_it(
+async def test_empty_result_is_explained(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch, found: DiscoverView, says: str
 ) -> None:
     async def discover(*, seconds: float) -> DiscoverView:

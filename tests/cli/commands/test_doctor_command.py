@@ -1,4 +1,4 @@
-"""`meshnode doctor` as a person runs it: output, exit codes, a node behind its socket, none, and a broken home."""
+"""`meshnode doctor` with a running node, a stopped node and a damaged home."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from meshnode.errors import NotFoundError
 from meshnode.home.directory import Home
 
 
-async def test_a_running_node_is_asked_whatever_its_settings_have_become(home: Home, node: MemoryNode) -> None:
+async def test_running_node_is_asked_even_if_its_config_is_invalid(home: Home, node: MemoryNode) -> None:
     home.config_path.write_text("no TOML")
     shown = await meshnode("doctor", "disk", "links", home=home.path)
     assert (shown.code, shown.err, node.looked_at) == (3, "", [["disk", "links"]])
@@ -23,7 +23,7 @@ async def test_a_running_node_is_asked_whatever_its_settings_have_become(home: H
     assert "\x1b" not in shown.out
 
 
-async def test_json_is_one_object_and_jsonl_one_finding_a_line(home: Home, node: MemoryNode) -> None:
+async def test_json_and_jsonl_output(home: Home, node: MemoryNode) -> None:
     whole = await meshnode("doctor", "--output", "json", home=home.path)
     assert (whole.json["verdict"], whole.json["running"], len(whole.json["findings"])) == ("warn", True, 2)
     lines = await meshnode("doctor", "--output", "jsonl", home=home.path)
@@ -32,13 +32,13 @@ async def test_json_is_one_object_and_jsonl_one_finding_a_line(home: Home, node:
     assert (last["line"], last["verdict"], last["software"]) == ("summary", "warn", node.software)
 
 
-async def test_a_node_of_another_version_is_told_apart(home: Home, node: MemoryNode) -> None:
+async def test_version_mismatch_is_reported(home: Home, node: MemoryNode) -> None:
     node.software = "meshnode/0.0.1"
     shown = await meshnode("doctor", home=home.path)
     assert "the node runs meshnode/0.0.1" in shown.out
 
 
-async def test_a_node_that_cannot_be_asked_is_a_failure_and_the_rest_is_looked_at_beside_it(
+async def test_unresponsive_node_fails_and_other_checks_still_run(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async def older(_checks: object) -> None:
@@ -51,7 +51,7 @@ async def test_a_node_that_cannot_be_asked_is_a_failure_and_the_rest_is_looked_a
     assert "pass  disk" in shown.out
 
 
-async def test_a_check_that_is_none_is_a_misuse(home: Home) -> None:
+async def test_unknown_check_is_a_usage_error(home: Home) -> None:
     refused = await meshnode("doctor", "disc", home=home.path)
     assert (refused.code, refused.out, refused.err.count("\n")) == (2, "", 1)
     assert "did you mean 'disk'" in refused.err
@@ -63,7 +63,7 @@ async def test_help_names_the_checks_and_the_exit_codes() -> None:
     assert all(each in words for each in ("Exit codes: 0", "withheld,", "meshnode doctor database disk"))
 
 
-async def test_no_home_a_whole_one_and_a_broken_one(tmp_path: Path) -> None:
+async def test_missing_healthy_and_damaged_homes(tmp_path: Path) -> None:
     """Never a traceback, no secret, and each has its exit code."""
     path = tmp_path / "n"
     nothing = await meshnode("doctor", home=path)

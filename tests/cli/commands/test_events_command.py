@@ -1,4 +1,4 @@
-"""`events`: the retained log as a person and a script see it, page by page, with and without a running node."""
+"""`meshnode events`: filters, paging and verification, with and without a running node."""
 
 from __future__ import annotations
 
@@ -61,7 +61,7 @@ def test_a_line_per_event_and_filters(home: Path) -> None:
     assert (call(home, "events", "--bytes").code, call(home, "events", "--limit", "-1").code) == (2, 2)
 
 
-def test_the_exact_bytes_and_what_was_taken_out_before(home: Path) -> None:
+def test_signed_bytes_and_removed_counts_are_shown(home: Path) -> None:
     first, *_ = shown(home, "--bytes")
     assert blake3(bytes.fromhex(first["bytes"])).hexdigest() == first["id"]
     assert len(first["bytes"]) == 2 * first["size"]
@@ -75,7 +75,7 @@ def falsify(home: Path, statement: str, *parameters: Any) -> None:
         connection.execute(statement, parameters)
 
 
-def test_verify_names_what_is_wrong(home: Path) -> None:
+def test_verify_reports_invalid_events(home: Path) -> None:
     clean = done(home, "events", "--verify")
     assert clean.err == "3 events checked: all valid\n"
     last = bytes.fromhex(shown(home, "--bytes")[2]["bytes"])

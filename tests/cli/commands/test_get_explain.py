@@ -1,4 +1,4 @@
-"""Null, cleared and never written through every door: the node, its control API, the verbs, and after a restart."""
+"""The node, the control API and the CLI distinguish null, cleared and never-written columns."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ async def holds(node: Operations) -> None:
     assert all(each.local and not each.partial for each in changes)
 
 
-async def test_every_door_tells_the_three_apart_before_and_after_a_restart(tmp_path: Path) -> None:
+async def test_every_interface_distinguishes_the_three_states_across_a_restart(tmp_path: Path) -> None:
     home = tmp_path / "n"
     for first in (True, False):
         async with Node(home, config=loopback()) as node, ControlServer(node, node.home):
@@ -107,7 +107,7 @@ async def home(tmp_path: Path) -> Path:
     return tmp_path / "n"
 
 
-async def test_get_explains_in_json_with_the_whole_site(home: Path) -> None:
+async def test_json_has_the_full_site_id(home: Path) -> None:
     site = (await meshnode("status", "--output", "json", home=home)).json["site"]
     got = await meshnode("get", "notes", "id=again", "--explain", "--output", "json", home=home)
     assert (got.code, got.out.count("\n")) == (0, 1)
@@ -128,7 +128,7 @@ async def test_get_explains_in_json_with_the_whole_site(home: Path) -> None:
     assert flat.json == {"id": "null", "title": None}
 
 
-async def test_get_explains_in_a_table_with_the_short_site(home: Path) -> None:
+async def test_table_has_the_short_site_id(home: Path) -> None:
     short = (await meshnode("status", "--output", "json", home=home)).json["short"]
     got = await meshnode("get", "notes", "id=again", "--explain", home=home)
     lines = [line.split() for line in got.out.splitlines()]
@@ -149,7 +149,7 @@ async def test_get_explains_in_a_table_with_the_short_site(home: Path) -> None:
     ]
 
 
-async def test_rows_that_nobody_sees_are_explained_and_unknown_ones_are_not_there(home: Path) -> None:
+async def test_hidden_rows_are_explained_and_unknown_rows_are_not_found(home: Path) -> None:
     for table, name in (("notes", "deleted"), ("strict", "withheld")):
         assert (await meshnode("get", table, f"id={name}", home=home)).code == 1
         got = await meshnode("get", table, f"id={name}", "--explain", "--output", "json", home=home)
@@ -160,7 +160,7 @@ async def test_rows_that_nobody_sees_are_explained_and_unknown_ones_are_not_ther
     assert (unknown.code, unknown.out, unknown.err) == (1, "", "meshnode: no row id=nobody in table notes\n")
 
 
-async def test_watch_tells_cleared_columns_apart(home: Path) -> None:
+async def test_watch_distinguishes_cleared_columns(home: Path) -> None:
     process = await start("watch", "notes", "--since", "2", home=home)
     assert process.stdout is not None
     deleted, again = [json.loads(await process.stdout.readline()) for _ in range(2)]

@@ -1,4 +1,4 @@
-"""`notices`: what came up, acknowledged until it arises again, and followed as it does (profile §6)."""
+"""Listing, acknowledging and following notices (profile §6)."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ def kinds(found: list[NoticeView]) -> list[str]:
     return sorted(each.kind for each in found)
 
 
-async def test_what_was_seen_is_shown_again_once_it_arises_again(tmp_path: Path) -> None:
+async def test_acknowledged_notice_reappears_when_it_recurs(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=QUIET) as node:
         await surface(node, "quota", "first")
         await surface(node, "twin", "copy")
@@ -49,7 +49,7 @@ async def test_what_was_seen_is_shown_again_once_it_arises_again(tmp_path: Path)
         assert await node.notices() == []
 
 
-async def test_what_is_dated_ahead_stays_seen_while_it_is_offered_again(
+async def test_future_dated_notice_stays_acknowledged_when_the_event_is_resent(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with Node(tmp_path / "n", config=QUIET) as node:
@@ -63,9 +63,7 @@ async def test_what_is_dated_ahead_stays_seen_while_it_is_offered_again(
         assert kinds(await node.notices()) == ["skew"]
 
 
-async def test_followed_through_the_control_api_each_comes_once_an_arising(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_follow_yields_each_occurrence_once(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("meshnode.features.status.log_queries.NOTICE_PAGE", 2)
     async with Node(tmp_path / "n", config=QUIET) as node, asyncio.timeout(60):
         for kind in ("skew", "quota", "role"):
@@ -92,7 +90,7 @@ async def _one(home: Path) -> int:
         return next(each.id for each in await node.notices(kind="skew"))
 
 
-def test_the_verb(tmp_path: Path) -> None:
+def test_notices_command(tmp_path: Path) -> None:
     home = tmp_path / "n"
     number = asyncio.run(_one(home))
     lines = done(home, "notices", "--kind", "skew").out.splitlines()

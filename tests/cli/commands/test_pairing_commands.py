@@ -1,4 +1,4 @@
-"""The verbs that let devices in, as people and scripts use them, against a node in memory."""
+"""The pairing commands, against an in-memory node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def complains(result: Result, code: int, says: str) -> None:
     assert says in last
 
 
-async def test_waiting_for_whoever_comes(home: Home, node: MemoryNode) -> None:
+async def test_invite_waits_for_a_device(home: Home, node: MemoryNode) -> None:
     node.becomes = [InvitedView(state="joined", who=LAP)]
     waited = await meshnode("invite", "--wait", home=home.path)
     assert (waited.code, waited.out) == (0, f"meshnode-invite:abc\n{SHOWN} joined.\n")
@@ -46,13 +46,13 @@ async def test_waiting_for_whoever_comes(home: Home, node: MemoryNode) -> None:
         ("denied", "request denied"),
     ],
 )
-async def test_invites_that_let_nobody_in(home: Home, node: MemoryNode, state: str, says: str) -> None:
+async def test_failed_invite_reports_the_reason(home: Home, node: MemoryNode, state: str, says: str) -> None:
     node.becomes = [InvitedView(state=state)]
     complains(await meshnode("invite", "--wait", home=home.path), 1, says)
 
 
 @pytest.mark.parametrize(("word", "code", "state"), [("y", 0, "joined"), ("YES", 0, "joined"), ("n", 1, "denied")])
-async def test_the_question_about_who_comes(home: Home, node: MemoryNode, word: str, code: int, state: str) -> None:
+async def test_confirm_prompts_for_approval(home: Home, node: MemoryNode, word: str, code: int, state: str) -> None:
     node.becomes = [ASKS]
     asked = await meshnode("invite", "--confirm", home=home.path, stdin=f"{word}\n".encode())
     assert asked.code == code, asked.err
@@ -61,7 +61,7 @@ async def test_the_question_about_who_comes(home: Home, node: MemoryNode, word: 
     assert (f"{SHOWN} joined." in asked.out) == (code == 0)
 
 
-async def test_with_nobody_at_the_terminal_others_answer(home: Home, node: MemoryNode) -> None:
+async def test_another_command_can_approve_without_a_terminal(home: Home, node: MemoryNode) -> None:
     node.becomes = [ASKS]
     asking = asyncio.create_task(meshnode("invite", "--confirm", home=home.path))
     while ("00" * 8, "asks") not in node.asked_of:
@@ -74,7 +74,7 @@ async def test_with_nobody_at_the_terminal_others_answer(home: Home, node: Memor
     assert f"`meshnode invite approve {LAP.short}`" in asked.err
 
 
-async def test_status_shows_who_asks(home: Home, node: MemoryNode) -> None:
+async def test_status_shows_pending_join_requests(home: Home, node: MemoryNode) -> None:
     node.becomes = [ASKS]
     shown = await meshnode("status", home=home.path)
     assert f"{SHOWN} has an invite and wants to join: run `meshnode invite approve {LAP.short}`" in shown.out
@@ -95,7 +95,7 @@ async def test_open_invites_are_listed_and_withdrawn(home: Home, node: MemoryNod
     complains(await meshnode("invite", "withdraw", "00" * 8, home=home.path), 1, "no invite")
 
 
-async def test_words_that_cannot_be_used(home: Home, node: MemoryNode) -> None:
+async def test_invalid_arguments_are_refused(home: Home, node: MemoryNode) -> None:
     for arguments, code, says in (
         (["invite", "approve"], 2, "needs a device"),
         (["invite", "withdraw"], 2, "needs an invite id"),
@@ -113,7 +113,7 @@ async def test_words_that_cannot_be_used(home: Home, node: MemoryNode) -> None:
         complains(await meshnode(*arguments, home=home.path), code, says)
 
 
-async def test_the_digits_at_the_host(home: Home, node: MemoryNode) -> None:
+async def test_host_shows_the_pairing_code(home: Home, node: MemoryNode) -> None:
     joined = await meshnode("nearby", "--open", home=home.path, stdin=b"y\n")
     assert joined.code == 0, joined.err
     assert "'lap' (site abababab) wants to join. Does it show the same digits, 012 345? [y/N]" in joined.err
@@ -126,17 +126,17 @@ async def test_the_digits_at_the_host(home: Home, node: MemoryNode) -> None:
 
 
 @pytest.mark.parametrize("word", [b"n\n", b""])
-async def test_no_or_nobody_at_the_host(home: Home, node: MemoryNode, word: bytes) -> None:
+async def test_declined_or_unanswered_prompt_admits_no_device(home: Home, node: MemoryNode, word: bytes) -> None:
     refused = await meshnode("nearby", "--open", home=home.path, stdin=word)
     complains(refused, 1, "'lap' (site abababab): no device joined: declined here")
 
 
-async def test_without_a_node_nothing_is_opened(home: Home) -> None:
+async def test_nearby_open_needs_a_node(home: Home) -> None:
     home.unfinished_path.touch()
     complains(await meshnode("nearby", "--open", home=home.path), 1, "there is no node")
 
 
-async def test_a_device_that_is_not_there(tmp_path: Path) -> None:
+async def test_pair_fails_for_an_unknown_device(tmp_path: Path) -> None:
     nobody = await meshnode("pair", "127.0.0.1:9", "--timeout", "0.3", "--name", "lap", home=tmp_path / "lap")
     complains(nobody, 1, "cannot be reached (tried 127.0.0.1:9")
     complains(await meshnode("pair", "host:port:x", home=tmp_path / "lap"), 2, "no address")

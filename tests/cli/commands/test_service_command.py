@@ -1,4 +1,4 @@
-"""`service` beside tools that a test put on the PATH: what is called, in which order, and what a failure says."""
+"""`meshnode service` with fake system tools on the PATH: calls, their order, and errors."""
 
 from __future__ import annotations
 
@@ -117,7 +117,9 @@ async def test_install_status_change_and_remove(node_home: Path, tools: Tools) -
 @pytest.mark.parametrize(
     ("active", "result", "code"), [("active", "success", 0), ("inactive", "success", 3), ("failed", "exit-code", 3)]
 )
-async def test_status_is_what_systemd_says(node_home: Path, tools: Tools, active: str, result: str, code: int) -> None:
+async def test_status_reflects_systemd_state(
+    node_home: Path, tools: Tools, active: str, result: str, code: int
+) -> None:
     await service(node_home, tools, "install")
     tools.answer(f"show|0|UnitFileState=enabled;ActiveState={active};Result={result}")
     found = await service(node_home, tools, "status", "--output", "json")
@@ -129,7 +131,7 @@ async def test_status_is_what_systemd_says(node_home: Path, tools: Tools, active
     assert ("exit-code" in said["says"]) is (result == "exit-code")
 
 
-async def test_a_file_that_is_not_as_this_program_writes_it_is_told(node_home: Path, tools: Tools) -> None:
+async def test_modified_service_file_is_reported(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install", "--log-level", "debug")
     unit = unit_in(tools)
     ours = unit.read_text()
@@ -156,7 +158,7 @@ async def test_a_file_that_is_not_as_this_program_writes_it_is_told(node_home: P
     ],
     ids=["no-manager", "does-not-start"],
 )
-async def test_what_fails_says_what_is_done_and_what_is_left(
+async def test_failure_reports_completed_and_remaining_steps(
     node_home: Path, tools: Tools, answer: str, says: str, left: str
 ) -> None:
     tools.answer(answer)
@@ -169,7 +171,7 @@ async def test_what_fails_says_what_is_done_and_what_is_left(
     assert failed.err.rstrip().endswith(f"systemctl --user restart {unit.name}`")
 
 
-async def test_what_cannot_be_stopped_does_not_start_again(node_home: Path, tools: Tools) -> None:
+async def test_service_is_removed_even_if_stop_fails(node_home: Path, tools: Tools) -> None:
     await service(node_home, tools, "install")
     unit = unit_in(tools)
     tools.answer("stop|1|Failed to connect to bus")
@@ -178,7 +180,7 @@ async def test_what_cannot_be_stopped_does_not_start_again(node_home: Path, tool
     assert f"may still be running: `systemctl --user stop {unit.name}` failed" in failed.err
 
 
-async def test_a_node_that_runs_already_is_not_run_twice(node_home: Path, tools: Tools) -> None:
+async def test_running_node_is_not_started_twice(node_home: Path, tools: Tools) -> None:
     lock = try_lock(Home(node_home).lock_path, "up")
     assert lock is not None
     busy = await service(node_home, tools, "install")
@@ -194,7 +196,7 @@ async def test_a_node_that_runs_already_is_not_run_twice(node_home: Path, tools:
     assert (await service(node_home, tools, "status")).code == 3
 
 
-async def test_without_the_tool_the_message_says_so(node_home: Path, tools: Tools) -> None:
+async def test_missing_tool_is_reported(node_home: Path, tools: Tools) -> None:
     failed = await meshnode(
         *("service", "install", "--manager", "launchd"), home=node_home, env={**tools.environment, "PATH": "/nowhere"}
     )
@@ -202,7 +204,7 @@ async def test_without_the_tool_the_message_says_so(node_home: Path, tools: Tool
     assert "`launchctl` not found" in failed.err
 
 
-async def test_launchd_and_windows_are_called_and_called_untested(node_home: Path, tools: Tools) -> None:
+async def test_launchd_and_windows_tools_run_with_an_untested_note(node_home: Path, tools: Tools) -> None:
     uid = os.getuid()
     done = await service(node_home, tools, "install", manager="launchd")
     (agent,) = (tools.person / "Library" / "LaunchAgents").iterdir()
@@ -236,13 +238,13 @@ async def test_print_changes_nothing(node_home: Path, tools: Tools) -> None:
     assert (tools.calls(), (tools.person / ".config").exists()) == ([], False)
 
 
-async def test_what_install_refuses_is_printed_with_the_reason(tmp_path: Path, node_home: Path, tools: Tools) -> None:
+async def test_print_warns_if_install_would_refuse(tmp_path: Path, node_home: Path, tools: Tools) -> None:
     assert "refuse" not in (await service(node_home, tools, "install", "--print")).err
     shown = await service(tmp_path / "nowhere", tools, "install", "--print")
     assert (shown.code, "`install` would refuse it: no node in" in shown.err) == (0, True)
 
 
-async def test_a_unit_that_is_a_link_to_nowhere_is_taken_away(tmp_path: Path, node_home: Path, tools: Tools) -> None:
+async def test_dangling_unit_symlink_is_removed(tmp_path: Path, node_home: Path, tools: Tools) -> None:
     assert (await service(node_home, tools, "install")).code == 0
     unit = unit_in(tools)
     unit.unlink()
@@ -254,7 +256,7 @@ async def test_a_unit_that_is_a_link_to_nowhere_is_taken_away(tmp_path: Path, no
     assert "No service" in (await service(node_home, tools, "remove")).out
 
 
-async def test_what_would_only_fail_is_not_installed(
+async def test_unstartable_service_is_not_installed(
     tmp_path: Path, node_home: Path, tools: Tools, cheap_passphrases: None
 ) -> None:
     nowhere = await service(tmp_path / "nowhere", tools, "install")

@@ -1,4 +1,4 @@
-"""`up` and what reaches it: one process per home, verbs through its socket, an end without remains."""
+"""`meshnode up`: one process per home, the control socket and clean shutdown."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ async def ended(process: Running, number: signal.Signals) -> int | None:
     return process.returncode
 
 
-async def test_up_founds_a_mesh_and_serves_the_verbs(tmp_path: Path) -> None:
+async def test_up_creates_a_mesh_and_serves_commands(tmp_path: Path) -> None:
     home = tmp_path / "n"
     node = await up(home, "--name", "desk")
     status = (await meshnode("status", "--output", "json", home=home)).json
@@ -58,7 +58,7 @@ async def test_up_founds_a_mesh_and_serves_the_verbs(tmp_path: Path) -> None:
     assert alone.json == {"id": "n1", "title": "Milk"}
 
 
-async def test_a_hangup_while_it_starts_ends_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_sighup_during_startup_does_not_stop_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     heeded = []
 
     async def busy(*_: object) -> None:
@@ -97,7 +97,7 @@ async def test_a_killed_node_loses_nothing_and_its_home_can_be_used_at_once(tmp_
         (["--name", "x" * 200], "name"),
     ],
 )
-async def test_a_wrong_setting_is_one_clear_line(tmp_path: Path, arguments: list[str], says: str) -> None:
+async def test_invalid_setting_gives_a_one_line_error(tmp_path: Path, arguments: list[str], says: str) -> None:
     home = tmp_path / "n"
     assert (await meshnode("init", home=home)).code == 0
     result = await meshnode("up", *arguments, home=home)

@@ -1,4 +1,4 @@
-"""`verify` as a script uses it: what is printed, exit codes, progress over the control API, and what ends it early."""
+"""`meshnode verify`: output, exit codes, progress and cancellation."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ from meshnode.errors import TransportError, UsageError
 from meshnode.home.directory import Home
 
 
-async def test_the_verb_names_what_differs_and_its_exit_code_says_how_bad_it_is(home: Home, node: MemoryNode) -> None:
+async def test_differences_are_listed_and_faults_set_the_exit_code(home: Home, node: MemoryNode) -> None:
     equal = await meshnode("verify", PEER.name, home=home.path)
     assert equal.code == 0
     assert equal.out.splitlines()[0].split() == ["table", "events", "rows", "differs"]
@@ -36,7 +36,7 @@ async def test_the_verb_names_what_differs_and_its_exit_code_says_how_bad_it_is(
     assert "1 horizon; 1 event requested" in explained.out
 
 
-async def test_the_same_in_json_and_jsonl(home: Home, node: MemoryNode) -> None:
+async def test_json_and_jsonl_output(home: Home, node: MemoryNode) -> None:
     node.complete = False
     whole = await meshnode("verify", PEER.site, "--output", "json", home=home.path)
     assert (whole.code, whole.json["counts"]) == (1, {"fault": 1, "horizon": 1})
@@ -46,7 +46,7 @@ async def test_the_same_in_json_and_jsonl(home: Home, node: MemoryNode) -> None:
     assert last == {"line": "summary"} | {name: value for name, value in whole.json.items() if name != "rows"}
 
 
-def test_equal_is_said_alone_only_where_nothing_was_left_out() -> None:
+def test_equal_is_qualified_when_something_was_excluded() -> None:
     table = ComparedTableView(table="notes", compared=True, equal=True)
     assert verify._equal([table]) == "equal"
     later, other = replace(table, above_there=2), replace(table, kind="schema", note="of another type there")
@@ -55,7 +55,7 @@ def test_equal_is_said_alone_only_where_nothing_was_left_out() -> None:
     assert verify._equal([later, other]) == said
 
 
-async def test_what_cannot_be_compared_says_so(home: Home, node: MemoryNode) -> None:
+async def test_invalid_or_disconnected_target_is_an_error(home: Home, node: MemoryNode) -> None:
     node.online = False
     not_linked = await meshnode("verify", PEER.name, home=home.path)
     assert (not_linked.code, not_linked.err) == (2, "meshnode: nas is not linked\n")
@@ -64,7 +64,7 @@ async def test_what_cannot_be_compared_says_so(home: Home, node: MemoryNode) -> 
     assert (await meshnode("verify", "nobody", home=home.path)).code == 1
 
 
-async def test_without_a_running_node_there_is_no_link(tmp_path: Path) -> None:
+async def test_verify_exits_1_without_a_running_node(tmp_path: Path) -> None:
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     result = await meshnode("verify", "desk", home=tmp_path / "n")
     assert (result.code, "no node runs here" in result.err) == (1, True)
@@ -84,7 +84,7 @@ async def test_progress_and_errors_come_through_the_control_api(home: Home, node
         await client.verify("nas")
 
 
-async def test_a_client_that_goes_away_ends_the_comparison(home: Home, node: MemoryNode) -> None:
+async def test_client_disconnect_cancels_the_comparison(home: Home, node: MemoryNode) -> None:
     begun, ended = asyncio.Event(), asyncio.Event()
 
     async def never(*_: object, **__: object) -> object:
