@@ -43,7 +43,8 @@ LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names somethin
     "conform": ("absent",),
 }
 NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members", "vouch", "leave", "status")) | {
-    *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help")
+    "clock",
+    *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help"),
 }
 NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # what they name is on the network, or asked of a running node
 
