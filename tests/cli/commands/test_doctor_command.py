@@ -60,7 +60,7 @@ async def test_unknown_check_is_a_usage_error(home: Home) -> None:
 async def test_help_names_the_checks_and_the_exit_codes() -> None:
     shown = await meshnode("doctor", "--help", home=Path("/nowhere"))
     words = " ".join(shown.out.split())
-    assert all(each in words for each in ("Exit codes: 0", "withheld,", "meshnode doctor database disk"))
+    assert all(each in words for each in ("exit codes: 0", "withheld,", "meshnode doctor database disk"))
 
 
 async def test_missing_healthy_and_damaged_homes(tmp_path: Path) -> None:

@@ -110,7 +110,7 @@ async def _withdraw(options: argparse.Namespace) -> int:
 
 
 def _row(view: OpenInviteView) -> dict[str, str]:
-    who = "" if view.who is None else f"{_label(view.who)}"
+    who = "" if view.who is None else _label(view.who)
     return {
         "id": view.id,
         "expires": time_text(view.expires_ms),

@@ -111,7 +111,7 @@ def _warn_of_no_database(options: argparse.Namespace, receipt: ConfigReceipt) ->
     path = Home(connect.home_path(options), Config(database=each.after)).database_path
     if not path.exists():
         back = f"`meshnode config set database {shlex.quote(each.before)}`"
-        what = f"{path} summary not exist: stop the node and move the database there, or undo with {back}"
+        what = f"{path} does not exist: stop the node and move the database there, or undo with {back}"
         print(printable(f"meshnode: {what}; the node cannot start until then"), file=sys.stderr)
 
 
