@@ -160,7 +160,7 @@ async def test_a_verb_that_reads_before_it_writes_takes_the_passphrase_once(tmp_
     assert (await meshnode(*table, *fd, home=home, stdin=word)).code == 0
     for verb in (("table", "class", "notes", "private"), ("leave", "--yes")):
         done = await meshnode(*verb, *fd, home=home, stdin=word)
-        assert (done.code, "no passphrase" in done.err) == (0, False), done
+        assert (done.code, "passphrase is empty" in done.err) == (0, False), done
     retired = await meshnode("retire", "desk", "--yes", *fd, home=home, stdin=word)
     assert "retired" in retired.err, retired
 
