@@ -167,7 +167,7 @@ async def test_failure_reports_completed_and_remaining_steps(
     assert (failed.code, failed.err.count("\n")) == (1, 1)
     assert f"wrote {unit}" in failed.err
     assert says in failed.err
-    assert f"with `systemctl --user {left}" in failed.err
+    assert f"run `systemctl --user {left}" in failed.err
     assert failed.err.rstrip().endswith(f"systemctl --user restart {unit.name}`")
 
 

@@ -20,7 +20,6 @@ SHELLS = ("bash", "zsh", "fish")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the arguments."""
     parser.add_argument("shell", nargs="?", choices=SHELLS, help="the shell to generate the script for")
     parser.add_argument("--words", help=argparse.SUPPRESS)  # called by the scripts to get candidates
 

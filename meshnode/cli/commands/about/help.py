@@ -14,7 +14,6 @@ from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the arguments."""
     parser.add_argument(
         "words", nargs="*", metavar="COMMAND", help="command and optional subcommand (default: overview)"
     )

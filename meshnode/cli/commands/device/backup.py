@@ -20,7 +20,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the backup to write")
     parser.add_argument("--force", action="store_true", help="replace FILE once the new backup is verified")
     parser.add_argument(

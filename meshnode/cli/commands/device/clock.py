@@ -19,7 +19,6 @@ from meshnode.model.formatting import pluralize, time_text
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--repair", action="store_true", help="trust the system clock and reissue future-dated changes")
     add_recovery_flag(parser)
     add_yes(parser)

@@ -16,7 +16,6 @@ from meshnode.cli.output import print_one, print_warnings
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", nargs="?", help="the table (default: all tables)")
 
 

@@ -24,7 +24,6 @@ from meshnode.cli.passphrase import new_passphrase, read_descriptor
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     actions = parser.add_subparsers(
         dest="action", metavar="protect|unprotect|export|import|resume|renew", required=True
     )

@@ -20,7 +20,6 @@ from meshnode.model.formatting import time_text
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the backup to restore")
     parser.add_argument("--dry-run", action="store_true", help="verify the backup and show what would change")
     parser.add_argument("--force", action="store_true", help="replace an existing node, keeping its files in a folder")

@@ -25,7 +25,6 @@ if TYPE_CHECKING:
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--full", action="store_true", help="run five rounds, with up to a million events")
     parser.add_argument(
         "--only",

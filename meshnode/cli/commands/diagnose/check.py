@@ -20,7 +20,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--repair", action="store_true", help="repair the damage, and fetch lost events from peers")
     parser.add_argument(
         "--rejoin", action="store_true", help="with --repair: read an invite from standard input to regain membership"

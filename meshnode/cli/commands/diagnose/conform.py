@@ -32,7 +32,6 @@ Runner = Callable[[dict[str, Any], Report], None]
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("folder", metavar="DIR", help="a folder of vector files")
 
 

@@ -11,7 +11,6 @@ from meshnode.cli.output import print_many
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", nargs="?", help="only this table (default: all tables)")
 
 

@@ -33,7 +33,6 @@ TIMEOUT_S = 30.0  # timeout for a running node's report
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the arguments."""
     names = ", ".join(check.name for check in CHECKS)
     parser.add_argument("checks", nargs="*", metavar="CHECK", help=f"run only these checks: {names} (default: all)")
 

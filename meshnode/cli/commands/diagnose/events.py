@@ -32,7 +32,6 @@ _SHORT_ID = 16  # hex digits of an event id, as in notices
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--table", metavar="TABLE", help="only events of this table")
     parser.add_argument("--site", metavar="SITE", help="only events by this device: name, site id or short id")
     parser.add_argument("--since", metavar="TIME", help=f"only events from this time: {_TIME}")

@@ -25,7 +25,6 @@ _ROWS = ("kind", "table", "key", "what")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("peer", metavar="PEER", help="site id or name of a connected member")
     parser.add_argument("--table", metavar="NAME", help="only this table (default: all tables)")
     parser.add_argument("--repair", action="store_true", help="exchange missing events, then compare again")

@@ -35,7 +35,6 @@ _FAILURES = {
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "action",
         nargs="?",

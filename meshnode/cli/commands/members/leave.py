@@ -14,7 +14,6 @@ from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     add_yes(parser)
 
 

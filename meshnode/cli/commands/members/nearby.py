@@ -25,7 +25,6 @@ _COLUMNS = ("name", "short", "mesh_tag", "addresses")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--open", action="store_true", help="let one device pair with this one")
     parser.add_argument(
         "--minutes",

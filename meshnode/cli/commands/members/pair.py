@@ -19,7 +19,6 @@ from meshnode.features.pairing.nearby_protocol import CodeComparison
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("device", metavar="DEVICE", help="the device to pair with: name, id or host:port")
     add_join_flags(parser, "the other device", 30)
 

@@ -24,7 +24,6 @@ from meshnode.runtime.site_lookup import find_member_view
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("site", metavar="SITE", help="the device: name, site id or short id")
     parser.add_argument(
         "--at",

@@ -14,7 +14,6 @@ from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_option
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "site", metavar="SITE", help="the device: name, site id, short id, or public key as 64 hex digits"
     )

@@ -19,7 +19,6 @@ from meshnode.util.private_files import write_private
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--no-browser", action="store_true", help="only print the URL")
 
 

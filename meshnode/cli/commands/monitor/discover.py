@@ -21,7 +21,6 @@ LONGEST_S = 60.0
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "--seconds", default="3", metavar="N", help=f"seconds to search, 0 to {LONGEST_S:g} (default: 3)"
     )

@@ -16,7 +16,6 @@ _COLUMNS = ("site", "name", "counter", "local")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer")
 
 

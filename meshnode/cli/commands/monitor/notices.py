@@ -21,7 +21,6 @@ _COLUMNS = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sam
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "action",
         metavar="acknowledge",

@@ -15,7 +15,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--peer", metavar="SITE|NAME", help="show only this peer")
 
 

@@ -21,7 +21,6 @@ _POLL_S = 0.2  # polling interval while the node starts
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     group = parser.add_mutually_exclusive_group()
     group.add_argument("--all", action="store_true", help="wait for every member that is not retired (the default)")
     group.add_argument("--live", action="store_true", help="wait only for connected members; at least one must connect")

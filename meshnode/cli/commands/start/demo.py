@@ -9,7 +9,6 @@ import argparse
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "--keep", metavar="DIR", help="keep the three homes in this folder, for use with other commands"
     )

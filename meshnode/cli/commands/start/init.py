@@ -14,7 +14,6 @@ from meshnode.cli.passphrase import add_protection_flags
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--name", default="", help="device name shown to other members (default: the hostname)")
     add_protection_flags(parser)
 

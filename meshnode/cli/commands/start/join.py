@@ -23,7 +23,6 @@ _INVITE_CHARACTERS = 64 * 1024  # most characters read from standard input
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("invite", metavar="INVITE", nargs="+", help="the invite, or `-` to read it from standard input")
     parser.add_argument("--yes", action="store_true", help="do not ask for confirmation")
     add_join_flags(parser, "the inviter", 60)

@@ -40,7 +40,6 @@ _PASSPHRASE_BYTES = 4096
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="install|remove|status", required=True)
     adding = actions.add_parser(
         "install",

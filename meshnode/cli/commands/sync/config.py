@@ -42,7 +42,6 @@ _COLUMNS = ("setting", "value", "default", "source", "applies")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="show|set|apply|check", required=True)
     show = _action(actions, "show", "Show the effective value and source of each setting.")
     show.add_argument("key", nargs="?", metavar="KEY", help="only this setting (default: all)")

@@ -27,7 +27,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the bundle to write, or `-` for standard output")
     whom = parser.add_mutually_exclusive_group()
     whom.add_argument("--for", dest="peer", metavar="PEER", help="for one member: name, site id or short id")

@@ -23,7 +23,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the bundle, or `-` for standard input")
 
 

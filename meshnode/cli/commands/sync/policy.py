@@ -20,7 +20,6 @@ _SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, 
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="show|set", required=True)
     show = actions.add_parser("show", description="Show the current policy and the table classes.")
     change = actions.add_parser(

@@ -17,7 +17,6 @@ _COLUMNS = ("short", "name", "table", "linked", "id")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("peer", nargs="?", metavar="PEER", help="site id or name (default: every member)")
     parser.add_argument("--table", metavar="NAME", help="only this table (default: all tables)")
 

@@ -23,7 +23,6 @@ from meshnode.errors import RegistrationError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("database", metavar="FILE", help="the application's SQLite database")
     parser.add_argument(
         "--table", action="append", default=[], metavar="NAME", help="table to adopt (repeatable; default: all)"

@@ -31,7 +31,6 @@ _NOTHING_WRITTEN = (
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("--table", metavar="NAME", help="only conflicts in this table")
     parser.add_argument("--all", action="store_true", help="include resolved and acknowledged conflicts")
     parser.add_argument(

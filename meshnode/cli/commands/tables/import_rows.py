@@ -32,7 +32,6 @@ _PEEK_BYTES = 4096
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument("file", metavar="FILE", help="a .csv, .tsv or .jsonl file, or `-` for standard input")
     parser.add_argument("--format", choices=FORMATS, help="file format (default: detected from the name or content)")

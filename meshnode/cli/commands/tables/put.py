@@ -15,7 +15,6 @@ from meshnode.cli.output import print_one
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument(
         "fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="key and column values; `:=null` clears a column"

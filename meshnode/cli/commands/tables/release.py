@@ -15,7 +15,6 @@ from meshnode.cli.output import print_one
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("database", nargs="?", metavar="FILE", help="the database (default: the adopted one)")
 
 

@@ -12,7 +12,6 @@ from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
     parser.add_argument("fields", metavar="COLUMN=TEXT|COLUMN:=JSON", nargs="+", help="all key columns of the row")
 

@@ -17,7 +17,6 @@ from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     actions = parser.add_subparsers(dest="action", metavar="add|list|class", required=True)
     add = actions.add_parser("add", description="Add a table, creating it if needed. Without --key, it must exist.")
     add.add_argument("table", metavar="NAME", help="the table: NAME, or SCHEMA.NAME")

@@ -15,7 +15,6 @@ from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", nargs="?", help="only changes to this table (default: all tables)")
     parser.add_argument("--since", type=int, metavar="SEQ", help="first replay all changes after this `seq`")
 
