@@ -9,7 +9,7 @@ from meshnode.cli.help.command_tree import Command, Option
 
 FILES, FOLDERS, ANYTHING = "files", "folders", "anything"
 ASKED = ("tables", "members", "conflicts", "notices")
-"""Kinds for which the script calls `meshnode completion --words`."""
+"""Kinds for which the script calls `meshnode completion --words KIND`."""
 _BY_NAME = {
     "FILE": FILES,
     "DIR": FOLDERS,

@@ -154,7 +154,7 @@ def _run_steps(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]
 def _step_error(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
     reason = " ".join((ran.message or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
-    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {reason}. To finish, run `{calls}` in a login session")
+    return MeshError(f"{so_far}: `{_line(left[0])}` failed: {reason}. To finish in a login session, run `{calls}`")
 
 
 def _line(step: Step) -> str:
