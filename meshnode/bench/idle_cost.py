@@ -1,4 +1,4 @@
-"""What a node costs that has peers and nothing to do; and what writing to several costs over writing to one."""
+"""The cost of idle peers, and of writing to several peers compared with one."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.bench.process import fine_cpu_s, memory_mb
 from meshnode.bench.results import FanOut, Idle
 from meshnode.bench.workload import write_rows
 
-SETTLE_S: Final = 1.0  # until a new link has told all that it has to tell
+SETTLE_S: Final = 1.0  # time for a new connection's initial exchange
 _SETTLED: Final = (
     "SELECT 1 WHERE ? = (SELECT count(*) FROM meshnode_outbound"
     " WHERE cursor = (SELECT max(position) FROM meshnode_log))"
@@ -19,10 +19,10 @@ _SETTLED: Final = (
 
 
 async def idle(folder: Path, peers: int, seconds: float) -> Idle:
-    """Watched for so long with one peer, then with all; the peers are in a process of their own."""
-    async with create_peer_group(folder, peers) as they:
-        one = await _watched(they, 1, seconds)
-        everybody = await _watched(they, peers, seconds)
+    """Measure an idle node with one peer, then with all. The peers run in a separate process."""
+    async with create_peer_group(folder, peers) as group:
+        one = await _idle_usage(group, 1, seconds)
+        everybody = await _idle_usage(group, peers, seconds)
     return Idle(
         peers=peers,
         one_cpu_percent=one[0],
@@ -33,24 +33,24 @@ async def idle(folder: Path, peers: int, seconds: float) -> Idle:
 
 
 async def fan_out(folder: Path, peers: int, events: int) -> FanOut:
-    """CPU of the author, in transactions of 500, from the first write until all who are there acknowledged the last."""
-    async with create_peer_group(folder, peers) as they:
-        one = await _written(they, 1, 0, events)
-        everybody = await _written(they, peers, events, events)
+    """Measure the writer's CPU time, in transactions of 500, until every peer has acknowledged the last write."""
+    async with create_peer_group(folder, peers) as group:
+        one = await _write_cpu_s(group, 1, 0, events)
+        everybody = await _write_cpu_s(group, peers, events, events)
     return FanOut(events=events, peers=peers, one_cpu_s=one, all_cpu_s=everybody)
 
 
-async def _watched(they: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
-    await they.start_peers(peers)
+async def _idle_usage(group: PeerGroup, peers: int, seconds: float) -> tuple[float, float]:
+    await group.start_peers(peers)
     await asyncio.sleep(SETTLE_S)
-    before = fine_cpu_s(they.node.pid)
+    before = fine_cpu_s(group.node.pid)
     await asyncio.sleep(seconds)
-    return (fine_cpu_s(they.node.pid) - before) / seconds * 100, memory_mb(they.node.pid)
+    return (fine_cpu_s(group.node.pid) - before) / seconds * 100, memory_mb(group.node.pid)
 
 
-async def _written(they: PeerGroup, peers: int, first: int, events: int) -> float:
-    await they.start_peers(peers)
-    before = fine_cpu_s(they.node.pid)
-    await write_rows(they.node.client, first, events)
-    await they.node.has(_SETTLED, peers)  # asking the node itself, again and again, would count as its work
-    return fine_cpu_s(they.node.pid) - before
+async def _write_cpu_s(group: PeerGroup, peers: int, first: int, events: int) -> float:
+    await group.start_peers(peers)
+    before = fine_cpu_s(group.node.pid)
+    await write_rows(group.node.client, first, events)
+    await group.node.has(_SETTLED, peers)  # polling the node itself would count as its CPU time
+    return fine_cpu_s(group.node.pid) - before

@@ -6,7 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from meshnode.cli.main import _COMMANDS, main
+from meshnode.cli.main import main
+from meshnode.cli.registry import COMMANDS
 
 ID = "0" * 32
 LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names something
@@ -43,16 +44,17 @@ LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names somethin
     "conform": ("absent",),
 }
 NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members", "vouch", "leave", "status")) | {
-    *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help")
+    "clock",
+    *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help"),
 }
 NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # what they name is on the network, or asked of a running node
 
 
-def test_every_verb_is_looked_at() -> None:
-    assert {verb for verb, _, _ in _COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
+def test_every_command_is_covered() -> None:
+    assert {spec.name for spec in COMMANDS} == LINES.keys() | NAMES_NOTHING | NEEDS_OTHERS
 
 
-def test_what_is_not_there_is_code_1(
+def test_missing_item_exits_1(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     def said(*words: str) -> tuple[int, str, str]:

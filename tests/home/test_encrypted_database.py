@@ -145,7 +145,7 @@ async def test_offline_reads_need_the_key(tmp_path: Path) -> None:
     assert (await meshnode("put", "notes", "id=1", "t=x", *fd, home=home, stdin=word)).code == 0
     shown = await meshnode("rows", "notes", "--output", "json", *fd, home=home, stdin=word)
     assert shown.json == [{"id": "1", "t": "x"}]
-    for stdin, says in ((b"", "no passphrase to read"), (b"wrong", "wrong passphrase")):
+    for stdin, says in ((b"", "passphrase is empty"), (b"wrong", "wrong passphrase")):
         refused = await meshnode("rows", "notes", *fd, home=home, stdin=stdin)
         assert (refused.code > 0, says in refused.err, refused.out) == (True, True, ""), refused
     refused = await meshnode("status", home=home)
@@ -160,7 +160,7 @@ async def test_a_command_reads_the_passphrase_only_once(tmp_path: Path) -> None:
     assert (await meshnode(*table, *fd, home=home, stdin=word)).code == 0
     for verb in (("table", "class", "notes", "private"), ("leave", "--yes")):
         done = await meshnode(*verb, *fd, home=home, stdin=word)
-        assert (done.code, "no passphrase" in done.err) == (0, False), done
+        assert (done.code, "passphrase is empty" in done.err) == (0, False), done
     retired = await meshnode("retire", "desk", "--yes", *fd, home=home, stdin=word)
     assert "retired" in retired.err, retired
 

@@ -1,6 +1,6 @@
-"""The scripts: what is known of each command as a table of its shell, above the code that looks it up.
+"""Generates completion scripts by inserting a table of commands into each shell's template.
 
-Words that peers chose reach a shell as lines of text: none of the three evaluates them, each quotes what it inserts.
+Names chosen by peers reach the shell as lines of text. The scripts quote them and never evaluate them.
 """
 
 from __future__ import annotations
@@ -12,58 +12,58 @@ from importlib.resources import files
 from meshnode.cli.completion.kinds import CompletionKind, argument_kinds, option_kind
 from meshnode.cli.help.command_tree import Command, all_commands, build_command_tree
 
-_ABOUT = 60  # characters of what is said beside a word
+_ABOUT = 60  # maximum length of a candidate's description
 
 
 @dataclass(frozen=True, slots=True)
 class Entry:
-    """One command, as a script knows it."""
+    """Completion data for one command."""
 
     name: str
-    verbs: tuple[tuple[str, str], ...]
+    commands: tuple[tuple[str, str], ...]
     options: tuple[tuple[str, str], ...]
     values: tuple[tuple[str, CompletionKind], ...]
     places: tuple[CompletionKind, ...]
-    goes_on: bool
+    repeats: bool
 
 
 def script(shell: str) -> str:
-    """The script of one shell."""
+    """Return the completion script for a shell."""
     table = "\n".join(line for entry in entries(build_command_tree()) for line in RENDERERS[shell](entry))
     template = files("meshnode.cli.completion").joinpath(f"template.{shell}").read_text(encoding="utf-8")
     return template.replace("@TABLE@", table)
 
 
-def entries(whole: Command) -> Iterator[Entry]:
-    """Every command, the program first."""
-    verbs = [each.name for each in whole.commands]
-    for command in all_commands(whole):
-        values = [(flag, option_kind(command, option, verbs)) for option in command.options for flag in option.flags]
-        known, goes_on = argument_kinds(command, verbs)
+def entries(root: Command) -> Iterator[Entry]:
+    """Yield an entry for the program, then one for each command."""
+    commands = [each.name for each in root.commands]
+    for command in all_commands(root):
+        values = [(flag, option_kind(command, option, commands)) for option in command.options for flag in option.flags]
+        known, repeats = argument_kinds(command, commands)
         yield Entry(
             command.name,
             tuple((each.words[-1], each.about) for each in command.commands),
             tuple((flag, option.about) for option in command.options for flag in option.flags),
             tuple((flag, kind) for flag, kind in values if kind is not None),
             known,
-            goes_on,
+            repeats,
         )
 
 
 def _bash(entry: Entry) -> Iterator[str]:
     yield f"    '{entry.name}')"
-    yield f"        verbs='{' '.join(word for word, _ in entry.verbs)}'"
+    yield f"        verbs='{' '.join(word for word, _ in entry.commands)}'"
     yield f"        options='{' '.join(flag for flag, _ in entry.options)}'"
     yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.goes_on)} ;;"
+    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
 
 
 def _zsh(entry: Entry) -> Iterator[str]:
     yield f"    '{entry.name}')"
-    yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.verbs)})"
+    yield f"        verbs=({' '.join(_quoted(f'{word}:{_about(about)}') for word, about in entry.commands)})"
     yield f"        flags=({' '.join(_quoted(f'{flag}:{_about(about)}') for flag, about in entry.options)})"
     yield f"        values=({' '.join(_quoted(f'{flag} {_kind(kind)}') for flag, kind in entry.values)})"
-    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.goes_on)} ;;"
+    yield f"        places=({' '.join(_quoted(_kind(kind)) for kind in entry.places)}) more={int(entry.repeats)} ;;"
 
 
 def _fish(entry: Entry) -> Iterator[str]:
@@ -71,11 +71,11 @@ def _fish(entry: Entry) -> Iterator[str]:
         return f"            set -g __meshnode_{name} {' '.join(_quoted(word, fish=True) for word in words)}".rstrip()
 
     yield f"        case '{entry.name}'"
-    yield listed("verbs", [f"{word}\t{_about(about)}" for word, about in entry.verbs])
+    yield listed("verbs", [f"{word}\t{_about(about)}" for word, about in entry.commands])
     yield listed("options", [f"{flag}\t{_about(about)}" for flag, about in entry.options])
     yield listed("values", [f"{flag} {_kind(kind)}" for flag, kind in entry.values])
     yield listed("places", [_kind(kind) for kind in entry.places])
-    yield listed("more", [str(int(entry.goes_on))])
+    yield listed("more", [str(int(entry.repeats))])
 
 
 RENDERERS: dict[str, Callable[[Entry], Iterator[str]]] = {"bash": _bash, "zsh": _zsh, "fish": _fish}

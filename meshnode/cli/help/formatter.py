@@ -1,6 +1,6 @@
-"""How help looks, and what it says besides arguments: groups of verbs, exit codes, files, variables, examples.
+"""Formats `--help`: command groups, exit codes, files, environment variables and examples.
 
-It is loaded where somebody asks for help, and by what is made of it: manual pages and completion.
+Imported only for help, manual pages and completion, to keep startup fast.
 """
 
 from __future__ import annotations
@@ -8,24 +8,24 @@ from __future__ import annotations
 import argparse
 import re
 import textwrap
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping
 
-from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES, GROUPS
+from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
+from meshnode.cli.registry import COMMANDS, commands_by_group, examples_of
 
 PROGRAM = "meshnode"
-WIDEST = 100  # characters of a line: longer ones are hard to read, whatever the terminal has
-GLOBAL = ("home", "output", "passphrase_fd", "help")  # not in each usage: they are the same everywhere
-_ENTRY = 2  # spaces before an entry of a list
+MAX_WIDTH = 100  # columns; longer lines are hard to read
+GLOBAL = ("home", "output", "passphrase_fd", "help")  # omitted from usage lines
+_ENTRY = 2  # indentation of a list entry
 _HANGING = re.compile(r" *(\S+ {2,})?")
 
 
 class Paragraphs(argparse.HelpFormatter):
-    """Paragraphs stay apart, indented lines stay lines; nothing is broken at a hyphen, and usage tells what differs."""
+    """A formatter that preserves paragraphs and indented lines, and never wraps at a hyphen."""
 
     def __init__(self, prog: str) -> None:
         super().__init__(prog, max_help_position=26)
-        self._width = min(self._width, WIDEST)
+        self._width = min(self._width, MAX_WIDTH)
 
     def add_usage(
         self,
@@ -34,7 +34,7 @@ class Paragraphs(argparse.HelpFormatter):
         groups: Iterable[argparse._MutuallyExclusiveGroup],
         prefix: str | None = None,
     ) -> None:
-        """Without what every verb takes."""
+        """Add the usage line without the global options."""
         super().add_usage(usage, [each for each in actions if each.dest not in GLOBAL], groups, prefix)
 
     def _fill_text(self, text: str, width: int, indent: str) -> str:
@@ -45,7 +45,7 @@ class Paragraphs(argparse.HelpFormatter):
 
 
 def filled(text: str, width: int) -> list[str]:
-    """The lines of a text: a paragraph is wrapped as a whole, an indented line for itself."""
+    """Wrap each paragraph as a whole and each indented line separately."""
     lines: list[str] = []
     for paragraph in text.strip().split("\n\n"):
         lines += [""] if lines else []
@@ -58,7 +58,7 @@ def filled(text: str, width: int) -> list[str]:
             running = []
             hanging = _HANGING.match(line)
             assert hanging is not None
-            deeper = 0 if hanging[1] or len(hanging[0]) > _ENTRY else 4  # what is below an entry is text already
+            deeper = 0 if hanging[1] or len(hanging[0]) > _ENTRY else 4  # body text gets no extra indent
             lines += _wrapped(line, width, " " * (len(hanging[0]) + deeper))
         lines += _wrapped(" ".join(running), width)
     return lines
@@ -70,10 +70,10 @@ def _wrapped(text: str, width: int, hanging: str = "") -> list[str]:
     )
 
 
-def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str, str, str]]) -> None:
-    """Give a parser, just before it shows its help, all that this says."""
+def add_help_sections(parser: argparse.ArgumentParser) -> None:
+    """Attach the formatter and the extra sections to a parser that is about to show its help."""
     if parser.formatter_class is Paragraphs:
-        return  # it was shown before
+        return  # already attached
     name = parser.prog.removeprefix(PROGRAM).strip()
     parser.formatter_class = Paragraphs
     parser._positionals.title = "arguments"
@@ -83,25 +83,25 @@ def add_help_sections(parser: argparse.ArgumentParser, verbs: Sequence[tuple[str
                 action._ChoicesPseudoAction(sub, [], first_clause(each)) for sub, each in action.choices.items()
             ]
     if not name:
-        parser.description = f"{parser.description}\n\n{verbs_text(verbs)}"
+        parser.description = f"{parser.description}\n\n{_command_list()}"
     parser.epilog = "\n\n".join(part for part in (parser.epilog, *sections(name)) if part)
 
 
 def sections(name: str) -> list[str]:
-    """What stands below the options of a command; the empty name is the program itself."""
+    """Return the sections that follow a command's options. An empty name means the program itself."""
     exits = EXITS.get(name, {})
-    shown = examples_of(name)
-    heading = "example" if len(shown) == 1 else "examples"
+    examples = examples_of(name)
+    heading = "example" if len(examples) == 1 else "examples"
     return [
         _listed("exit codes", {str(code): what for code, what in exits.items()}),
         _listed("files", FILES.get(name, {})),
         _listed("environment", ENVIRONMENT.get(name, {})),
-        f"{heading}:\n" + "\n".join(f"  {line}" for line in shown) if shown else "",
+        f"{heading}:\n" + "\n".join(f"  {line}" for line in examples) if examples else "",
     ]
 
 
 def first_clause(parser: argparse.ArgumentParser) -> str:
-    """What a command does, for a list of commands."""
+    """Return the first clause of a parser's description, for use as a summary."""
     text = " ".join((parser.description or "").split())
     clause = re.split(r"[.;:](?= |$)", text, maxsplit=1)[0]
     return clause[:1].lower() + clause[1:]
@@ -114,19 +114,9 @@ def _listed(title: str, entries: Mapping[str, str]) -> str:
     return "\n".join([f"{title}:", *(f"  {name:{width}}  {what}" for name, what in entries.items())])
 
 
-def group_commands(verbs: Sequence[tuple[str, str, str]]) -> dict[str, list[tuple[str, str]]]:
-    """The verbs by what people do with them; those that nobody put into a group come last."""
-    about = {verb: does for verb, _, does in verbs}
-    groups = {title: [(verb, about.pop(verb)) for verb in names if verb in about] for title, names in GROUPS.items()}
-    if about:
-        groups["more"] = list(about.items())
-    return {title: members for title, members in groups.items() if members}
-
-
-def verbs_text(verbs: Sequence[tuple[str, str, str]]) -> str:
-    """The same as the program's help shows them."""
-    width = max(len(verb) for verb, _, _ in verbs)
+def _command_list() -> str:
+    width = max(len(spec.name) for spec in COMMANDS)
     return "\n\n".join(
-        "\n".join([f"{title}:", *(f"  {verb:{width}}  {does}" for verb, does in members)])
-        for title, members in group_commands(verbs).items()
+        _listed(title, {spec.name.ljust(width): spec.summary for spec in specs})
+        for title, specs in commands_by_group().items()
     )

@@ -1,4 +1,4 @@
-"""Manual pages, in the man(7) macros, of the same texts that `--help` shows."""
+"""Generates man(7) pages from the `--help` texts."""
 
 from __future__ import annotations
 
@@ -8,36 +8,34 @@ from pathlib import Path
 
 from meshnode import __version__
 from meshnode.cli.help.command_tree import Argument, Command, Option, build_command_tree
-from meshnode.cli.help.examples import examples_of
-from meshnode.cli.help.formatter import group_commands
 from meshnode.cli.help.reference import ENVIRONMENT, EXITS, FILES
-from meshnode.cli.main import list_commands
+from meshnode.cli.registry import commands_by_group, examples_of
 from meshnode.errors import ConfigError, reason_of
 
 SECTION = "1"
-DATED = "2026-12-01"  # of the release: two builds of it make the same pages
-_LINE = 60  # characters of a source line, which escapes make longer
+DATED = "2026-12-01"  # the release date, fixed so that builds are reproducible
+_LINE = 60  # source line width before escaping
 
 
 def write_pages(folder: Path) -> int:
-    """Write every page; returns how many."""
-    whole = build_command_tree()
+    """Write all pages and return their number."""
+    root = build_command_tree()
     try:
         folder.mkdir(parents=True, exist_ok=True)
-        for command in (whole, *whole.commands):
-            (folder / f"{page_name(command)}.{SECTION}").write_text(page(command, whole), encoding="utf-8")
+        for command in (root, *root.commands):
+            (folder / f"{page_name(command)}.{SECTION}").write_text(page(command, root), encoding="utf-8")
     except OSError as error:
-        raise ConfigError(f"cannot write manual pages into {folder}: {reason_of(error)}") from error
-    return 1 + len(whole.commands)
+        raise ConfigError(f"cannot write manual pages to {folder}: {reason_of(error)}") from error
+    return 1 + len(root.commands)
 
 
 def page_name(command: Command) -> str:
-    """`meshnode`, or `meshnode-VERB`."""
+    """Return `meshnode` or `meshnode-COMMAND`."""
     return "-".join(("meshnode", *command.words[:1]))
 
 
-def page(command: Command, whole: Command) -> str:
-    """One page: verbs of a verb stand on that verb's."""
+def page(command: Command, root: Command) -> str:
+    """Render the page of a command, including its subcommands."""
     name = page_name(command)
     about = "a peer-to-peer mesh node: plain SQLite tables that sync" if not command.words else command.about
     lines = [
@@ -50,39 +48,40 @@ def page(command: Command, whole: Command) -> str:
         *_paragraphs(command.description),
     ]
     if not command.words:
-        for title, members in group_commands(list_commands()).items():
+        for title, specs in commands_by_group().items():
             lines += [f".SS {_text(title.capitalize())}"]
-            lines += [line for verb, does in members for line in _entry(f"\\fBmeshnode\\-{_text(verb)}\\fR(1)", does)]
-    lines += _own(command)
+            for spec in specs:
+                lines += _entry(f"\\fBmeshnode\\-{_text(spec.name)}\\fR(1)", spec.summary)
+    lines += _arguments_section(command)
     for sub in command.commands if command.words else ():
         lines += [f'.SH "{_text(sub.name.upper())}"', *_synopsis(sub), *_paragraphs(sub.description, first=False)]
-        lines += _own(sub)
+        lines += _arguments_section(sub)
     shared = [option for option in command.options if option.shared]
-    lines += [".SH OPTIONS OF EVERY VERB", *(line for option in shared for line in _option(option))]
+    lines += [".SH GLOBAL OPTIONS", *(line for option in shared for line in _option(option))]
     lines += _notes(command)
-    others = [page_name(each) for each in whole.commands] if not command.words else ["meshnode"]
+    others = [page_name(each) for each in root.commands] if not command.words else ["meshnode"]
     lines += [".SH SEE ALSO", ",\n".join(f"\\fB{_text(other)}\\fR(1)" for other in others)]
     return "\n".join(lines) + "\n"
 
 
 def _synopsis(command: Command) -> list[str]:
-    verb, rest = " ".join(("meshnode", *command.words)), command.usage
+    name, rest = " ".join(("meshnode", *command.words)), command.usage
     if not command.words:
-        return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fIVERB\\fR ..."]
-    return [f"\\fB{_text(verb)}\\fR {_text(rest.removeprefix(verb).strip())}".rstrip()]
+        return ["\\fBmeshnode\\fR [\\fB\\-\\-home\\fR \\fIDIR\\fR] \\fICOMMAND\\fR ..."]
+    return [f"\\fB{_text(name)}\\fR {_text(rest.removeprefix(name).strip())}".rstrip()]
 
 
-def _own(command: Command) -> list[str]:
-    """Arguments and options that are this command's."""
+def _arguments_section(command: Command) -> list[str]:
+    """Render the arguments and the non-global options."""
     shown = [line for argument in command.arguments for line in _argument(argument)]
     shown += [line for option in command.options if not option.shared for line in _option(option)]
     return [".SS Arguments and options", *shown] if shown else []
 
 
 def _notes(command: Command) -> Iterator[str]:
-    """Exit codes, files, variables and examples, of its own verbs too."""
+    """Render exit codes, files, variables and examples, including those of subcommands."""
     for title, table in (("EXIT STATUS", EXITS), ("FILES", FILES), ("ENVIRONMENT", ENVIRONMENT)):
-        told = [
+        entries = [
             line
             for each in (command, *(command.commands if command.words else ()))
             for name, what in table.get(each.name, {}).items()
@@ -90,16 +89,13 @@ def _notes(command: Command) -> Iterator[str]:
                 f"\\fB{_text(str(name))}\\fR", f"{what}" + (f" ({each.name})" if each is not command else "")
             )
         ]
-        if told:
+        if entries:
             yield f".SH {title}"
-            yield from told
+            yield from entries
     if command.notes and command.words:
         yield ".SH NOTES"
         yield from _paragraphs(command.notes)
-    examples = dict.fromkeys(
-        line for each in (command, *(command.commands if command.words else ())) for line in examples_of(each.name)
-    )
-    if examples:
+    if examples := examples_of(command.name):
         yield from (".SH EXAMPLES", ".nf", *(_text(line) for line in examples), ".fi")
 
 
@@ -117,7 +113,7 @@ def _entry(term: str, text: str) -> list[str]:
 
 
 def _paragraphs(text: str, *, first: bool = True) -> list[str]:
-    """Paragraphs, and indented lines as they are."""
+    """Render paragraphs, leaving indented lines verbatim."""
     lines: list[str] = []
     for number, paragraph in enumerate(text.strip().split("\n\n")):
         lines += [".PP"] if number or not first else []
@@ -129,13 +125,12 @@ def _paragraphs(text: str, *, first: bool = True) -> list[str]:
 
 
 def _filled(text: str) -> list[str]:
-    """Running text, in lines of a length that people edit."""
     lines = textwrap.wrap(" ".join(text.split()), _LINE, break_long_words=False, break_on_hyphens=False)
     return [_text(line) for line in lines]
 
 
 def _text(text: str) -> str:
-    """Text that roff reads as such: no escape, no request at the start of a line, hyphens that can be copied."""
+    """Escape text for roff, so that no line starts a request and hyphens can be copied."""
     escaped = (
         text.replace("\\", "\\e").replace("-", "\\-").replace("'", "\\(aq").replace("`", "\\(ga").replace("…", "...")
     )

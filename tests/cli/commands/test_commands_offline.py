@@ -1,4 +1,4 @@
-"""The verbs when no node runs: they open the store themselves, on a real home made by `init`."""
+"""Commands that open the database directly because no node is running."""
 
 from __future__ import annotations
 
@@ -57,13 +57,13 @@ async def test_put_get_rm(home: Path) -> None:
     assert (await meshnode("rm", "notes", "id=n1", home=home)).code == 1
 
 
-async def test_what_is_so_of_every_row_ends_an_import(home: Path, tmp_path: Path) -> None:
+async def test_error_affecting_every_row_stops_the_import(home: Path, tmp_path: Path) -> None:
     file = tmp_path / "notes.jsonl"
     file.write_text("".join(f'{{"id": "n{number}", "title": "t"}}\n' for number in range(50)))
     assert (await meshnode("leave", "--yes", home=home)).code == 0
     refused = await meshnode("import", "notes", str(file), home=home)
     assert refused.code == 1
-    assert refused.err.startswith("meshnode: written: 0 rows, then no more: this device was retired")
+    assert refused.err.startswith("meshnode: import stopped after 0 rows: this device was retired")
     assert len(refused.err.splitlines()) == 1
 
 
@@ -91,7 +91,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
     live = await meshnode("wait", "--live", "--timeout", "0.2", home=home)
     assert live.code == 2
     assert [line[:33] for line in live.err.splitlines()] == [
-        "meshnode: no node runs here yet, ",
+        "meshnode: waiting for a node to s",
         "meshnode: no node runs here: star",
     ]
 
@@ -100,10 +100,10 @@ async def test_wait_asks_a_node_that_starts_meanwhile(home: Path) -> None:
     """As after `meshnode up &`: whoever waits need not know when it is up."""
     waiting = await start("wait", "--live", "--timeout", "3", home=home)
     assert waiting.stderr is not None
-    assert b"no node runs here yet" in await waiting.stderr.readline()
+    assert b"waiting for a node" in await waiting.stderr.readline()
     async with Process.on_loopback(home, free_port()):
         result = await ended(waiting)
-    assert (result.code, "no node runs" in result.err) == (2, False)
+    assert (result.code, "meshnode up" in result.err) == (2, False)
 
 
 async def test_reading_takes_no_lock_and_writing_waits_for_it(home: Path) -> None:
@@ -134,7 +134,7 @@ async def test_many_writers_at_once_lose_nothing(home: Path) -> None:
         (["table", "add", "nowhere"], "nowhere"),
     ],
 )
-async def test_a_table_that_cannot_be_one_is_one_clear_line(home: Path, arguments: list[str], says: str) -> None:
+async def test_invalid_table_gives_a_one_line_error(home: Path, arguments: list[str], says: str) -> None:
     result = await meshnode(*arguments, home=home)
     if result.code == 0 and not says:
         return
@@ -166,7 +166,7 @@ async def test_the_policy_is_written_to_the_settings_and_kept_by_the_store(home:
     assert (unknown.code, "add it first" in unknown.err) == (1, True)
 
 
-async def test_the_verbs_that_drop_history(home: Path) -> None:
+async def test_retention_commands(home: Path) -> None:
     for title in ("one", "two", "three"):
         assert (await meshnode("put", "notes", "id=n1", f"title={title}", home=home)).code == 0
     compacted = await meshnode("compact", "--output", "json", home=home)
@@ -194,7 +194,7 @@ async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None
         assert "index 'one_title'" in result.err
     status = await meshnode("status", "--output", "json", home=home)
     assert "UNIQUE" in status.json["unusable"]["notes"]
-    assert "takes no part as it stands" in (await meshnode("status", home=home)).out
+    assert "cannot sync" in (await meshnode("status", home=home)).out
     listed = await meshnode("table", "list", "--output", "json", home=home)
     assert "UNIQUE" in listed.json[0]["unusable"]
     run_sql(database, "DROP INDEX one_title")
@@ -203,7 +203,7 @@ async def test_every_command_says_why_a_table_cannot_be_used(home: Path) -> None
     assert (status.json["unusable"], status.json["notices"]) == ({}, [])
 
 
-async def test_a_write_to_a_forgotten_row_says_how_to_end_that(home: Path) -> None:
+async def test_write_to_a_forgotten_row_suggests_undo(home: Path) -> None:
     assert (await meshnode("put", "notes", "id=n1", "title=Milk", home=home)).code == 0
     assert (await meshnode("forget", "notes", "id=n1", home=home)).code == 0
     refused = await meshnode("put", "notes", "id=n1", "title=again", home=home)

@@ -20,7 +20,6 @@ from meshnode.model.formatting import pluralize
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("file", metavar="FILE", help="the backup to write")
     parser.add_argument("--force", action="store_true", help="replace FILE once the new backup is verified")
     parser.add_argument(
@@ -58,7 +57,7 @@ def add_passphrase_flag(parser: argparse.ArgumentParser) -> None:
         "--backup-passphrase-fd",
         type=int,
         metavar="N",
-        help="open descriptor to read the backup's passphrase from (default: as --passphrase-fd)",
+        help="read the backup's passphrase from this file descriptor (default: same as --passphrase-fd)",
     )
 
 

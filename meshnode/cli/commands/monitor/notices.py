@@ -1,8 +1,8 @@
-"""Show what came up on this node that somebody should know, the latest first; or acknowledge it.
+"""List this node's notices, newest first, or acknowledge them.
 
-`meshnode notices acknowledge 3 5`, or `acknowledge --all`, hides them until they arise again; `notices --all` shows
-those as well. `meshnode notices --follow` shows those there are, the latest last, and then each as it arises; with
-`--output json` too that is a line each, since the list has no end.
+`meshnode notices acknowledge 3 5` or `acknowledge --all` hides notices until they recur; `notices --all` still shows
+them. `meshnode notices --follow` prints existing notices, oldest first, then new ones as they occur. While following,
+`--output json` prints one object per line.
 """
 
 from __future__ import annotations
@@ -17,31 +17,28 @@ from meshnode.cli.output import TableRows, json_line, print_many, print_one, pri
 from meshnode.errors import UsageError
 from meshnode.model.formatting import time_text
 
-_SHOWN = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sample")
+_COLUMNS = ("id", "kind", "when", "site", "table", "count", "acknowledged", "sample")
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument(
         "action",
         metavar="acknowledge",
         nargs="?",
         choices=("acknowledge",),
-        help="acknowledge notices, instead of showing them",
+        help="acknowledge notices instead of listing them",
     )
-    parser.add_argument(
-        "ids", metavar="ID", nargs="*", type=int, help="the notices, by the ids that they are shown with"
-    )
-    parser.add_argument("--follow", action="store_true", help="go on with those that arise, until interrupted")
-    parser.add_argument("--kind", metavar="KIND", help="notices of this kind alone")
-    parser.add_argument("--all", action="store_true", help="acknowledged ones too; with acknowledge: all there are")
+    parser.add_argument("ids", metavar="ID", nargs="*", type=int, help="ids of the notices to acknowledge")
+    parser.add_argument("--follow", action="store_true", help="keep printing new notices until interrupted")
+    parser.add_argument("--kind", metavar="KIND", help="only notices of this kind")
+    parser.add_argument("--all", action="store_true", help="include acknowledged notices; with acknowledge, select all")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Show, follow or acknowledge them."""
+    """List, follow or acknowledge notices."""
     if options.action:
         if bool(options.ids) is options.all or options.follow or options.kind:
-            raise UsageError("acknowledge takes the ids of notices, or --all, and nothing else")
+            raise UsageError("acknowledge takes either notice ids or --all, and no other options")
         print_one(connect.run(_acknowledge(options)), options.output)
     elif options.follow:
         connect.run(_follow(options))
@@ -50,7 +47,7 @@ def run(options: argparse.Namespace) -> int:
         if options.output in ("json", "jsonl"):
             print_many(found, options.output)
         else:
-            print_table([_line(each) for each in found], _SHOWN)
+            print_table([_line(each) for each in found], _COLUMNS)
     return 0
 
 
