@@ -1,6 +1,6 @@
-"""What PyInstaller has to know to freeze a program that embeds a node; it asks by the entry point `pyinstaller40`.
+"""PyInstaller hooks for programs that embed a node, found through the `pyinstaller40` entry point.
 
-A hook is read where a program imports the module in its name, so one without the verbs or the dashboard stays without.
+A hook applies only if the program imports its module, so the CLI and the dashboard are bundled only when used.
 """
 
 from __future__ import annotations
@@ -9,5 +9,5 @@ from pathlib import Path
 
 
 def get_hook_dirs() -> list[str]:
-    """Where the hooks are."""
+    """Return the folders that contain the hooks."""
     return [str(Path(__file__).parent)]

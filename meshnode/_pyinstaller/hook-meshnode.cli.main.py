@@ -1,4 +1,4 @@
-"""The verbs, each a module that its name leads to, and what the shells' completion is filled into."""
+"""Bundle the CLI's dynamically imported commands and its shell completion templates."""
 
 from PyInstaller.utils.hooks import collect_data_files, collect_submodules
 

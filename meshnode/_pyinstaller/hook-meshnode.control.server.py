@@ -1,4 +1,4 @@
-"""The document of the control API; the pages of the dashboard, imported once it is opened, and what they show."""
+"""Bundle the OpenAPI document, and the dashboard's lazily imported pages and assets."""
 
 from PyInstaller.utils.hooks import collect_data_files, collect_submodules
 

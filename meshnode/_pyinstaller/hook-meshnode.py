@@ -1,12 +1,12 @@
-"""What a node imports by names that PyInstaller cannot see."""
+"""Declare the imports that PyInstaller cannot detect."""
 
 from PyInstaller.utils.hooks import can_import_module, collect_submodules
 
 from meshnode import _MODULES
 
-hiddenimports = [f"meshnode.{module}" for module in (*_MODULES, "api.views.common")]  # of the public names
-hiddenimports += collect_submodules("zeroconf")  # compiled, and they import each other
-hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # cbor2, compiled, at its first value
-hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # msgspec, compiled
+hiddenimports = [f"meshnode.{module}" for module in (*_MODULES, "api.views.common")]  # lazy public names
+hiddenimports += collect_submodules("zeroconf")  # compiled modules that import each other
+hiddenimports += ["email.mime.text", "email.parser", "fractions", "ipaddress"]  # imported by cbor2's C extension
+hiddenimports += ["dataclasses", "datetime", "decimal", "enum", "uuid"]  # imported by msgspec's C extension
 if can_import_module("sqlcipher3.dbapi2"):
     hiddenimports.append("sqlcipher3.dbapi2")  # the extra `encrypted`

@@ -1,4 +1,4 @@
-"""What a peer sent before it could be read: streams do not keep order among each other (profile §8)."""
+"""Buffer frames that arrive before they can be processed: QUIC streams are not ordered together (profile §8)."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from meshnode.limits import WINDOW_FRAMES
 
 
 class EarlyFrames:
-    """Frames of one link that wait for our own start, or for the peer's hello; bounded by what an honest peer sends."""
+    """Frames waiting for the session to start or for the peer's hello, limited to what a correct peer sends."""
 
     __slots__ = ("_control", "_events")
 
@@ -19,32 +19,32 @@ class EarlyFrames:
 
     @property
     def event_bytes(self) -> int:
-        """What is held of the peer's event stream."""
+        """The size of the buffered event frames."""
         return sum(map(len, self._events))
 
     def keep_control_untrusted(self, frames: Sequence[bytes]) -> None:
-        """Before our own hello went out a peer can have sent an introduce and a hello, nothing else."""
+        """Buffer control frames. Before our hello, a peer may send only an introduce and a hello."""
         self._control.extend(frames)
         if len(self._control) > 2:
             raise ProtocolError("frames before the hellos were exchanged")
 
     def keep_events_untrusted(self, frames: Sequence[bytes]) -> None:
-        """Before its hello was read: an open and a window."""
+        """Buffer event frames. At most an open and one window can overtake the peer's hello."""
         self._events.extend(frames)
         if len(self._events) > WINDOW_FRAMES + 1:
             raise ProtocolError("frames before the hello was read", CloseCode.LIMIT)
 
     def take_control(self) -> list[bytes]:
-        """They can be read now."""
+        """Remove and return the buffered control frames."""
         frames, self._control = self._control, []
         return frames
 
     def take_events(self) -> list[bytes]:
-        """Likewise."""
+        """Remove and return the buffered event frames."""
         frames, self._events = self._events, []
         return frames
 
     def clear(self) -> None:
-        """The link ended."""
+        """Discard all buffered frames."""
         self._control.clear()
         self._events.clear()

@@ -1,7 +1,7 @@
-"""What a session asks of its driver: frozen values, carried out in the order given (profile §8).
+"""The effects that a session returns for its driver to perform in order (profile §8).
 
-The jobs (`Advance`, `Resend`, `NewEpoch`, `Answer`, `Commit`) are each one store transaction on the writer thread and
-are answered by the input named in their docstring. `session` says how a driver runs them.
+A job (`Advance`, `Resend`, `NewEpoch`, `Answer`, `Commit`) is one transaction on the writer thread. Its result goes to
+the session method named in its docstring. `meshnode.sync` describes the driver.
 """
 
 from __future__ import annotations
@@ -36,27 +36,27 @@ class SendEvents:
 
 @dataclass(frozen=True, slots=True)
 class Advance:
-    """Settle these acks and stage at most `room` further frames of `batch` events, in one transaction.
+    """Settle these acks and stage up to `room` frames of `batch` events. Result: `advanced`.
 
-    Besides, at most `live_room` frames of events beyond `live_after`, ahead of the others. Answer: `advanced`.
+    Up to `live_room` frames of events after `live_after` are staged ahead of the backlog.
     """
 
     epoch: bytes
     settled: tuple[Settlement, ...]
     known_no: int  # the highest frame number that the session knows
     room: int
-    retry: bool  # a new cycle: what the peer rejected is offered again
-    watermarks: bool  # tell the watermarks if nothing is left to stage
+    retry: bool  # a new cycle: resend the events that the peer rejected
+    watermarks: bool  # return the watermarks if nothing is left to stage
     batch: int = BATCH_EVENTS
     live_after: int = 0
     live_room: int = 0
-    linked: frozenset[bytes] | None = None  # whom the peer says it is linked to; None before it said so
-    offer_to: int = 0  # events of others up to this position are to be offered now, whoever wrote them
+    linked: frozenset[bytes] | None = None  # the peer's connections; None until it reports them
+    offer_to: int = 0  # offer relayed events up to this log position without further delay
 
 
 @dataclass(frozen=True, slots=True)
 class Resend:
-    """Load the staged frames from this number on, byte for byte. Answer: `resent`."""
+    """Load the exact bytes of the staged frames from this number on. Result: `resent`."""
 
     epoch: bytes
     from_no: int
@@ -64,69 +64,69 @@ class Resend:
 
 @dataclass(frozen=True, slots=True)
 class NewEpoch:
-    """Discard what is staged and begin another epoch. Answer: `epoch_opened`."""
+    """Discard the staged frames and start a new epoch. Result: `epoch_opened`."""
 
-    expected: bytes | None  # the epoch that it replaces, None where there is none yet
+    expected: bytes | None  # the epoch to replace, or None if this is the first
     at: RewindPoint
 
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """Queue durably what the peer asked for. Answer: `answer_stored`."""
+    """Durably queue the events that the peer requested. Result: `answer_stored`."""
 
     request: Request
 
 
 @dataclass(frozen=True, slots=True)
 class Commit:
-    """Commit these frames in one transaction, then what the peer claims. Answer: `committed`, once it is on disk."""
+    """Commit these frames, then the peer's watermark claims. Result: `committed`, once durable."""
 
     adopt: AdoptEpoch | None  # first make this epoch the current one
     epoch: bytes
     frames: tuple[ReceivedFrame, ...]
-    claims: tuple[WatermarkEntry, ...] = ()  # watermarks whose frames are all committed with this
+    claims: tuple[WatermarkEntry, ...] = ()  # watermarks whose preceding frames are all committed by this job
 
 
 @dataclass(frozen=True, slots=True)
 class Introduced:
-    """A site that is no member yet shows the records that make it one (profile §7)."""
+    """The peer presented the records that prove its membership (profile §7)."""
 
     records: tuple[bytes, ...]
 
 
 @dataclass(frozen=True, slots=True)
 class PeerHello:
-    """The peer's hello was read and holds; HLCs beyond the skew bound are already taken out of it."""
+    """The peer sent a valid hello. HLCs beyond the skew bound have been removed from it."""
 
     hello: Hello
-    scope: Scope  # what the peer wants: the filter of every sending job on this link
+    scope: Scope  # the tables that the peer wants; filters every sending job
     clock_offset_ms: int  # the peer's wall clock minus ours
-    features: frozenset[str] = frozenset()  # agreed: how every sending job on this link sends
+    features: frozenset[str] = frozenset()  # supported by both sides
     holds_of_ours: Hlc = ZERO  # our newest event that the peer has, even if it is beyond the skew bound
 
 
 @dataclass(frozen=True, slots=True)
 class RolledBack:
-    """We were restored from an old copy: our own history is to be asked for (profile §8).
+    """This node was restored from an old copy and must request its own history (profile §8).
 
-    `claimed` is a later event of this very site than we know; None where the peer only holds more of our stream than
-    we sent by our own account, which may have been lost without any later event to tell.
+    `claimed` is the HLC of an own event that only the peer knows. It is None if the only evidence is that the peer has
+    more frames of our stream than we remember sending.
     """
 
     claimed: Hlc | None
-    everything: bool = False  # it does not offer us what our lost stream told it that we had: ask for all of it
+    everything: bool = False  # request all events: the peer will not offer those that our lost stream said we had
 
 
 @dataclass(frozen=True, slots=True)
 class PeerWatermarks:
-    """How far the peer says it has applied what it knows; evidence only, see `Session.peer_watermarks`."""
+    """The peer reported watermarks. Informational; see `Session.peer_watermarks`."""
 
     entries: int
 
 
 @dataclass(frozen=True, slots=True)
 class PeerCompares:
-    """A frame of a comparison (feature `verify`): it is no part of delivery, and whoever compares reads it."""
+    """A frame for `features.reconcile` (feature `verify`); it does not affect delivery."""
 
     frame: CompareFrame
 
@@ -140,7 +140,7 @@ class PeerProgress:
 
 @dataclass(frozen=True, slots=True)
 class PeerBye:
-    """The peer is leaving; nothing further is sent to it."""
+    """The peer is disconnecting; nothing further is sent to it."""
 
     code: int
     reason: str
@@ -148,7 +148,7 @@ class PeerBye:
 
 @dataclass(frozen=True, slots=True)
 class Notice:
-    """A condition to surface under this kind, put down to the peer (profile §6)."""
+    """Record a notice about the peer (profile §6)."""
 
     kind: str
     text: str
@@ -156,7 +156,7 @@ class Notice:
 
 @dataclass(frozen=True, slots=True)
 class Close:
-    """Close the link; always the last effect, and the session is of no further use."""
+    """Close the connection. Always a session's last effect."""
 
     code: CloseCode
     reason: str

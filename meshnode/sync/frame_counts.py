@@ -1,4 +1,4 @@
-"""Frames and their bytes on all links of a node, by kind (profile §8)."""
+"""Count the frames and bytes on all of a node's connections, by kind (profile §8)."""
 
 from __future__ import annotations
 
@@ -12,11 +12,11 @@ SENT: Final = "sent"
 _CONTROL: Final = ("hello", "introduce", "ack", "nak", "watermarks", "links", "progress", "request", "bye")
 _EVENTS: Final = ("open", "batch", "live", "offer", "records", "answered")
 KINDS: Final = frozenset((*_CONTROL, *_EVENTS))
-_AT = 3  # of a frame's CBOR: behind the head of the map and the key "t", which is the first of them in every frame
+_AT = 3  # offset of the tag in a frame's CBOR: after the map header and the key "t", which always sorts first
 
 
 class FrameCounts:
-    """One per node; every session counts in it, on the event loop."""
+    """Counters shared by all sessions of a node. Use only on the event loop."""
 
     __slots__ = ("bytes", "frames")
 
@@ -25,11 +25,11 @@ class FrameCounts:
         self.bytes = Counts()
 
     def sent(self, data: bytes) -> None:
-        """One frame as it goes over a stream, its length before it."""
+        """Count an outgoing frame, given with its length prefix."""
         self._count(SENT, data, PREFIX_BYTES)
 
     def received(self, cbor: bytes) -> None:
-        """One frame that was decoded."""
+        """Count an incoming frame, given without its length prefix."""
         self._count(RECEIVED, cbor, 0)
 
     def _count(self, direction: str, data: bytes, at: int) -> None:
@@ -39,7 +39,7 @@ class FrameCounts:
 
 
 def kind_of(data: bytes, at: int = 0) -> str:
-    """The `t` of a deterministic frame, without decoding it."""
+    """Return a frame's tag without decoding the frame."""
     at += _AT
     text = data[at + 1 : at + 1 + (data[at] & 0x1F)].decode("ascii", "replace") if len(data) > at else ""
     return text if text in KINDS else OTHER

@@ -1,4 +1,4 @@
-"""The hello, ours and the peer's: what each side says of itself first (profile §8). Pure."""
+"""Build our hello and validate the peer's (profile §8). Pure."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.wire.stream_state import LinkState
 
 @dataclass(frozen=True, slots=True, kw_only=True)
 class HelloInfo:
-    """What a node says of itself on every link."""
+    """The part of the hello that is the same on every connection."""
 
     site: bytes
     name: str
@@ -27,21 +27,21 @@ class HelloInfo:
     boot: bytes
     scope: tuple[str, ...] = ()
     features: tuple[str, ...] = ()
-    introduce: tuple[bytes, ...] = ()  # records that make us a member, for a peer that may not have heard of us
+    introduce: tuple[bytes, ...] = ()  # our membership records, for a peer that does not know us yet
 
 
 def truncate_label(text: str) -> str:
-    """As much of a text as a frame may carry of it (profile §8: 128 bytes)."""
+    """Truncate text to the 128 bytes that a frame's label allows (profile §8)."""
     return text.encode("utf-8", "replace")[:LABEL_BYTES].decode("utf-8", "ignore")
 
 
 def control_message(message: Frame) -> SendControl:
-    """A message as it goes out on the control stream."""
+    """Return the effect that sends a message on the control stream."""
     return SendControl(frame(encode_frame(message)))
 
 
 def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, now_ms: int) -> Hello:
-    """Our hello for one link."""
+    """Build our hello for one connection."""
     return Hello(
         site=greeting.site,
         name=truncate_label(greeting.name),
@@ -58,23 +58,23 @@ def own_hello(greeting: HelloInfo, state: LinkState, inbound: Inbound | None, no
 
 
 def without_features(body: bytes) -> bytes:
-    """A stored request of ours without what takes a feature."""
+    """Strip the fields that need a negotiated feature from a stored request."""
     request = decode_control_untrusted(body, frozenset({FEATURE_COVERING}))
     assert isinstance(request, Request)
     return encode_frame(msgspec.structs.replace(request, covering=None))
 
 
 def check_hello_untrusted(hello: Hello, peer: bytes) -> Scope:
-    """The scope that the peer wants; ProtocolError where the link cannot go on."""
+    """Validate the peer's hello and return its scope. Raises ProtocolError."""
     if hello.v != VERSION:
         raise ProtocolError(f"the peer speaks version {hello.v} of the protocol, not {VERSION}", CloseCode.VERSION)
     if hello.site != peer:
-        raise ProtocolError("the hello names another site than the authenticated one")
+        raise ProtocolError("the site in the hello is not the authenticated site")
     return parse_scope_untrusted(hello.scope)
 
 
 def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
-    """The hello with every HLC beyond the skew bound left out, and how many those were (SSP/1 §5.1, profile §8)."""
+    """Return the hello without HLCs beyond the skew bound, and the number removed (SSP/1 §5.1, profile §8)."""
     kept = {site: hlc for site, hlc in hello.max_hlc.items() if not beyond_skew(hlc.physical, now_ms)}
     skewed = len(hello.max_hlc) - len(kept)
     own = hello.hlc
@@ -84,17 +84,21 @@ def without_skew(hello: Hello, now_ms: int) -> tuple[Hello, int]:
 
 
 def hello_effects(hello: Hello, skewed: int, known: Hlc, site: bytes, now_ms: int) -> list[Effect]:
-    """What a hello shows of the two clocks and of our own past; `known` is the newest event of ours that we know."""
+    """Report clock problems or a restore that a hello reveals. `known` is the HLC of our newest own event."""
     effects: list[Effect] = []
     offset = hello.wall - now_ms
     if abs(offset) >= CLOCK_OFFSET_NOTICE_MS:
         effects.append(
             Notice(
-                "clock-offset", f"its clock was {offset / 1000:+.0f} s off ours when it linked: set one of them right"
+                "clock-offset",
+                (
+                    f"the peer's clock was {offset / 1000:+.0f} s off ours when it connected: check the time on both "
+                    "devices"
+                ),
             )
         )
     if skewed:
-        effects.append(Notice("skew", f"{skewed} clock readings in its hello are too far in the future"))
+        effects.append(Notice("skew", f"{skewed} timestamps in the peer's hello are too far in the future"))
     claimed = hello.max_hlc.get(site, ZERO)
     if claimed > known:
         effects.append(RolledBack(claimed))

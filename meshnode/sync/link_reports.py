@@ -1,4 +1,4 @@
-"""Whom this node is linked to, as a peer is told: at once where it changed, but at most once a second (profile §14)."""
+"""Report this node's connections to a peer when they change, at most once a second (profile §14)."""
 
 from __future__ import annotations
 
@@ -9,27 +9,27 @@ from meshnode.wire.frames import Links
 
 
 class LinkReporter:
-    """What one peer was told on this link."""
+    """Tracks the list of connections last reported to one peer."""
 
-    __slots__ = ("_again_at", "_peer", "_sites", "_told")
+    __slots__ = ("_next_at", "_peer", "_reported", "_sites")
 
     def __init__(self, peer: bytes) -> None:
         self._peer = peer
         self._sites: tuple[bytes, ...] = ()
-        self._told: tuple[bytes, ...] | None = None
-        self._again_at = 0
+        self._reported: tuple[bytes, ...] | None = None
+        self._next_at = 0
 
     def set_links(self, sites: Iterable[bytes]) -> None:
-        """The links of this node, with or without the one to the peer itself."""
+        """Set the connected sites. The peer itself is ignored."""
         self._sites = tuple(sorted(set(sites) - {self._peer})[:LINKED_SITES])
 
     def next_timer(self) -> int | None:
-        """When a change may be told."""
-        return None if self._told == self._sites else self._again_at
+        """Return when the next report is due, or None if nothing changed."""
+        return None if self._reported == self._sites else self._next_at
 
     def due(self, now_ms: int) -> Links | None:
-        """What is to be said now."""
-        if self._told == self._sites or now_ms < self._again_at <= now_ms + LINKS_MS:
+        """Return the report to send now, if any."""
+        if self._reported == self._sites or now_ms < self._next_at <= now_ms + LINKS_MS:
             return None
-        self._told, self._again_at = self._sites, now_ms + LINKS_MS
+        self._reported, self._next_at = self._sites, now_ms + LINKS_MS
         return Links(sites=self._sites)

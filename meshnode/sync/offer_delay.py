@@ -1,4 +1,4 @@
-"""When events that wait to be offered are due, said as positions of the log (profile §14, feature `offer`). Pure."""
+"""Decide up to which log position relayed events are due to be offered (profile §14, feature `offer`). Pure."""
 
 from __future__ import annotations
 
@@ -7,14 +7,13 @@ from typing import Final
 from meshnode.limits import OFFER_WAIT_MS
 
 EVERYTHING: Final = 2**63 - 1
-_SECOND: Final = 4  # of two neighbours one offers first; the other waits until that one's offer must have come
+_SECOND: Final = 4  # delay factor for the side that offers second, so that the other side's offer arrives first
 
 
 class OfferDelay:
-    """Gathers: what comes in the first half of the time is due when it ends, the rest with the next round.
+    """Batches offers: events from the first half of a delay are due at its end, and the rest in the next round.
 
-    So each event waits for at least half of the time, in which it is to reach the peer from its author, and at most for
-    half as long again.
+    Each event therefore waits between 0.5 and 1.5 delays, which gives its author time to deliver it directly.
     """
 
     def __init__(self, *, first: bool) -> None:
@@ -26,16 +25,16 @@ class OfferDelay:
 
     @property
     def next_timer(self) -> int | None:
-        """When the time of what waits is over."""
+        """The end of the current delay, if any."""
         return self._at
 
     def hurry(self) -> None:
-        """Somebody waits for the peer to have everything: offer it now."""
+        """Make every event due now."""
         self._hurry = True
         self.due_to = EVERYTHING
 
     def noted(self, seen_to: int, now_ms: int, *, waiting: bool, more: bool) -> None:
-        """The log was looked through up to `seen_to`, and something waits there or not."""
+        """Record that the log was scanned up to `seen_to`, and whether events are `waiting` to be offered."""
         if self._hurry and not more:
             self._hurry = False
             self.due_to = seen_to
@@ -49,7 +48,7 @@ class OfferDelay:
             self._to = seen_to
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether the time is over; a wall clock that stepped back ends it too."""
+        """End the delay and return True if it has elapsed or the wall clock stepped back."""
         if self._at is None or (now_ms < self._at <= now_ms + self._wait_ms):
             return False
         self._at = None

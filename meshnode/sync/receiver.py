@@ -1,7 +1,6 @@
-"""The receiving half of a link: which frame is the next one, and what the others are answered (profile §8, "Receiver").
+"""The receiving half of a session: frame ordering, acks and naks (profile §8, "Receiver"). Pure.
 
-Pure. What is accepted goes to the store one `Commit` at a time; an ack leaves only after `committed` told that its
-transaction is on disk.
+Accepted frames go to the store one `Commit` at a time. A frame is acknowledged only once it is durable.
 """
 
 from __future__ import annotations
@@ -18,7 +17,7 @@ from meshnode.wire.stream_state import AdoptEpoch, CommitResult, Content, Inboun
 
 
 class Receiver:
-    """Mirror of one inbound stream, running ahead of the disk by what is queued to be committed."""
+    """The in-memory state of one inbound stream, including frames that are not committed yet."""
 
     def __init__(self, inbound: InboundStream | None, link: int = 0) -> None:
         self._link = link
@@ -26,16 +25,16 @@ class Receiver:
         self._next = inbound.next if inbound else 0
         self._last_digest = inbound.digest if inbound else None
         self._acks = {ack.no: ack for ack in inbound.acks} if inbound else {}
-        self._unanswered: dict[int, bytes] = {}  # accepted and not committed: number to digest
-        self._sizes: dict[int, int] = {}  # of those, in bytes
+        self._uncommitted: dict[int, bytes] = {}  # accepted and not committed: number to digest
+        self._sizes: dict[int, int] = {}  # their sizes in bytes
         self._adopt: AdoptEpoch | None = None
         self._queue: deque[ReceivedFrame] = deque()
-        self._gap: tuple[bytes, int] | None = None  # what the last nak said; there is one per gap
+        self._gap: tuple[bytes, int] | None = None  # the last nak; only one is sent per gap
         self._busy = False
 
     @property
     def holds(self) -> Inbound | None:
-        """What our hello says that we hold (profile §8, `inbound`); meant for before anything was received."""
+        """The `inbound` field of our hello (profile §8). Valid only before any frame is received."""
         if self._epoch is None or self._last_digest is None:
             return None
         return Inbound(self._epoch, self._next, self._last_digest)
@@ -47,33 +46,33 @@ class Receiver:
 
     @property
     def uncommitted_bytes(self) -> int:
-        """What is held of frames that are not on disk."""
+        """The size of the accepted frames that are not committed."""
         return sum(self._sizes.values())
 
     @property
     def queued(self) -> tuple[ReceivedFrame, ...]:
-        """What is accepted and waits for its turn to be committed."""
+        """The accepted frames that are waiting for a `Commit`."""
         return tuple(self._queue)
 
-    def awaits_backlog(self, heard: ReceivedWatermarks) -> bool:
-        """Whether the peer has still to say that nothing is left to stage, or frames before that are not committed."""
-        return not heard.is_reached(self._epoch, min(self._unanswered, default=self._next))
+    def awaits_backlog(self, watermarks: ReceivedWatermarks) -> bool:
+        """Return True until the peer has reported the end of its backlog and all of it is committed."""
+        return not watermarks.is_reached(self._epoch, min(self._uncommitted, default=self._next))
 
     def release(self) -> None:
-        """The link is over: nothing further is committed."""
+        """Drop the queued frames when the connection ends."""
         self._queue.clear()
         self._sizes.clear()
 
     def open_untrusted(self, opened: Open) -> None:
-        """Another epoch becomes the current one; for the current epoch nothing changes."""
+        """Switch to the epoch that the peer opened, unless it is already current."""
         if opened.next < 1:
-            raise ProtocolError("an epoch is opened at frame 1 or later")
+            raise ProtocolError("an epoch must open at frame 1 or later")
         self._gap = None
         if opened.epoch == self._epoch:
             return
-        # What is queued of the old epoch was not acknowledged: the sender stages it again in the new one.
+        # Queued frames of the old epoch are unacknowledged, so the sender stages their events again.
         self._queue.clear()
-        self._unanswered.clear()
+        self._uncommitted.clear()
         self._sizes.clear()
         self._acks.clear()
         self._epoch, self._next = opened.epoch, opened.next
@@ -87,20 +86,20 @@ class Receiver:
             return self._repeat(content.no, digest)
         if content.no > self._next:
             return self._nak(content.epoch, self._next, "frames are missing")
-        if len(self._unanswered) >= WINDOW_FRAMES:
+        if len(self._uncommitted) >= WINDOW_FRAMES:
             raise ProtocolError(f"more than {WINDOW_FRAMES} frames without an ack", CloseCode.LIMIT)
         self._gap = None
         self._next += 1
-        self._unanswered[content.no], self._sizes[content.no] = digest, size
+        self._uncommitted[content.no], self._sizes[content.no] = digest, size
         self._queue.append(ReceivedFrame(content.no, digest, content))
         return []
 
-    def pump(self, heard: ReceivedWatermarks) -> list[Effect]:
-        """As much of what is queued as one transaction takes, and the watermarks that count with it."""
+    def pump(self, watermarks: ReceivedWatermarks) -> list[Effect]:
+        """Start a `Commit` of queued frames and the watermarks that they complete, unless one is running."""
         if self._busy or self._epoch is None:
             return []
         frames = self._take()
-        claims = heard.due(self._epoch, self._next - len(self._queue))
+        claims = watermarks.due(self._epoch, self._next - len(self._queue))
         if not (frames or self._adopt or claims):
             return []
         self._busy = True
@@ -109,20 +108,20 @@ class Receiver:
         return [job]
 
     def committed(self, result: CommitResult | None) -> list[Effect]:
-        """Send the acks of what is on disk; None means that the stored stream is another link's."""
+        """Acknowledge the committed frames. None means that another connection took over the stream."""
         self._busy = False
         if result is None:
             return [Close(CloseCode.DUPLICATE, "another link carries this stream")]
         if result.epoch == self._epoch:
             for ack in result.acks:
-                self._unanswered.pop(ack.no, None)
+                self._uncommitted.pop(ack.no, None)
                 self._sizes.pop(ack.no, None)
                 self._acks[ack.no] = ack
             self._forget_old_acks()
         return [SendControl(frame(ack.cbor)) for ack in result.acks]
 
     def _take(self) -> tuple[ReceivedFrame, ...]:
-        """The next frames: one at least, then no more than others can wait for; a live one waits for none after it."""
+        """Dequeue at least one frame, up to `COMMIT_EVENTS`. A live frame ends the batch to keep its latency low."""
         frames: list[ReceivedFrame] = []
         load = 0
         while self._queue and (not frames or load + self._queue[0].load <= COMMIT_EVENTS):
@@ -133,8 +132,8 @@ class Receiver:
         return tuple(frames)
 
     def _repeat(self, no: int, digest: bytes) -> list[Effect]:
-        if no in self._unanswered:
-            if self._unanswered[no] == digest:
+        if no in self._uncommitted:
+            if self._uncommitted[no] == digest:
                 return []  # its ack follows when it is on disk
         elif no in self._acks and self._acks[no].digest == digest:
             return [SendControl(frame(self._acks[no].cbor))]

@@ -1,7 +1,7 @@
-"""What a peer claims of this node's own events beyond what it knows: an old copy of it was restored (profile §8).
+"""Detect a restore from an old copy: a peer claims own events that this node does not know (profile §8).
 
-Each reading is asked for once on a link, since the peer may claim what it does not hold any more; and once more where
-it came while an earlier request was being answered, with what the peer held when that began.
+Each claimed HLC is requested once per connection, because the peer may no longer have the event. It is requested once
+more if an earlier request was in progress, since that answer covers only what the peer had when it began.
 """
 
 from __future__ import annotations
@@ -15,50 +15,50 @@ from meshnode.wire.frames import FEATURE_COVERING, WHAT_SITE, Request
 
 
 class RestoreDetector:
-    """Of one link; `asked` are always the requests of this node that are known to go to the peer, as CBOR."""
+    """State for one connection. `outstanding` arguments are this node's outstanding requests to the peer, as CBOR."""
 
-    __slots__ = ("_asked", "_begun", "_later", "_site")
+    __slots__ = ("_deferred", "_in_progress", "_requested", "_site")
 
     def __init__(self, site: bytes) -> None:
         self._site = site
-        self._asked = ZERO  # the latest event of ours that the peer was asked for because it claimed it
-        self._begun: frozenset[bytes] = frozenset()  # requests that it may be answering without that event
-        self._later: Hlc | None = None  # told by the hello, and beyond the skew bound so far
+        self._requested = ZERO  # the highest claimed HLC requested so far
+        self._in_progress: frozenset[bytes] = frozenset()  # requests whose answers may predate that event
+        self._deferred: Hlc | None = None  # claimed in the hello, but still beyond the skew bound
 
-    def greeted(self, claimed: Hlc, *, skewed: bool, known: Hlc, asked: Iterable[bytes]) -> None:
-        """The hello names our newest event; what is within the skew bound is asked for at once."""
+    def greeted(self, claimed: Hlc, *, skewed: bool, known: Hlc, outstanding: Iterable[bytes]) -> None:
+        """Record the hello's claim. `hello_effects` requests it at once unless it is `skewed`."""
         if skewed:
-            self._later = claimed if claimed > known else None
+            self._deferred = claimed if claimed > known else None
             return
-        self._asked = claimed
+        self._requested = claimed
         if claimed > known:
-            self._begun = self._of_ours(asked)
+            self._in_progress = self._own_history_requests(outstanding)
 
-    def claimed(self, ahead: Hlc | None, asked: Iterable[bytes]) -> list[RolledBack]:
-        """By its watermarks the peer knows of an event of ours that is not known here."""
-        return [] if ahead is None or ahead <= self._asked else self._ask(ahead, asked)
+    def claimed(self, ahead: Hlc | None, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        """Request our history if the peer's watermarks claim a newer own event than was requested."""
+        return [] if ahead is None or ahead <= self._requested else self._request(ahead, outstanding)
 
     def answered(self, requests: Collection[bytes], known: Hlc) -> list[RolledBack]:
-        """The peer answered some requests; `known` is our newest event now."""
-        if self._begun.isdisjoint(requests):
+        """Request again if these answers did not bring the claimed event. `known` is our newest own event."""
+        if self._in_progress.isdisjoint(requests):
             return []
-        self._begun = frozenset()
-        return [RolledBack(self._asked)] if self._asked > known else []
+        self._in_progress = frozenset()
+        return [RolledBack(self._requested)] if self._requested > known else []
 
-    def time_passed(self, now_ms: int, asked: Iterable[bytes]) -> list[RolledBack]:
-        """What was beyond the skew bound counts once it is within it."""
-        later = self._later
-        if later is None or beyond_skew(later.physical, now_ms):
+    def time_passed(self, now_ms: int, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        """Request a deferred claim once it is within the skew bound."""
+        deferred = self._deferred
+        if deferred is None or beyond_skew(deferred.physical, now_ms):
             return []
-        self._later = None
-        return self._ask(max(later, self._asked), asked)
+        self._deferred = None
+        return self._request(max(deferred, self._requested), outstanding)
 
-    def _ask(self, claimed: Hlc, asked: Iterable[bytes]) -> list[RolledBack]:
-        self._asked, self._begun = claimed, self._of_ours(asked)
+    def _request(self, claimed: Hlc, outstanding: Iterable[bytes]) -> list[RolledBack]:
+        self._requested, self._in_progress = claimed, self._own_history_requests(outstanding)
         return [RolledBack(claimed)]
 
-    def _of_ours(self, asked: Iterable[bytes]) -> frozenset[bytes]:
-        decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in asked)
+    def _own_history_requests(self, outstanding: Iterable[bytes]) -> frozenset[bytes]:
+        decoded = (decode_control_untrusted(body, frozenset({FEATURE_COVERING})) for body in outstanding)
         return frozenset(
             each.id
             for each in decoded

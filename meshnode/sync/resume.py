@@ -1,4 +1,4 @@
-"""Whether a stream goes on where it was, from what the peer holds of it (profile §8, "Resuming"). Pure decisions."""
+"""Decide from the peer's hello whether our stream can resume (profile §8, "Resuming"). Pure."""
 
 from __future__ import annotations
 
@@ -17,11 +17,10 @@ def same_stream(
     unsettled: Sequence[Staged],
     replaces: Collection[ReplacedEpoch] = (),
 ) -> bool:
-    """True where the peer's last frame is our last settled or a staged one; every other state starts from genesis.
+    """Return whether the peer's last frame is our last settled or a staged one. If not, restart from genesis.
 
-    An epoch that was begun at the settled cursor and of which the peer may not have heard yet goes on where the peer
-    stands at what was settled or staged before it. The answer settles nothing: a cursor never moves on what a peer
-    claims.
+    An epoch begun at the settled cursor, which the peer may not have seen, also resumes if the peer is at a position
+    that it `replaces`. Nothing is settled here: a peer's claim never moves a cursor.
     """
     if inbound is None:
         return False
@@ -36,9 +35,9 @@ def same_stream(
 
 
 def holds_more(inbound: Inbound | None, stream: OutboundStream | None, past_epochs: Mapping[bytes, int]) -> bool:
-    """Whether the peer holds a part of our stream that we know nothing of: what we sent then is lost here.
+    """Return whether the peer has frames of our stream that we have no record of sending.
 
-    `past_epochs` has the last frame of each: a stream may have begun anew between the loss and the link that tells it.
+    `past_epochs` gives the last frame of each earlier epoch, since the stream may have restarted after the loss.
     """
     if inbound is None:
         return False
@@ -49,9 +48,9 @@ def holds_more(inbound: Inbound | None, stream: OutboundStream | None, past_epoc
 
 
 def rewind_wait_ms(rewound_ms: int, now_ms: int) -> int:
-    """How long a peer that keeps forgetting waits for the log from genesis: once a minute (profile §8).
+    """Return the delay that limits rewinds to genesis to one a minute (profile §8).
 
-    A wall clock that stepped back behind the last rewind costs one full wait, not the hour that it stepped.
+    If the wall clock stepped back, the delay is still at most one interval.
     """
     if not rewound_ms:
         return 0

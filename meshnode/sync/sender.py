@@ -1,7 +1,7 @@
-"""The sending half of a link: what goes out next, and what an ack or nak means (profile §8, "Sender"). Pure.
+"""The sending half of a session: staging, acks and naks (profile §8, "Sender"). Pure.
 
-Wishes pile up in a `Sender`; `pump` turns them into one store job at a time, so that the answers come in order. Nothing
-in here moves a cursor: that happens in the job that settles a matching ack.
+Inputs record pending work, and `pump` turns it into one store job at a time, so results arrive in order. A cursor moves
+only in the job that settles a matching ack.
 """
 
 from __future__ import annotations
@@ -19,31 +19,31 @@ from meshnode.sync.send_window import SendWindow
 from meshnode.wire.frames import Ack, Inbound, Nak, Open, Request, encode_frame
 from meshnode.wire.stream_state import AdvanceResult, OutboundStream, ReplacedEpoch, Settlement, Staged, StagedFrame
 
-RETRY_MS = 1_000  # first pause before what was rejected twice is offered again; doubles up to a cycle
-REOPEN_MS = 1_000  # pause between new epochs that a peer's naks force, where nothing is settled meanwhile
-LAZY_MS = 500  # how long what a peer brought waits until the rest of it is looked at for the same peer
-WATERMARKS_MS = 1_000  # watermarks are told at most this often: one message stands for many acks
+RETRY_MS = 1_000  # initial backoff for events rejected twice; doubles up to `CYCLE_MS`
+REOPEN_MS = 1_000  # minimum interval between epochs forced by naks, unless a frame is settled in between
+LAZY_MS = 500  # delay before scanning the log for a peer after that peer itself added events
+WATERMARKS_MS = 1_000  # minimum interval between watermark reports, so that one covers many acks
 
 _ANOTHER_LINK = Close(CloseCode.DUPLICATE, "another link carries this stream")
 
 
 def _due(at_ms: int, now_ms: int, span_ms: int) -> bool:
-    """Whether a moment has come that was set at most `span_ms` ahead; a wall clock that stepped back makes it come."""
+    """Return whether a deadline set at most `span_ms` ahead has passed, or the wall clock stepped back."""
     return now_ms >= at_ms or at_ms > now_ms + span_ms
 
 
 def _check_indexes_untrusted(ack: Ack, staged: Staged) -> None:
-    """An ack names only what its frame has: `rejected` what it carries, `wanted` what it offers."""
+    """Check that `rejected` indexes only events that the frame carries, and `wanted` only those that it offers."""
     if (ack.wanted is not None) is not staged.offers:
-        raise ProtocolError("only the ack of an offer says what is wanted, and it has to")
+        raise ProtocolError("wanted must be present in the ack of an offer, and only there")
     if any(index >= staged.items for index in ack.rejected) or (ack.rejected and staged.offers):
-        raise ProtocolError("an ack that rejects what the frame does not carry")
+        raise ProtocolError("an ack rejects an event that the frame does not carry")
     if any(index >= staged.items for index in ack.wanted or ()):
-        raise ProtocolError("an ack that wants what the frame does not offer")
+        raise ProtocolError("an ack wants an event that the frame does not offer")
 
 
 class Sender:
-    """Mirror of one outbound stream. `stop` and `hold` keep it silent without touching what is on disk."""
+    """The in-memory state of one outbound stream. `stop` and `hold` pause it without changing stored state."""
 
     def __init__(self, outbound: OutboundStream | None, past_epochs: Iterable[bytes]) -> None:
         self._epoch: bytes | None = None
@@ -54,9 +54,9 @@ class Sender:
         self._replaces: tuple[ReplacedEpoch, ...] = ()
         self._past = set(past_epochs)
         if outbound is not None:
-            self._take(outbound)
+            self._load(outbound)
         self._known_no = self._last_no()
-        # What is wanted, until `pump` makes a job of it.
+        # Pending work, which `pump` turns into jobs.
         self._acks: list[Settlement] = []
         self._opening: RewindPoint | None = None
         self._open_at = 0
@@ -64,58 +64,58 @@ class Sender:
         self._resend_from: int | None = None
         self._requests: deque[Request] = deque()
         self._stage = False
-        self._fresh = False  # there may be something that goes ahead of the backlog
+        self._fresh = False  # there may be live events to send
         self._lazy_at: int | None = None
         self._retry = False
         self._watermarks = False
         self._watermarks_asked = False
-        self._watermarks_refused = False  # something has to be acknowledged before they may be told
+        self._watermarks_refused = False  # they cannot be reported until another ack arrives
         self._watermarks_at = 0
-        # Where events of others are offered first (feature `offer`).
-        self._waiting: OfferDelay | None = None
-        self.linked: frozenset[bytes] | None = None  # whom the peer says it is linked to
-        # What the peer rejected, and when it is worth offering again.
+        # Feature `offer`.
+        self._offer_delay: OfferDelay | None = None
+        self.linked: frozenset[bytes] | None = None  # the peer's connections, as it reported them
+        # Backoff for rejected events.
         self._rejected = False
         self._retry_at = 0
         self._retry_pause = 0
         self._cycle_at = 0
-        # How much may be in flight, and what goes ahead of it.
-        self._pace = SendWindow()
+        # Flow control and live events.
+        self._window = SendWindow()
         self._more = False  # there was more to stage than there was room
-        self._live = False  # the feature is agreed
+        self._live = False  # feature `live` was negotiated
         self._live_after = 0
         # Whether jobs may start.
         self._busy = False
         self._greeted = False
-        self._peer_holds: Inbound | None = None  # as its hello said
-        self._opened = False  # whether this link carried an `open` of ours
+        self._peer_holds: Inbound | None = None  # from the peer's hello
+        self._opened = False  # whether we sent an `open` on this connection
         self._stopped = False
         self._held = False
 
-    # --- Reading.
+    # --- State.
 
     @property
     def after(self) -> tuple[bytes, int]:
-        """Epoch and number of the last frame that this link knows as staged (profile §8, `watermarks.after`)."""
+        """The epoch and number of the last staged frame (profile §8, `watermarks.after`)."""
         return self._epoch or bytes(8), self._known_no
 
     @property
     def in_flight(self) -> int:
-        """Staged frames that are not settled."""
+        """The number of staged frames that are not settled."""
         return len(self._unsettled)
 
     @property
     def is_stalled(self) -> bool:
-        """Whether stored state cannot be read, as far as is known."""
+        """Whether the stream is stopped because its stored state is unreadable."""
         return self._stopped
 
     @property
     def idle(self) -> bool:
-        """Whether nothing is staged, wanted or under way."""
+        """Whether there are no staged frames and no pending or running jobs."""
         return not (self._busy or self._unsettled or self._acks or self._stage or self._opening)
 
     def next_timer(self) -> int | None:
-        """When `pump` is worth calling without any other input."""
+        """Return when `pump` must next be called if no input arrives."""
         if self._busy or self._held or not self._greeted:
             return None
         if self._stopped:
@@ -125,20 +125,20 @@ class Sender:
         due = [self._cycle_at]
         if self._lazy_at is not None:
             due.append(self._lazy_at)
-        if self._tells_watermarks:
+        if self._can_report_watermarks:
             due.append(self._watermarks_at)
-        if self._waiting is not None and self._waiting.next_timer is not None:
-            due.append(self._waiting.next_timer)
+        if self._offer_delay is not None and self._offer_delay.next_timer is not None:
+            due.append(self._offer_delay.next_timer)
         return min(due)
 
     @property
-    def _tells_watermarks(self) -> bool:
+    def _can_report_watermarks(self) -> bool:
         return self._watermarks and not self._watermarks_refused and self._room() > 0
 
     # --- Inputs.
 
     def greeted(self, inbound: Inbound | None, now_ms: int, *, live: bool = False) -> list[Effect]:
-        """The peer's hello was read: go on with the same epoch, or begin another one (profile §8, "Resuming")."""
+        """Resume the epoch or start a new one, according to the peer's hello (profile §8, "Resuming")."""
         self._greeted = True
         self._live = self._fresh = live
         self._peer_holds = inbound
@@ -146,11 +146,11 @@ class Sender:
         return self._begin(now_ms)
 
     def offers(self, *, first: bool) -> None:
-        """Events of others are offered on this link; of us and the peer we are the `first` to do so."""
-        self._waiting = OfferDelay(first=first)
+        """Enable offers of relayed events. `first` says whether this side offers before the peer."""
+        self._offer_delay = OfferDelay(first=first)
 
     def linked_to(self, sites: frozenset[bytes]) -> None:
-        """The peer said whom it is linked to: what waits for any other site is offered now."""
+        """Record the peer's connections. Delayed events by any other author are offered now."""
         gone = self.linked is None or self.linked - sites
         self.linked = sites
         if gone:
@@ -158,22 +158,22 @@ class Sender:
             self._watermarks = True
 
     def hurry(self) -> None:
-        """Somebody waits for the peer to have everything."""
-        if self._waiting is not None:
-            self._waiting.hurry()
+        """Offer delayed events now."""
+        if self._offer_delay is not None:
+            self._offer_delay.hurry()
             self._stage = True
 
     def ack_untrusted(self, ack: Ack, now_ms: int) -> None:
-        """Settle the oldest frame, or nothing; any ack that names neither raises ProtocolError (profile §8)."""
+        """Settle the oldest frame, or ignore a stale ack. Any other ack raises ProtocolError (profile §8)."""
         if self._stopped and self._epoch is None:
-            return  # the cursor could not be read, so whose ack this is cannot be told
+            return  # the cursor is unreadable, so the ack cannot be matched
         if ack.epoch != self._epoch:
             if ack.epoch not in self._past:
                 raise ProtocolError("an ack of an epoch that was never ours")
             return
         if 0 < ack.no <= self._settled_no:
             if ack.no == self._settled_no and ack.digest != self._settled_digest:
-                raise ProtocolError("an ack with another digest than the settled frame's")
+                raise ProtocolError("an ack's digest differs from the settled frame's")
             return
         oldest = self._unsettled[0] if self._unsettled else None
         if oldest is None or (ack.no, ack.digest) != (oldest.no, oldest.digest):
@@ -181,13 +181,13 @@ class Sender:
         _check_indexes_untrusted(ack, oldest)
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
-        self._pace.settled(ack.no, now_ms, more=self._more)
+        self._window.settled(ack.no, now_ms, more=self._more)
         self._acks.append(
             Settlement(ack.no, ack.digest, tuple(ack.rejected), ack.wanted or (), ack.hlc, dropped=ack.dropped)
         )
         self._reopened_at = None
         self._watermarks_refused = False
-        if ack.rejected and not oldest.live:  # else the backlog brings them again
+        if ack.rejected and not oldest.live:  # rejected live events return with the backlog
             self._note_rejection(now_ms)
 
     def nak_untrusted(self, nak: Nak, now_ms: int) -> None:
@@ -203,14 +203,14 @@ class Sender:
             self._reopen("settled", now_ms)
 
     def request_untrusted(self, request: Request) -> bool:
-        """Queue the answer; False where the peer asks faster than we can answer (it asks again when it reconnects)."""
+        """Queue a request. Return False if the queue is full; the peer repeats the request when it reconnects."""
         if len(self._requests) >= REQUESTS_PER_PEER:
             return False
         self._requests.append(request)
         return True
 
     def grew(self, now_ms: int) -> None:
-        """Something new may be there to send: a cycle starts, unless one is running."""
+        """Schedule staging because the log grew."""
         if self._rejected and self.idle and _due(self._retry_at, now_ms, CYCLE_MS):
             self._retry = True
         self._stage = True
@@ -218,56 +218,56 @@ class Sender:
         self._lazy_at = None
 
     def grew_by_peer(self, now_ms: int) -> None:
-        """The peer itself brought something new: what others authored goes back to it, but there is no hurry."""
+        """Schedule staging after `LAZY_MS`: events that came from this peer are not urgent to relay back."""
         if self._lazy_at is None:
             self._lazy_at = now_ms + LAZY_MS
 
     def watermarks_advanced(self, now_ms: int) -> None:
-        """They rose by what the peer told, which it does rarely: no need to wait before they are told."""
+        """Report watermarks without delay. Used for rare changes, such as adopting a peer's claims."""
         self._watermarks = True
         self._watermarks_at = now_ms
 
     def want_watermarks(self) -> None:
-        """Watermarks may have changed: tell them once everything is staged (profile §6)."""
+        """Report watermarks once everything is staged (profile §6)."""
         self._watermarks = True
 
     def refilter(self, now_ms: int, *, widened: bool) -> None:
-        """Our policy changed: an opt-out stops what is staged at once, an opt-in brings what the store queued."""
+        """Apply a policy change: discard staged frames unless the policy `widened`, then stage again."""
         if self._epoch is not None and self._unsettled and not widened:
             self._reopen("settled", now_ms, forced=False)
         self.grew(now_ms)
 
     def hold(self, held: bool, now_ms: int) -> list[Effect]:
-        """Publish nothing while held: nothing is staged, sent or opened; acks still settle."""
+        """Pause or resume publishing. While paused, acks still settle but nothing is staged, sent or opened."""
         before, self._held = self._held, held
         return self._begin(now_ms) if before and not held and self._greeted else []
 
     def stop(self) -> None:
-        """The stream's stored state cannot be read: it stops with its cursor unmoved (NEOTH commit contract).
+        """Stop the stream without moving its cursor, because its state is unreadable (NEOTH commit contract).
 
-        Once a cycle it is looked at again, from the settled cursor: somebody may have repaired it.
+        It is retried from the settled cursor once per cycle, in case it was repaired.
         """
         self._stopped = True
         self._busy = False
 
     def wake(self, now_ms: int) -> None:
-        """Somebody asked: a cycle starts now, and what stands still is looked at again."""
+        """Start a cycle now, which also retries a stopped stream."""
         self._cycle_at = now_ms
         self._retry_at = now_ms
 
     # --- Jobs.
 
     def pump(self, now_ms: int) -> list[Effect]:
-        """At most one further job."""
+        """Return the next job, if one is due and none is running."""
         if self._busy or not self._greeted:
             return []
-        if self._stopped and not self._look_again(now_ms):
+        if self._stopped and not self._retry_stopped(now_ms):
             return []
         if _due(self._cycle_at, now_ms, CYCLE_MS):
             self._start_cycle(now_ms)
         if self._lazy_at is not None and _due(self._lazy_at, now_ms, LAZY_MS):
             self.grew(now_ms)
-        if self._waiting is not None and self._waiting.is_due(now_ms):
+        if self._offer_delay is not None and self._offer_delay.is_due(now_ms):
             self._stage = True
         job = self._next_job(now_ms)
         if job is None:
@@ -275,15 +275,15 @@ class Sender:
         self._busy = True
         return [job]
 
-    def _look_again(self, now_ms: int) -> bool:
-        """Whether what stands still may have a job: once a cycle from the settled cursor, and to settle acks."""
+    def _retry_stopped(self, now_ms: int) -> bool:
+        """Return whether a stopped stream may run a job: to retry once per cycle, or to settle acks."""
         if not self._held and _due(self._cycle_at, now_ms, CYCLE_MS):
             self._stopped = False
             self._reopen("settled", now_ms, forced=False)
         return not self._stopped or bool(self._acks)
 
     def advanced(self, result: AdvanceResult | None, now_ms: int) -> list[Effect]:
-        """Send what was staged; None means that the stored epoch is another link's."""
+        """Send the newly staged frames. None means that another connection took over the stream."""
         self._busy = False
         if result is None:
             return [_ANOTHER_LINK]
@@ -295,15 +295,15 @@ class Sender:
             self._watermarks_refused = result.watermarks is None
             if self._watermarks_refused:
                 self._watermarks, self._watermarks_at = True, now_ms
-        if self._waiting is not None and result.seen_to:
-            self._waiting.noted(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
+        if self._offer_delay is not None and result.seen_to:
+            self._offer_delay.noted(result.seen_to, now_ms, waiting=result.waiting, more=result.more)
         fresh = self._learn(result.frames)
         if self._opening is not None or self._resend_from is not None or self._held:
             return []  # they go out with the resend, or are discarded
         return self._send(fresh, now_ms)
 
     def resent(self, frames: tuple[StagedFrame, ...] | None, now_ms: int) -> list[Effect]:
-        """Send staged frames again; None means that their filter is no longer the current one: discard them."""
+        """Resend staged frames. None means that they were staged under an outdated filter and must be discarded."""
         self._busy = False
         if frames is None:
             self._reopen("settled", now_ms, forced=False)
@@ -314,37 +314,37 @@ class Sender:
         return self._send([each for each in frames if each.staged.no > self._settled_no], now_ms)
 
     def epoch_opened(self, outbound: OutboundStream | None) -> list[Effect]:
-        """A new epoch is on disk: open it at the peer and stage."""
+        """Announce a newly stored epoch to the peer and start staging."""
         self._busy = False
         if outbound is None:
             return [_ANOTHER_LINK]
         if self._epoch is not None:
             self._past.add(self._epoch)
-        self._take(outbound)
+        self._load(outbound)
         self._known_no = self._last_no()
-        self._acks.clear()  # they came while the epoch was being replaced: their frames were discarded with it
+        self._acks.clear()  # they refer to frames discarded with the old epoch
         self._opening = None
         self._resend_from = None
         self._stage = self._retry = True
         self._live_after, self._fresh = 0, self._live
-        self._pace.forget_all()
+        self._window.forget_all()
         return [] if self._held else [self._open_frame()]
 
     def answer_stored(self) -> None:
-        """What the peer asked for is queued durably: stage it."""
+        """Start staging the answer to a request, now that it is queued durably."""
         self._busy = False
         self._stage = True
 
     # --- Decisions.
 
     def _begin(self, now_ms: int) -> list[Effect]:
-        """Start what this link carries; a cycle starts when a peer connects."""
+        """Resume or restart the stream, and start a cycle."""
         self._stage = self._retry = True
         if self._stopped or self._held:
             return []
         if self._epoch is not None and (self._opened or self._same_stream() or self._just_rewound(now_ms)):
             if not self._live and any(each.live for each in self._unsettled):
-                self._reopen("settled", now_ms, forced=False)  # the peer does not know such frames any more
+                self._reopen("settled", now_ms, forced=False)  # the peer no longer supports live frames
                 return []
             self._resend_from = self._settled_no + 1 if self._unsettled else None
             return [self._open_frame()]
@@ -369,11 +369,11 @@ class Sender:
         )
 
     def _start_cycle(self, now_ms: int) -> None:
-        """At the latest every 30 s, whatever was heard of the log (profile §8)."""
+        """Start a cycle. This happens at least every 30 s, even if the log seems unchanged (profile §8)."""
         self._cycle_at = now_ms + CYCLE_MS
         self._stage = True
         self._watermarks_refused = False
-        self._watermarks = self._watermarks or self._waiting is not None  # those that wait to be told
+        self._watermarks = self._watermarks or self._offer_delay is not None  # flush deferred watermarks
         if not self._rejected:
             self._retry_pause = 0
         self._retry = self._retry or _due(self._retry_at, now_ms, CYCLE_MS)
@@ -393,19 +393,19 @@ class Sender:
         if self._requests:
             return Answer(self._requests.popleft())
         room, live_room = self._room(), self._live_room()
-        told = self._tells_watermarks and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
-        if self._acks or told or (room > 0 and self._stage) or (live_room > 0 and self._fresh):
+        report_due = self._can_report_watermarks and _due(self._watermarks_at, now_ms, WATERMARKS_MS)
+        if self._acks or report_due or (room > 0 and self._stage) or (live_room > 0 and self._fresh):
             return self._advance(now_ms, room, live_room)
         return None
 
     def _room(self) -> int:
-        """How many frames may follow what is in flight; where live ones may come, some of the window is theirs."""
+        """Return how many backlog frames may be staged. Part of the window is reserved for live frames."""
         live = sum(each.live for each in self._unsettled)
         window = WINDOW_FRAMES - len(self._unsettled) - (max(LIVE_FRAMES - live, 0) if self._live else 0)
-        return max(min(window, self._pace.room), 0)
+        return max(min(window, self._window.room), 0)
 
     def _live_room(self) -> int:
-        """How many frames may go ahead of the backlog."""
+        """Return how many live frames may be staged."""
         if not self._live:
             return 0
         live = sum(each.live for each in self._unsettled)
@@ -422,11 +422,11 @@ class Sender:
             room,
             self._retry and room > 0,
             watermarks,
-            self._pace.events,
+            self._window.events,
             self._live_after,
             live_room,
             self.linked,
-            0 if self._waiting is None else self._waiting.due_to,
+            0 if self._offer_delay is None else self._offer_delay.due_to,
         )
         self._acks.clear()
         self._fresh = self._fresh and not live_room
@@ -440,7 +440,7 @@ class Sender:
         return job
 
     def _reopen(self, at: RewindPoint, now_ms: int, *, forced: bool = True) -> None:
-        """Want a new epoch. `forced` ones, by the peer's doing, are bounded in number; ours start at once."""
+        """Schedule a new epoch. Those `forced` by the peer are rate-limited; others start at once."""
         if self._opening is not None and (at == "settled" or (forced and self._opening == "genesis")):
             return
         wait = 0
@@ -454,7 +454,7 @@ class Sender:
             self._reopened_at = self._open_at
 
     def _note_rejection(self, now_ms: int) -> None:
-        """The next cycle offers it again; the more often it comes back, the later."""
+        """Schedule a retry with exponential backoff."""
         self._rejected = True
         self._retry_at = now_ms + self._retry_pause
         self._retry_pause = min(max(2 * self._retry_pause, RETRY_MS), CYCLE_MS)
@@ -467,11 +467,11 @@ class Sender:
     def _send(self, frames: Iterable[StagedFrame], now_ms: int) -> list[Effect]:
         effects: list[Effect] = []
         for each in frames:
-            self._pace.sent(each.staged.no, each.load, now_ms)
+            self._window.sent(each.staged.no, each.load, now_ms)
             effects.append(SendEvents(frame(each.cbor)))
         return effects
 
-    def _take(self, outbound: OutboundStream) -> None:
+    def _load(self, outbound: OutboundStream) -> None:
         self._epoch = outbound.epoch
         self._settled_no = outbound.settled_no
         self._settled_digest = outbound.settled_digest
@@ -483,7 +483,7 @@ class Sender:
         return self._unsettled[-1].no if self._unsettled else self._settled_no
 
     def _learn(self, frames: Iterable[StagedFrame]) -> list[StagedFrame]:
-        """Remember the frames that another session of this peer, or the last job, staged."""
+        """Track and return the new frames staged by the last job or by another session for this peer."""
         fresh = [each for each in frames if each.staged.no > self._known_no]
         self._unsettled.extend(each.staged for each in fresh)
         if fresh:
@@ -491,8 +491,8 @@ class Sender:
         return fresh
 
     def _forget_settled(self, settled_no: int) -> None:
-        """Another session of this peer, one that is being replaced, may have settled more than we saw acks for."""
+        """Drop frames that an overlapping session for this peer has settled."""
         while self._unsettled and self._unsettled[0].no <= settled_no:
             gone = self._unsettled.popleft()
             self._settled_no, self._settled_digest = gone.no, gone.digest
-            self._pace.forget(gone.no)
+            self._window.forget(gone.no)

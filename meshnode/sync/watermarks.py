@@ -1,4 +1,4 @@
-"""What of the watermarks is worth telling a peer again: coalesced differences (SSP/1 §14.2, profile §8). Pure."""
+"""Track the watermarks sent and received on a connection, as coalesced changes (SSP/1 §14.2, profile §8). Pure."""
 
 from __future__ import annotations
 
@@ -14,59 +14,63 @@ ENTRIES_PER_MESSAGE = 4096  # the longest names fill about half a frame
 
 
 class SentWatermarks:
-    """What a peer was told on this link; only what rose since is told again.
+    """The watermarks reported to a peer. Only changes are reported again.
 
-    The first message comes even without entries: that it came says that nothing was left to stage.
+    The first message is sent even if empty, because it signals that the whole backlog is staged.
     """
 
-    __slots__ = ("_any", "_at_once", "_due_at", "_latest_at", "_told")
+    __slots__ = ("_any", "_at_once", "_due_at", "_latest_at", "_reported")
 
     def __init__(self) -> None:
-        self._told: dict[GroupName, Hlc] = {}
+        self._reported: dict[GroupName, Hlc] = {}
         self._any = False
-        self._at_once = True  # the next telling leaves nothing out
-        self._due_at: int | None = None  # when those that wait are told
-        self._latest_at = 0  # until when that may be put off
+        self._at_once = True  # the next report defers nothing
+        self._due_at: int | None = None  # when deferred entries are due
+        self._latest_at = 0  # the limit for postponing them
 
     def should_report(
-        self, entries: Sequence[WatermarkEntry], heard: Collection[bytes], now_ms: int
+        self, entries: Sequence[WatermarkEntry], direct: Collection[bytes], now_ms: int
     ) -> Sequence[WatermarkEntry]:
-        """Those of sites that the peer `heard` of itself wait until nothing is written, but not the first (§14)."""
-        waits = any(entry.site in heard and self._told.get(entry[:3]) != _hlc(entry) for entry in entries)
+        """Return the entries to report now (profile §14).
+
+        After the first report, entries for sites in `direct`, which the peer hears from itself, wait for a pause in
+        writes.
+        """
+        waits = any(entry.site in direct and self._reported.get(entry[:3]) != _hlc(entry) for entry in entries)
         if self._at_once or not waits:
             self._at_once, self._due_at = False, None
             return entries
         if self._due_at is None:
             self._due_at, self._latest_at = now_ms + IDLE_WATERMARKS_MS, now_ms + QUIET_WATERMARKS_MS
-        return [entry for entry in entries if entry.site not in heard]
+        return [entry for entry in entries if entry.site not in direct]
 
     def written(self, now_ms: int) -> None:
-        """There is something new in the log: what waits is told later, as long as it may wait."""
+        """Postpone deferred entries after a write, up to their limit."""
         if self._due_at is not None:
             self._due_at = min(now_ms + IDLE_WATERMARKS_MS, self._latest_at)
 
     def next_timer(self) -> int | None:
-        """When those that wait are due."""
+        """Return when deferred entries are due."""
         return self._due_at
 
     def is_due(self, now_ms: int) -> bool:
-        """Whether they are, once; a wall clock that stepped back ends the waiting too."""
+        """Return True, once, when deferred entries are due or the wall clock stepped back."""
         if self._due_at is None or now_ms < self._due_at <= now_ms + IDLE_WATERMARKS_MS:
             return False
         self._at_once, self._due_at = True, None
         return True
 
     def messages(self, entries: Iterable[WatermarkEntry], epoch: bytes, no: int) -> Iterator[Watermarks]:
-        """The messages that bring the peer up to date; once one was sent, none where nothing rose."""
-        risen = []
+        """Yield messages with the changed entries. The first call always yields one."""
+        advanced = []
         for entry in entries:
             group, hlc = entry[:3], _hlc(entry)
-            if self._told.get(group) != hlc:
-                self._told[group] = hlc
-                risen.append(entry)
+            if self._reported.get(group) != hlc:
+                self._reported[group] = hlc
+                advanced.append(entry)
         first, self._any = not self._any, True
-        for start in range(0, max(len(risen), first), ENTRIES_PER_MESSAGE):
-            yield Watermarks(after=After(epoch, no), entries=tuple(risen[start : start + ENTRIES_PER_MESSAGE]))
+        for start in range(0, max(len(advanced), first), ENTRIES_PER_MESSAGE):
+            yield Watermarks(after=After(epoch, no), entries=tuple(advanced[start : start + ENTRIES_PER_MESSAGE]))
 
 
 def _hlc(entry: WatermarkEntry) -> Hlc:
@@ -74,26 +78,25 @@ def _hlc(entry: WatermarkEntry) -> Hlc:
 
 
 class ReceivedWatermarks:
-    """What a peer told on this link: evidence for people, and given to the store once it may count (profile §6).
+    """The watermarks that a peer reported on this connection, for display and for the store (profile §6).
 
-    Within a link a group only rises, whatever is told later. A claim counts once every frame that the peer staged
-    before it was committed here. Claims that wait are merged under the latest such frame, which can only make them
-    count later. A claim beyond the skew bound is absent until time has come near enough: its peer, which has told it,
-    does not tell it again on this link.
+    A group's watermark never decreases. A claim takes effect once every frame staged before it is committed here.
+    Pending claims are merged under the latest such frame, which can only delay them. A claim beyond the skew bound is
+    deferred, not dropped, because the peer will not repeat it on this connection.
     """
 
-    __slots__ = ("_after", "_ahead", "_risen", "_waiting", "entries", "told")
+    __slots__ = ("_advanced", "_after", "_ahead", "_waiting", "entries", "told")
 
     def __init__(self) -> None:
         self.entries: dict[GroupName, PeerWatermark] = {}
-        self.told = False  # whether any message came
+        self.told = False  # whether any report arrived
         self._after: After | None = None
-        self._ahead: dict[GroupName, Hlc] = {}  # beyond the skew bound when it was told
+        self._ahead: dict[GroupName, Hlc] = {}  # beyond the skew bound on arrival
         self._waiting: dict[GroupName, Hlc] = {}
-        self._risen: dict[GroupName, None] = {}  # since the last `drain_advanced`
+        self._advanced: dict[GroupName, None] = {}  # since the last `drain_advanced`
 
     def take_untrusted(self, message: Watermarks, now_ms: int) -> int:
-        """Keep what rose; returns how many are beyond the skew bound, which count as absent (SSP/1 §5.1)."""
+        """Record a report. Return how many entries were deferred as beyond the skew bound (SSP/1 §5.1)."""
         skewed, self.told = 0, True
         if self._after is None or self._after.epoch != message.after.epoch or self._after.no < message.after.no:
             self._after = message.after
@@ -108,29 +111,29 @@ class ReceivedWatermarks:
         return skewed
 
     def time_passed(self, now_ms: int) -> int:
-        """Take what was beyond the skew bound and is within it by now; returns how many those were."""
+        """Accept deferred claims that are now within the skew bound, and return their number."""
         near = [group for group, hlc in self._ahead.items() if not beyond_skew(hlc.physical, now_ms)]
         for group in near:
             self._take(group, self._ahead.pop(group), now_ms)
         return len(near)
 
     def drain_advanced(self) -> dict[GroupName, PeerWatermark]:
-        """A bounded part of what was told since the last call, for whoever keeps it."""
-        risen = list(islice(self._risen, ENTRIES_PER_MESSAGE))
-        for group in risen:
-            del self._risen[group]
-        return {group: self.entries[group] for group in risen}
+        """Return a bounded batch of the entries that advanced since the last call."""
+        advanced = list(islice(self._advanced, ENTRIES_PER_MESSAGE))
+        for group in advanced:
+            del self._advanced[group]
+        return {group: self.entries[group] for group in advanced}
 
     def again(self) -> None:
-        """What the store did not take may count now: a request that stood against it was answered."""
+        """Resubmit all claims, after a request that may have blocked them was answered."""
         self._waiting = {group: told.hlc for group, told in self.entries.items()}
 
     def is_reached(self, epoch: bytes | None, next_no: int) -> bool:
-        """Whether the peer said that nothing was left to stage, and no frame up to there is `next_no` or later."""
+        """Return whether the peer reported the end of its backlog, and it lies before frame `next_no`."""
         return self._after is not None and (self._after.epoch != epoch or self._after.no < next_no)
 
     def due(self, epoch: bytes, next_no: int) -> tuple[WatermarkEntry, ...]:
-        """The claims that count once every frame of `epoch` before `next_no` is committed: a bounded part of them."""
+        """Return a bounded batch of the claims that apply once the frames before `next_no` are committed."""
         if not self._waiting or self._after is None or self._after.epoch != epoch or self._after.no >= next_no:
             return ()
         groups = list(islice(self._waiting, ENTRIES_PER_MESSAGE))
@@ -140,5 +143,5 @@ class ReceivedWatermarks:
         before = self.entries.get(group)
         if len(self.entries) < REPORTED_GROUPS_PER_PEER if before is None else before.hlc < hlc:
             self.entries[group] = PeerWatermark(hlc, now_ms)
-            self._risen[group] = None
+            self._advanced[group] = None
             self._waiting[group] = hlc

@@ -1,4 +1,4 @@
-"""Noticing that a file was saved: it is looked at now and then, and taken once two looks found the same."""
+"""Detect saves of a file by polling. A change is reported once two consecutive polls agree."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ from blake3 import blake3
 from meshnode.limits import CONFIG_BYTES
 from meshnode.util.private_files import open_file
 
-LOOK_S = 2.0  # seconds between two looks
+LOOK_S = 2.0  # polling interval
 
 
 @dataclass(frozen=True, slots=True)
 class Stamp:
-    """What tells a file from what it was: a save in place, one by rename, and one within the same tick of the clock."""
+    """A file's fingerprint. It detects saves in place, by rename, and within one timestamp tick."""
 
     device: int
     inode: int
@@ -27,7 +27,7 @@ class Stamp:
 
 
 class Settling:
-    """Says once of every state of a file that it may be read: a save that is under way is left to end."""
+    """Reports each version of a file once, after it has stopped changing."""
 
     __slots__ = ("_before", "_taken")
 
@@ -36,7 +36,7 @@ class Settling:
         self._before: Stamp | str = "never"
 
     def look(self, stamp: Stamp | str) -> bool:
-        """Whether the file is another than was said last, and was so the last time as well."""
+        """Return whether this stamp is new and matches the previous poll."""
         settled, self._before = stamp == self._before, stamp
         if not settled or stamp == self._taken:
             return False
@@ -44,12 +44,12 @@ class Settling:
         return True
 
     def again(self) -> None:
-        """What was said last could not be acted on."""
+        """Report the current version again on the next poll."""
         self._taken = "never"
 
 
 def stamp_of(path: Path) -> Stamp | str:
-    """The file now, or why it cannot be read."""
+    """Return the file's fingerprint, or the error text if it cannot be read."""
     try:
         with open_file(path) as file:
             status = os.fstat(file.fileno())
@@ -59,9 +59,9 @@ def stamp_of(path: Path) -> Stamp | str:
 
 
 async def watch_file(path: Path, settled: Callable[[], Awaitable[bool]], *, look_s: float = LOOK_S) -> None:
-    """Until it is cancelled: call `settled` once at first and after every save; again later where it is not done.
+    """Call `settled` at the start and after every save, until cancelled. Retry if it returns False.
 
-    A disk that does not answer holds nothing else up.
+    The file is read in a thread, so a hung disk does not block the event loop.
     """
     settling = Settling()
     while True:

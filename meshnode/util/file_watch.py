@@ -1,4 +1,4 @@
-"""Whether a file was written, told at once and at no cost where the kernel says so (inotify), else by looking at it."""
+"""Detect writes to a file, with inotify if available and by polling otherwise."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ _READ_BYTES: Final = 64 * 1024
 
 
 class FileWatch:
-    """One file, which is there and stays the same one. For one event loop."""
+    """Watches an existing file that is never replaced. Use on one event loop."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
@@ -38,7 +38,7 @@ class FileWatch:
             os.close(self._descriptor)
 
     async def written(self, seconds: float) -> bool:
-        """Whether it was written since the last call, as soon as it is, within so many seconds."""
+        """Wait up to `seconds` and return whether the file was written since the last call."""
         try:
             async with asyncio.timeout(seconds):
                 if self._descriptor < 0:
@@ -68,7 +68,7 @@ class FileWatch:
 
 
 def _inotify(path: Path) -> int:
-    """A descriptor that can be read once the file is written; -1 where there is no such thing, or no such file."""
+    """Return a descriptor that becomes readable on a write, or -1 if inotify or the file is unavailable."""
     if sys.platform != "linux":
         return -1
     library = ctypes.CDLL(None, use_errno=True)

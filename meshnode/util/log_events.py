@@ -1,6 +1,6 @@
-"""What a node logs: every line is an event with a stable name and named values, escaped and bounded (pure).
+"""Structured logging: each line has a stable event name and escaped, length-limited values.
 
-The names are the list below, and machines may rely on them; a line is `name key=value …`, or JSON (`cli/logs.py`).
+Programs may rely on the names. A line is formatted as `name key=value …`, or as JSON by the CLI.
 """
 
 from __future__ import annotations
@@ -12,42 +12,42 @@ from collections.abc import Mapping
 from enum import StrEnum
 from typing import Final
 
-VALUE_CHARACTERS: Final = 400  # of one value in a line: peers choose names and reasons
+VALUE_CHARACTERS: Final = 400  # limit per value, since peers choose names and reasons
 _BARE: Final = re.compile(r"[A-Za-z0-9_.:/+@\[\]%,-]+")
 _INVITE: Final = re.compile(r"meshnode-invite:[a-z2-7\s]+", re.IGNORECASE)
 
 
 logging.getLogger("meshnode").addHandler(logging.NullHandler())
-"""A program that embeds a node and configured no logging hears nothing: Python would put warnings on its stderr."""
+"""Keeps warnings off the stderr of an embedding program that has not configured logging."""
 
 
 class LogEvent(StrEnum):
-    """The names. INFO unless another level is said."""
+    """Event names, with their fields. The level is INFO unless stated."""
 
     NODE_UP = "node-up"  # site, port
-    FOUNDED = "founded"  # a mesh was founded here: site, recovery_key is the path of its file
+    FOUNDED = "founded"  # a mesh was created: site, recovery_key (the path of its file)
     LINK_UP = "link-up"  # peer, address
     LINK_DOWN = "link-down"  # peer, code, by (here or peer), reason
-    LINK_FAULT = "link-fault"  # ERROR: work for a link failed here, and the link ends: peer, reason
-    DIALING = "dialing"  # DEBUG: peer, where it is known whose the address is, and address
+    LINK_FAULT = "link-fault"  # ERROR: a local failure closed a connection: peer, reason
+    DIALING = "dialing"  # DEBUG: address, peer (if known)
     DIAL_FAILED = "dial-failed"  # peer, address, reason
-    MEMBER_JOINED = "member-joined"  # by an invite of this device: peer
-    NOTICE = "notice"  # WARNING, news INFO: a surfaced condition (profile §6): kind, peer, table, count, text
-    BATCH_COMMITTED = "batch-committed"  # DEBUG: events were taken in, or written: lane, events, seconds
-    ASKED = "asked"  # DEBUG: a verb, a program or the dashboard asked something of the node: operation
-    CONFIG_RELOADED = "config-reloaded"  # changed, and restart_required: what changes at the next start
-    CONFIG_REFUSED = "config-refused"  # ERROR: it stays as it was: reason
-    PORT_REFUSED = "port-refused"  # WARNING: nothing is served on a port that the settings name: port, reason
-    RETIRED = "retired"  # WARNING: this device is not in the mesh any more: reason
-    WORK_WAITS = "work-waits"  # WARNING: what the node does by itself could not go on: work, reason
-    DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: from anybody
-    TRANSPORT_FAULT = "transport-fault"  # WARNING: QUIC failed here, and the connection ends: work
-    FAULT = "fault"  # ERROR: a fault of this program, which ended what is named and nothing else: work
-    LIBRARY = "library"  # what a library said: source, text
+    MEMBER_JOINED = "member-joined"  # a device used this node's invite: peer
+    NOTICE = "notice"  # WARNING, or INFO if informational (profile §6): kind, peer, table, count, text
+    BATCH_COMMITTED = "batch-committed"  # DEBUG: events were received or written: lane, events, seconds
+    ASKED = "asked"  # DEBUG: a control API request: operation
+    CONFIG_RELOADED = "config-reloaded"  # changed, restart_required
+    CONFIG_REFUSED = "config-refused"  # ERROR: the previous settings stay in effect: reason
+    PORT_REFUSED = "port-refused"  # WARNING: a configured port could not be opened: port, reason
+    RETIRED = "retired"  # WARNING: this device is no longer a member: reason
+    WORK_WAITS = "work-waits"  # WARNING: a background task could not continue: work, reason
+    DATAGRAM_UNREADABLE = "datagram-unreadable"  # DEBUG: an invalid datagram from any source
+    TRANSPORT_FAULT = "transport-fault"  # WARNING: a local QUIC failure closed a connection: work
+    FAULT = "fault"  # ERROR: a bug ended the named task only: work
+    LIBRARY = "library"  # a message from a dependency: source, text
 
 
 class LogLine:
-    """One event as a line of text, for any handler; another format takes `event` and `values`."""
+    """A log message that renders as text. Structured formatters read `event` and `values`."""
 
     __slots__ = ("event", "values")
 
@@ -67,14 +67,14 @@ def log_event(
     trace: bool | BaseException = False,
     **values: str | float | None,
 ) -> None:
-    """Say it; values that are None or empty are left out, `trace` adds an exception, or the one being handled."""
+    """Log an event, omitting None and empty values. `trace` adds the given or the current exception."""
     if logger.isEnabledFor(level):
-        said = {name: value for name, value in values.items() if value is not None and value != ""}
-        logger.log(level, "%s", LogLine(event, said), exc_info=trace)
+        present = {name: value for name, value in values.items() if value is not None and value != ""}
+        logger.log(level, "%s", LogLine(event, present), exc_info=trace)
 
 
 def sanitize(text: str) -> str:
-    """A peer's words: bounded, with no control or direction character in them, and no invite's secret."""
+    """Truncate untrusted text, redact invites, and escape control and bidirectional characters."""
     if len(text) > VALUE_CHARACTERS:
         text = text[:VALUE_CHARACTERS] + "…"
     text = redact_invites(text)
@@ -82,7 +82,7 @@ def sanitize(text: str) -> str:
 
 
 def redact_invites(text: str) -> str:
-    """The text with the content of every invite in it left out: it holds a secret."""
+    """Remove the content of invites, which contain secrets."""
     return _INVITE.sub("meshnode-invite:… ", text).rstrip()
 
 

@@ -1,14 +1,14 @@
-"""An event loop on a thread of its own, for callers on other threads: they wait, and get the result or the error.
+"""An event loop on its own thread, with blocking calls from other threads.
 
-A call that was begun ends: with what it came to, with ClosedError once the loop is closed, or with KeyboardInterrupt
-where Ctrl-C reached the waiting thread; then it is cancelled.
+Every call ends with its result or error, with ClosedError if the loop closes, or with KeyboardInterrupt, which cancels
+it.
 """
 
 from __future__ import annotations
 
 import asyncio
 import concurrent.futures
-import concurrent.futures.thread  # registers what ends its threads: `_at_exit` has to come after that
+import concurrent.futures.thread  # registers its exit hook, which must precede `_at_exit`
 import os
 import threading
 import time
@@ -21,13 +21,13 @@ from meshnode.errors import ClosedError, UsageError
 
 T = TypeVar("T")
 
-LOOK_S = 0.5  # seconds between two looks of a thread that waits: on Windows Ctrl-C is seen only between waits
-CLOSED = "this node was closed: open its home again to go on"
-EXIT_S = 10.0  # seconds that the end of the interpreter waits for a node to be left
+LOOK_S = 0.5  # wait interval; Windows delivers Ctrl-C only between waits
+CLOSED = "this node was closed: open its home again to continue"
+EXIT_S = 10.0  # how long interpreter shutdown waits for a node to close
 
 
 class LoopThread:
-    """Runs coroutines; `close` runs `last` as the last of them. Thread-safe."""
+    """Runs coroutines until `close`, which runs `last` before stopping. Thread-safe."""
 
     def __init__(self, name: str) -> None:
         self.last: Callable[[], Coroutine[Any, Any, None]] | None = None
@@ -36,14 +36,14 @@ class LoopThread:
         self._lock = threading.Lock()
         self._closing = False
         self._ended = threading.Event()
-        # A daemon: the interpreter does not wait for it, but for what is registered here.
+        # A daemon thread, so that the interpreter waits only for the exit hook.
         self._thread = threading.Thread(target=self._run, name=name, daemon=True)
         self._thread.start()
         _at_exit(self)
 
     @property
     def closed(self) -> bool:
-        """Whether no more calls are taken."""
+        """Whether new calls are rejected."""
         return self._closing
 
     @property
@@ -52,51 +52,51 @@ class LoopThread:
         return threading.get_ident() == self._thread.ident
 
     def check_open(self) -> None:
-        """ClosedError where nothing runs there any more."""
+        """Raise ClosedError if the loop is closed or belongs to the parent of a fork."""
         if self._process != os.getpid():
             raise ClosedError(
-                f"this node belongs to process {self._process}, of which this one is a fork: open what you need after "
-                "forking, and in one process only"
+                f"this node belongs to process {self._process} and cannot be used after a fork: open it after "
+                "forking, in one process only"
             )
         if self._closing:
             raise ClosedError(CLOSED)
 
     def call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
-        """Run it there, and wait. UsageError on the loop's own thread, which would wait for itself."""
+        """Run a coroutine on the loop and return its result."""
         return self.wait_for_result(self.begin(work))
 
     def wait_for_result(self, future: Future[T]) -> T:
-        """What was begun, once it has ended."""
+        """Wait for a future from `begin`. Raises UsageError on the loop's thread, where it would deadlock."""
         if self.on_loop_thread:
             future.cancel()
             raise UsageError(
-                "this was called on the node's own thread, which would wait for itself: let callbacks run elsewhere "
-                "(the `deliver` of BlockingNode.open), and call the node from there"
+                "a blocking call on the node's own thread would deadlock: use the `deliver` argument of "
+                "BlockingNode.open to run callbacks on another thread"
             )
         try:
             while not concurrent.futures.wait([future], timeout=LOOK_S).done:
                 pass
             return future.result()
         except CancelledError:
-            raise ClosedError("this node was closed while it was being asked") from None
+            raise ClosedError("this node was closed during the call") from None
         finally:
-            future.cancel()  # KeyboardInterrupt: nobody waits any more
+            future.cancel()  # after KeyboardInterrupt the result is no longer needed
 
     def begin(self, work: Callable[[], Coroutine[Any, Any, T]]) -> Future[T]:
-        """Run it there; ClosedError where nothing runs there any more."""
+        """Schedule a coroutine on the loop. Raises ClosedError if the loop is closed."""
         self.check_open()
-        with self._lock:  # what is begun in it is on the loop before the loop ends
+        with self._lock:  # ensures that it is scheduled before the loop stops
             if self._closing:
                 raise ClosedError(CLOSED)
             return asyncio.run_coroutine_threadsafe(work(), self._loop)
 
     def close(self, seconds: float | None = None) -> None:
-        """Run `last`, end everything else, and return when that is done, or after `seconds`.
+        """Run `last`, cancel the remaining tasks, and wait up to `seconds` for the loop to end.
 
-        Again, or at once from several threads, waits for the same end; on the loop's own thread nothing waits.
+        Repeated and concurrent calls wait for the same shutdown. A call on the loop's thread does not wait.
         """
         if self._process != os.getpid():
-            return  # the parent's, and whoever had the lock there is not here
+            return  # after a fork, the loop is the parent's and the lock may be held forever
         with self._lock:
             first, self._closing = not self._closing, True
         if first:
@@ -134,10 +134,9 @@ async def _end_all() -> None:
 
 
 def _at_exit(loop: LoopThread) -> None:
-    """Close it when the interpreter ends: before the threads of executors do, without which no node can be left.
+    """Close the loop at interpreter exit, before the executor threads that closing a node needs are stopped.
 
-    `atexit` is too late for that. Where Python has no such hook, a node that was not closed ends as by a power cut,
-    which costs nothing that was acknowledged.
+    `atexit` runs too late. Without this hook an open node ends as in a crash, which loses no acknowledged write.
     """
     register = getattr(threading, "_register_atexit", None)
     if register is None:

@@ -1,4 +1,4 @@
-"""A bell that wakes everybody who waits: something changed, look again."""
+"""Wake all tasks that are waiting for a state change."""
 
 from __future__ import annotations
 
@@ -7,23 +7,23 @@ from contextlib import suppress
 
 
 class ChangeNotifier:
-    """Rings are not counted: whoever is awake looks at the state itself, so a ring between two looks is never lost."""
+    """Notifications are not counted. A waiter calls `listen`, checks the state, then waits, so it misses none."""
 
     def __init__(self) -> None:
-        self._rung = asyncio.Event()
+        self._event = asyncio.Event()
 
     def ring(self) -> None:
-        """Wake everybody."""
-        rung, self._rung = self._rung, asyncio.Event()
-        rung.set()
+        """Wake all waiters."""
+        event, self._event = self._event, asyncio.Event()
+        event.set()
 
     def listen(self) -> asyncio.Event:
-        """Take this before looking, and wait for it after: it is set by the first ring from now on."""
-        return self._rung
+        """Return an event that the next `ring` sets. Call this before checking the state."""
+        return self._event
 
     @staticmethod
-    async def wait(rung: asyncio.Event, seconds: float | None) -> None:
-        """Until the ring, or that many seconds."""
+    async def wait(event: asyncio.Event, seconds: float | None) -> None:
+        """Wait up to `seconds` for an event from `listen`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
-                await rung.wait()
+                await event.wait()

@@ -1,4 +1,4 @@
-"""Files and folders that are their owner's alone: written whole or not at all, refused where others can get at them."""
+"""Owner-only files and folders: atomic writes and permission checks."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from typing import BinaryIO
 
 from meshnode.errors import ConfigError, IdentityError, NotFoundError, reason_of
 
-_OTHERS = 0o077  # what a mode allows to group and others
+_OTHERS = 0o077  # permission bits for group and others
 
 
 def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda: None) -> None:
-    """Put a whole file of mode 0600 in place: it has all of its content, on disk, or is not there.
+    """Write a file of mode 0600 atomically and durably.
 
-    `ready` is called at the last moment: what it raises leaves everything as it was.
+    `ready` is called just before the rename. If it raises, nothing is changed.
     """
     draft = path.with_name(f".{path.name}.{os.getpid()}")
     try:
@@ -40,12 +40,12 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
 
 
 def leftover_temp_files(path: Path) -> list[Path]:
-    """What `write_private` left behind where its process was killed."""
+    """Return the temporary files that a killed `write_private` left behind."""
     return list(path.parent.glob(f".{path.name}.[0-9]*"))
 
 
 def open_file(path: Path) -> BinaryIO:
-    """A file to read; OSError also where it is something else: a pipe would keep whoever opens it waiting for ever."""
+    """Open a regular file for reading. Anything else raises OSError, since a pipe could block forever."""
     descriptor = os.open(path, os.O_RDONLY | getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_BINARY", 0))
     kind = os.fstat(descriptor).st_mode
     if stat.S_ISREG(kind):
@@ -53,11 +53,11 @@ def open_file(path: Path) -> BinaryIO:
     os.close(descriptor)
     if stat.S_ISDIR(kind):
         raise IsADirectoryError(errno.EISDIR, os.strerror(errno.EISDIR), str(path))
-    raise OSError(errno.EINVAL, "it is a pipe or a device, and no file", str(path))
+    raise OSError(errno.EINVAL, "it is a pipe or a device, not a regular file", str(path))
 
 
 def read_private(path: Path, limit: int) -> bytes:
-    """At most `limit` bytes of a file that nobody else can read; NotFoundError, IdentityError."""
+    """Read up to `limit` bytes of an owner-only file. Raises NotFoundError or IdentityError."""
     try:
         with open_file(path) as file:
             if os.name == "posix" and os.fstat(file.fileno()).st_mode & _OTHERS:
@@ -70,28 +70,28 @@ def read_private(path: Path, limit: int) -> bytes:
 
 
 def require_private_file(path: Path) -> None:
-    """IdentityError where others can read a file that is there."""
+    """Raise IdentityError if the file exists and other users can access it."""
     if os.name == "posix" and path.exists() and path.stat().st_mode & _OTHERS:
         raise _readable(path)
 
 
 def require_private_folder(folder: Path) -> None:
-    """IdentityError where others can get into the folder of a key: who can write there can put another in its place."""
+    """Raise IdentityError if other users can access the folder, since they might replace the keys in it."""
     if os.name == "posix" and folder.exists() and folder.stat().st_mode & _OTHERS:
         raise IdentityError(
-            f"the folder {folder} is open to others, and a node keeps its keys there: `chmod 700 {folder}`, "
+            f"the folder {folder} holds the node's keys but is accessible to other users: run `chmod 700 {folder}`, "
             "or choose another --home"
         )
 
 
 def _readable(path: Path) -> IdentityError:
-    return IdentityError(f"{path} can be read by others: `chmod 600 {path}`, and think of who saw it")
+    return IdentityError(f"{path} can be read by others and may have been exposed: run `chmod 600 {path}`")
 
 
 def sync_folder(folder: Path) -> None:
-    """The names in a folder are on disk when this returns."""
+    """Flush a folder's entries to disk."""
     if os.name != "posix":
-        return  # a folder cannot be opened there, and its entries are journalled
+        return  # Windows cannot open a folder, and journals its entries
     descriptor = os.open(folder, os.O_RDONLY)
     try:
         os.fsync(descriptor)

@@ -1,4 +1,4 @@
-"""Work that nobody waits for: it is kept until it is done, its errors go to the log, and it ends with its owner."""
+"""Background tasks that are kept alive until done, log their errors, and stop with their owner."""
 
 from __future__ import annotations
 
@@ -16,24 +16,24 @@ logger = logging.getLogger("meshnode.network")
 
 
 class BackgroundTasks:
-    """Tasks under way; after `stop` there are none, and no new ones."""
+    """A set of running tasks."""
 
     def __init__(self) -> None:
         self.stopped = False
         self._tasks: set[asyncio.Task[None]] = set()
 
     def spawn(self, work: Coroutine[None, None, None]) -> None:
-        """Begin it."""
+        """Start a task, unless `stop` was called."""
         if self.stopped:
             work.close()  # the store may be closed by now
             return
         task = asyncio.get_running_loop().create_task(_logged(work))
         self._tasks.add(task)
         task.add_done_callback(self._tasks.discard)
-        task.add_done_callback(lambda _: work.close())  # cancelled before it began, it would never have been awaited
+        task.add_done_callback(lambda _: work.close())  # avoids a "never awaited" warning if cancelled early
 
     async def stop(self) -> None:
-        """End what is under way."""
+        """Cancel all tasks and wait for them."""
         self.stopped = True
         for task in list(self._tasks):
             task.cancel()
@@ -44,13 +44,13 @@ async def _logged(work: Coroutine[None, None, None]) -> None:
     try:
         await work
     except MeshError as error:
-        log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="work of the network", reason=str(error))
+        log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="network task", reason=str(error))
     except Exception:
-        log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="work of the network")
+        log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="network task")
 
 
 async def run_in_thread_shielded(work: Callable[[], T]) -> T:
-    """Run it on a thread. Who is cancelled meanwhile waits for its end all the same, and holds what it needs."""
+    """Run `work` in a thread. A cancelled caller still waits for it, so that its resources stay valid."""
     task = asyncio.ensure_future(asyncio.to_thread(work))
     try:
         return await asyncio.shield(task)

@@ -1,7 +1,7 @@
-"""Files that are written beside their place, and taken away again where their process was killed or the disk was full.
+"""Temporary files beside their destination, cleaned up after a crash or a full disk.
 
-A draft is locked as long as somebody writes it, so one that nobody holds was left behind: the next one in the same
-folder takes it away. A file system that knows no locks (some network shares) keeps what was left.
+A temporary file is locked while in use. Creating one removes any unlocked leftovers in the same folder. Leftovers
+remain on file systems without locks, such as some network shares.
 """
 
 from __future__ import annotations
@@ -14,40 +14,40 @@ from typing import Final
 
 _PREFIX: Final = ".meshnode-draft."
 _DRAFT: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
-_TRIES: Final = 8  # another one may take a draft for left behind between its making and its lock
+_TRIES: Final = 8  # another process may remove a new file before it is locked
 
 
 class TempFile:
-    """A new file in `folder` that nobody else reads; OSError where there can be none."""
+    """A new owner-only file in `folder`. Raises OSError if it cannot be created."""
 
     def __init__(self, folder: Path) -> None:
         _sweep(folder)
         for _ in range(_TRIES):
             self.path = folder / f"{_PREFIX}{os.urandom(8).hex()}"
             self.file = os.fdopen(os.open(self.path, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb")
-            _lock(self.file.fileno(), wait=True)  # for who is about to take it away
+            _lock(self.file.fileno(), wait=True)  # waits for any process that is removing it
             if self.path.exists():
                 return
             self.file.close()
-        raise OSError(None, "other programs take its draft away")
+        raise OSError(None, "another program keeps removing the temporary file")
 
     def discard(self) -> None:
-        """Close it, and take away what was not put in place."""
-        with suppress(OSError):  # a full disk refuses what is still buffered
+        """Close the file and remove it, unless it was renamed into place."""
+        with suppress(OSError):  # flushing fails on a full disk
             self.file.close()
         with suppress(OSError):
             self.path.unlink(missing_ok=True)
 
 
 def _sweep(folder: Path) -> None:
-    """Take away what others left behind."""
+    """Remove abandoned temporary files."""
     with suppress(OSError):
         for entry in os.scandir(folder):
             if _DRAFT.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
-                _take_away(Path(entry.path))
+                _remove_if_abandoned(Path(entry.path))
 
 
-def _take_away(path: Path) -> None:
+def _remove_if_abandoned(path: Path) -> None:
     with suppress(OSError):
         descriptor = os.open(path, os.O_WRONLY)
         try:
@@ -58,7 +58,7 @@ def _take_away(path: Path) -> None:
 
 
 def _lock(descriptor: int, *, wait: bool) -> bool:
-    """Hold the file until it is closed; False where somebody else does, or there are no locks."""
+    """Lock a file until it is closed. Return False if it is already locked or locks are unsupported."""
     try:
         import fcntl  # absent on Windows
     except ImportError:

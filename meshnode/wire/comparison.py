@@ -1,8 +1,8 @@
-"""What two members compare, and the words in which they do: feature `verify` (profile §15). Pure.
+"""The data model of set reconciliation between two members (feature `verify`, profile §15). Pure.
 
-Either side holds three sets of *items*, 16 bytes each: its events, the states of its rows, and apart from those the
-rows that reach below a horizon (*frozen*). An item is a BLAKE3 of an event's bytes, or of a row's key, clocks and
-values, under a key that both sides' nonces make: nobody can have chosen an event so that it cancels another out.
+Each side has three sets of 16-byte *items*: events, row states, and *frozen* rows, which depend on events below a
+horizon. An item is a keyed BLAKE3 hash of an event's bytes, or of a row's key, clocks and values. The hash key derives
+from both sides' nonces, so events cannot be crafted to cancel each other out.
 """
 
 from __future__ import annotations
@@ -24,11 +24,12 @@ ID_BYTES: Final = 8
 NONCE_BYTES: Final = 16
 SHAPE_BYTES: Final = 8
 ITEM_BYTES: Final = 16
-_NAME_BYTES: Final = 128  # of a name without its key and columns
+_NAME_BYTES: Final = 128  # size of a name without its key and columns
 _CONTEXT: Final = "meshnode 2026 compare v1"
 
-# What is asked, in this order.
-CANNOT_READ: Final = "it cannot read what is to be compared"  # why the other side ended it: its store
+CANNOT_READ: Final = "it cannot read what is to be compared"  # `CompareEnd.reason` after a store error
+
+# Request kinds, in the order of use.
 TABLES: Final = "tables"
 RANGES: Final = "ranges"
 ITEMS: Final = "items"
@@ -38,14 +39,14 @@ AGAIN: Final = "again"
 
 
 class ColumnDescriptor(NamedTuple):
-    """A column, and a digest of what decides which values it holds."""
+    """A column's name and a digest of its definition."""
 
     name: str
     shape: bytes
 
 
 class TableDescriptor(NamedTuple):
-    """One table as a side tells it: its horizon, and its columns where it is a table there; `key` empty: it is none."""
+    """One side's horizon and columns for a table. `key` is empty if that side has no such SQL table."""
 
     schema: str
     name: str
@@ -56,12 +57,12 @@ class TableDescriptor(NamedTuple):
 
     @property
     def horizon(self) -> Hlc:
-        """Below it the side keeps no events."""
+        """The HLC below which this side keeps no events."""
         return Hlc(self.physical, self.logical)
 
 
 class Range(NamedTuple):
-    """The items of one set that begin with so many half bytes."""
+    """The items of one set whose first `depth` nibbles equal `prefix`."""
 
     set: int
     depth: int
@@ -69,10 +70,10 @@ class Range(NamedTuple):
 
 
 class EventName(NamedTuple):
-    """One event: `columns` None deletes; `state` as below."""
+    """Identifies an event. `columns` is None for a delete."""
 
     set: int  # EVENTS
-    table: int  # among those that were agreed on
+    table: int  # index into the agreed tables
     site: bytes
     physical: int
     logical: int
@@ -83,18 +84,18 @@ class EventName(NamedTuple):
 
     @property
     def hlc(self) -> Hlc:
-        """Its clock."""
+        """The event's HLC."""
         return Hlc(self.physical, self.logical)
 
 
 # States of an event at the side that has it.
-DELIVERED: Final = 0  # as far as it knows the other side has got it
-PENDING: Final = 1  # it is still to be delivered
-DAMAGED: Final = 2  # its bytes cannot be read
+DELIVERED: Final = 0  # believed to have reached the other side
+PENDING: Final = 1  # not delivered yet
+DAMAGED: Final = 2  # unreadable
 
 
 class RowName(NamedTuple):
-    """One row: the lowest and highest HLC among its clocks, a digest of those, and whether it is there."""
+    """Identifies a row, with the range and digest of its clocks."""
 
     set: int  # ROWS or FROZEN
     table: int
@@ -109,34 +110,34 @@ class RowName(NamedTuple):
 ABSENT: Final = 0  # deleted
 SHOWN: Final = 1
 WITHHELD: Final = 2
-MISSING: Final = 3  # its clocks say that it is there, and SQL does not show it
+MISSING: Final = 3  # exists according to its clocks, but is not in the SQL table
 
 Name: TypeAlias = EventName | RowName
 
 
 def name_bytes(name: Name) -> int:
-    """About how many bytes a name takes in a frame."""
+    """Estimate the encoded size of a name."""
     columns = name.columns or () if isinstance(name, EventName) else ()
     return _NAME_BYTES + len(name.key) + sum(3 + len(each.encode()) for each in columns)
 
 
-# Why a side does not have what the other names.
+# Reasons why a side lacks an item.
 UNEXPLAINED: Final = 0
-HORIZON: Final = 1  # it does not keep it: below its horizon, compacted, forgotten
-POLICY: Final = 2  # it does not take it: class, scope, its author's standing
-SCHEMA: Final = 3  # it names no row of the table as that is there
-WAITED_FOR: Final = 4  # it was rejected, or is asked for
+HORIZON: Final = 1  # evicted, compacted or forgotten
+POLICY: Final = 2  # excluded by table class, scope or the author's membership
+SCHEMA: Final = 3  # its key does not fit the local table
+WAITED_FOR: Final = 4  # rejected earlier, or already requested
 
 
 class Total(NamedTuple):
-    """Of one set, of all or of one table or range: how many items, and their sum."""
+    """The count and XOR of the items in a set, table or range."""
 
     size: int
     digest: bytes
 
 
 class TableTotals(NamedTuple):
-    """What a side has of one table, and what it left out: above the bound, and below the horizon of either side."""
+    """A table's totals per set, and the counts excluded above the bound and below either side's horizon."""
 
     sets: tuple[Total, ...]
     above: int
@@ -145,23 +146,23 @@ class TableTotals(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class AgreedTable:
-    """A table that is compared, as both sides see it alike."""
+    """The part of a table that both sides can compare."""
 
     schema: str
     name: str
-    horizon: Hlc  # the later of both: events below it are left out
-    rows: bool  # whether it is a table on both sides, with the same key
-    columns: tuple[str, ...]  # those that both have alike, in bytewise order
+    horizon: Hlc  # the later of the two; events below it are excluded
+    rows: bool  # whether both sides have the SQL table with the same key
+    columns: tuple[str, ...]  # defined identically on both sides, in bytewise order
 
 
 @dataclass(frozen=True, slots=True)
 class Agreement:
-    """What is compared, and under which key."""
+    """The scope and hash key of a comparison."""
 
     key: bytes
-    bound: Hlc  # what is later may be under way and is left out
+    bound: Hlc  # later events may be in transit and are excluded
     tables: tuple[AgreedTable, ...]
-    thinned: bool  # on either side there may be less than the history: what no row's state needs
+    thinned: bool  # either side may have dropped superseded events
 
 
 def agree(
@@ -171,7 +172,7 @@ def agree(
     *,
     thinned: bool,
 ) -> Agreement:
-    """Of what the two sides told, who opened first; the same on both."""
+    """Derive the agreement, identically on both sides. Each pair lists the initiator first."""
     key = derive_key(_CONTEXT, b"".join(nonces))
     return Agreement(key, min(hlcs), tuple(_agreed(*pair) for pair in pairs), thinned)
 
@@ -179,33 +180,33 @@ def agree(
 def match_tables(
     own: Sequence[TableDescriptor], theirs: Sequence[TableDescriptor]
 ) -> dict[tuple[str, str], tuple[TableDescriptor, TableDescriptor]]:
-    """The tables that the second side lists, each with what the first told of it."""
-    told = {(each.schema, each.name): each for each in own}
+    """Pair each table in `theirs` with its descriptor in `own`, or with a blank one."""
+    by_name = {(each.schema, each.name): each for each in own}
     blank = {(each.schema, each.name): TableDescriptor(each.schema, each.name, 0, 0) for each in theirs}
-    return {name: (told.get(name, blank[name]), each) for each in theirs for name in [(each.schema, each.name)]}
+    return {name: (by_name.get(name, blank[name]), each) for each in theirs for name in [(each.schema, each.name)]}
 
 
 def _agreed(one: TableDescriptor, other: TableDescriptor) -> AgreedTable:
-    alike = set(one.columns) & set(other.columns)
+    common = set(one.columns) & set(other.columns)
     return AgreedTable(
         one.schema,
         one.name,
         max(one.horizon, other.horizon),
         bool(one.key) and one.key == other.key,
-        tuple(sorted((each.name for each in alike), key=str.encode)),
+        tuple(sorted((each.name for each in common), key=str.encode)),
     )
 
 
 def shape_digest(shape: list[object]) -> bytes:
-    """What a table told stands for with a column, or with its key."""
+    """Hash the definition of a column or primary key."""
     return blake3_256(cbor.encode(list(shape)))[:SHAPE_BYTES]
 
 
 def items_of(key: bytes, pieces: Iterable[bytes]) -> list[int]:
-    """The items of many events, or of rows in their one encoding, as numbers."""
+    """Hash events or canonically encoded rows into items, as integers."""
     return keyed_numbers(key, pieces, ITEM_BYTES)
 
 
 def item_of(key: bytes, data: bytes) -> bytes:
-    """The item of an event, or of a row in its one encoding."""
+    """Hash one event or canonically encoded row into an item."""
     return keyed_hash(key, data)[:ITEM_BYTES]

@@ -1,7 +1,6 @@
-"""A peer's frames of a comparison, feature `verify`: exact shapes, sizes and ranges (profile §15).
+"""Validate the frames of feature `verify` (profile §15).
 
-Everything here takes what a peer sent and raises ProtocolError alone. Whether a tell fits what was asked is for whoever
-asked.
+All input is untrusted, and only ProtocolError is raised. The initiator checks that a response matches its request.
 """
 
 from __future__ import annotations
@@ -36,8 +35,8 @@ _TABLE_NO: Final = field_decoder.unsigned(0, COMPARED_TABLES - 1)
 _ROW_SET: Final = field_decoder.unsigned(comparison.ROWS, comparison.FROZEN)
 
 
-def _few(read_item: FieldReader, most: int) -> FieldReader:
-    """An array of at most so many entries."""
+def _bounded_array(read_item: FieldReader, most: int) -> FieldReader:
+    """Return a reader for an array of up to `most` entries."""
     read_array = field_decoder.array(read_item)
 
     def read(value: Any) -> tuple[Any, ...]:
@@ -50,7 +49,7 @@ def _few(read_item: FieldReader, most: int) -> FieldReader:
 
 
 def _entry(kind: Callable[..., Any], *reads: FieldReader) -> FieldReader:
-    """An array of exactly these fields, as a named tuple."""
+    """Return a reader that turns an array of exactly these fields into `kind`."""
 
     def read(value: Any) -> Any:
         if type(value) is not list or len(value) != len(reads):
@@ -62,14 +61,14 @@ def _entry(kind: Callable[..., Any], *reads: FieldReader) -> FieldReader:
 
 def _flag(value: Any) -> bool:
     if type(value) is not bool:
-        raise ProtocolError("neither true nor false")
+        raise ProtocolError("not a boolean")
     return value
 
 
 def _bytes_up_to(most: int, unit: int = 1) -> FieldReader:
     def read(value: Any) -> bytes:
         if type(value) is not bytes or len(value) > most or len(value) % unit:
-            raise ProtocolError(f"not a byte string of at most {most} bytes, in {unit}s")
+            raise ProtocolError(f"not a byte string of at most {most} bytes whose length is a multiple of {unit}")
         return value
 
     return read
@@ -83,7 +82,7 @@ _TABLE: Final = _entry(
     field_decoder.u64,
     field_decoder.u64,
     field_decoder.byte_string(0, SHAPE_BYTES),
-    _few(_COLUMN, COMPARED_COLUMNS),
+    _bounded_array(_COLUMN, COMPARED_COLUMNS),
 )
 _RANGE: Final = _entry(
     comparison.Range,
@@ -100,7 +99,7 @@ _EVENT: Final = _entry(
     field_decoder.u64,
     _EVENT_ID,
     _bytes_up_to(EVENT_BYTES),
-    field_decoder.optional(_few(_NAME, PAYLOAD_COLUMNS)),
+    field_decoder.optional(_bounded_array(_NAME, PAYLOAD_COLUMNS)),
     field_decoder.unsigned(0, comparison.DAMAGED),
 )
 _ROW: Final = _entry(
@@ -130,7 +129,7 @@ def _range(value: Any) -> comparison.Range:
 def _inner_range(value: Any) -> comparison.Range:
     wanted = _range(value)
     if wanted.depth == range_tree.DEPTH:
-        raise ProtocolError("that range is not divided any more")
+        raise ProtocolError("a leaf range cannot be subdivided")
     return wanted
 
 
@@ -141,21 +140,21 @@ _TOTALS: Final = _entry(
     field_decoder.u64,
     field_decoder.u64,
 )
-_ASKED: Final[Mapping[str, FieldReader]] = {
-    comparison.TABLES: _few(_TABLE_NO, COMPARED_TABLES),
-    comparison.RANGES: _few(_inner_range, COMPARED_RANGES),
-    comparison.ITEMS: _few(_range, COMPARED_RANGES),
-    comparison.NAMES: _few(_ITEM, COMPARED_RANGES),
-    comparison.WHY: _few(_name, COMPARED_RANGES),
-    comparison.AGAIN: _few(_ITEM, COMPARED_RANGES),
+_REQUESTS: Final[Mapping[str, FieldReader]] = {
+    comparison.TABLES: _bounded_array(_TABLE_NO, COMPARED_TABLES),
+    comparison.RANGES: _bounded_array(_inner_range, COMPARED_RANGES),
+    comparison.ITEMS: _bounded_array(_range, COMPARED_RANGES),
+    comparison.NAMES: _bounded_array(_ITEM, COMPARED_RANGES),
+    comparison.WHY: _bounded_array(_name, COMPARED_RANGES),
+    comparison.AGAIN: _bounded_array(_ITEM, COMPARED_RANGES),
 }
-_TOLD: Final[Mapping[str, FieldReader]] = {
-    comparison.TABLES: _few(_TOTALS, COMPARED_TABLES),
-    comparison.RANGES: _few(field_decoder.byte_string(range_tree.CHILDREN_BYTES), COMPARED_RANGES),
-    comparison.ITEMS: _few(_bytes_up_to(COMPARED_ITEMS * ITEM_BYTES, ITEM_BYTES), COMPARED_RANGES),
-    comparison.NAMES: _few(field_decoder.optional(_name), COMPARED_RANGES),
-    comparison.WHY: _few(field_decoder.unsigned(0, comparison.WAITED_FOR), COMPARED_RANGES),
-    comparison.AGAIN: _few(field_decoder.u64, 1),
+_RESPONSES: Final[Mapping[str, FieldReader]] = {
+    comparison.TABLES: _bounded_array(_TOTALS, COMPARED_TABLES),
+    comparison.RANGES: _bounded_array(field_decoder.byte_string(range_tree.CHILDREN_BYTES), COMPARED_RANGES),
+    comparison.ITEMS: _bounded_array(_bytes_up_to(COMPARED_ITEMS * ITEM_BYTES, ITEM_BYTES), COMPARED_RANGES),
+    comparison.NAMES: _bounded_array(field_decoder.optional(_name), COMPARED_RANGES),
+    comparison.WHY: _bounded_array(field_decoder.unsigned(0, comparison.WAITED_FOR), COMPARED_RANGES),
+    comparison.AGAIN: _bounded_array(field_decoder.u64, 1),
 }
 
 
@@ -163,7 +162,7 @@ def _compare(value: dict[str, Any]) -> frames.Compare:
     compare: frames.Compare = _COMPARE(value)
     names = {(each.schema, each.name) for each in compare.tables}
     if len(names) != len(compare.tables) or sum(len(each.columns) for each in compare.tables) > COMPARED_COLUMNS:
-        raise ProtocolError("tables are named once, with a bounded number of columns")
+        raise ProtocolError("a table is listed twice, or there are too many columns")
     return compare
 
 
@@ -176,7 +175,7 @@ def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     def read(value: dict[str, Any]) -> Any:
         what = value.get("what")
         if type(what) is not str or what not in whole:
-            raise ProtocolError(f"asks for one of {', '.join(whole)}")
+            raise ProtocolError(f"what must be one of {', '.join(whole)}")
         return whole[what](value)
 
     return read
@@ -189,13 +188,13 @@ _COMPARE: Final = field_decoder.struct(
         "nonce": field_decoder.byte_string(comparison.NONCE_BYTES),
         "hlc": field_decoder.hlc,
         "thinned": _flag,
-        "tables": _few(_TABLE, COMPARED_TABLES),
+        "tables": _bounded_array(_TABLE, COMPARED_TABLES),
     },
 )
 
 COMPARE_FRAMES: Final[Mapping[str, FieldReader]] = {
     "compare": _compare,
-    "compare-ask": _exchange(frames.CompareRequest, _ASKED),
-    "compare-tell": _exchange(frames.CompareResponse, _TOLD),
+    "compare-ask": _exchange(frames.CompareRequest, _REQUESTS),
+    "compare-tell": _exchange(frames.CompareResponse, _RESPONSES),
     "compare-end": field_decoder.struct(frames.CompareEnd, {"id": _ID, "reason": field_decoder.text(LABEL_BYTES)}),
 }

@@ -1,4 +1,4 @@
-"""Feature `deflate`: the events of a batch as raw DEFLATE of their CBOR array (profile §8)."""
+"""Feature `deflate`: the events of a batch as raw DEFLATE of their CBOR array (profile §19)."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from meshnode.errors import CloseCode, ProtocolError
 from meshnode.limits import DEFLATE_FROM_BYTES, DEFLATED_BYTES
 
 _LEVEL: Final = 1  # shrinks similar events about four times; more costs time and gains little
-_HEAD: Final = 8  # bytes that the key and the byte string's own head may be longer than those of the array
+_HEAD: Final = 8  # extra bytes that the key and header may need, compared with the plain array
 
 
 def deflated_events(events: Sequence[bytes]) -> bytes | None:
-    """These events deflated, None where that would not make their frame smaller."""
+    """Compress events, or return None if that would not shrink their frame."""
     if sum(map(len, events)) < DEFLATE_FROM_BYTES:
         return None
     plain = cbor.encode(list(events))
@@ -25,7 +25,7 @@ def deflated_events(events: Sequence[bytes]) -> bytes | None:
 
 
 def inflate_untrusted(packed: bytes) -> bytes:
-    """What is in one whole DEFLATE stream, within its bound."""
+    """Decompress exactly one DEFLATE stream of bounded size. Raises ProtocolError."""
     inflater = zlib.decompressobj(-zlib.MAX_WBITS)
     try:
         unpacked = inflater.decompress(packed, DEFLATED_BYTES + 1)

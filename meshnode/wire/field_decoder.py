@@ -1,6 +1,6 @@
-"""One field of a peer's frame to one value, checked: types, sizes, ranges (profile §8, §10).
+"""Readers that validate the type, size and range of a frame's fields (profile §8, §10).
 
-Everything here takes what a peer sent and raises ProtocolError alone.
+All input is untrusted, and only ProtocolError is raised.
 """
 
 from __future__ import annotations
@@ -15,7 +15,7 @@ FieldReader: TypeAlias = Callable[[Any], Any]
 
 
 def byte_string(*lengths: int) -> FieldReader:
-    """A byte string of one of these lengths."""
+    """Return a reader for a byte string of one of these lengths."""
 
     def read(value: Any) -> bytes:
         if type(value) is not bytes or len(value) not in lengths:
@@ -26,7 +26,7 @@ def byte_string(*lengths: int) -> FieldReader:
 
 
 def unsigned(least: int = 0, most: int = U64_MAX) -> FieldReader:
-    """An unsigned integer in a range, both ends included."""
+    """Return a reader for an unsigned integer in an inclusive range."""
 
     def read(value: Any) -> int:
         if type(value) is not int or not least <= value <= most:
@@ -37,7 +37,7 @@ def unsigned(least: int = 0, most: int = U64_MAX) -> FieldReader:
 
 
 def text(most: int, least: int = 0) -> FieldReader:
-    """Text whose UTF-8 has a number of bytes in a range; bytes count, not letters."""
+    """Return a reader for text whose length in UTF-8 bytes is in an inclusive range."""
 
     def read(value: Any) -> str:
         if type(value) is not str or not least <= len(value.encode()) <= most:
@@ -48,7 +48,7 @@ def text(most: int, least: int = 0) -> FieldReader:
 
 
 def array(read_item: FieldReader) -> FieldReader:
-    """An array of any length, as a tuple."""
+    """Return a reader that turns an array of any length into a tuple."""
 
     def read(value: Any) -> tuple[Any, ...]:
         if type(value) is not list:
@@ -59,7 +59,7 @@ def array(read_item: FieldReader) -> FieldReader:
 
 
 def mapping(read_key: FieldReader, read_value: FieldReader, most: int = U64_MAX) -> FieldReader:
-    """A map with any keys of one shape; more than `most` entries are a limit, not nonsense."""
+    """Return a reader for a map. More than `most` entries close the connection with `CloseCode.LIMIT`."""
 
     def read(value: Any) -> dict[Any, Any]:
         if type(value) is not dict:
@@ -75,22 +75,22 @@ u64: Final = unsigned()
 
 
 def hlc(value: Any) -> Hlc:
-    """A clock reading `[physical, logical]`; how far ahead it is, is for the session to judge."""
+    """Read `[physical, logical]`. The session checks the skew bound."""
     if type(value) is not list or len(value) != 2:
         raise ProtocolError("not a pair of physical and logical time")
     return Hlc(u64(value[0]), u64(value[1]))
 
 
 def byte_strings(value: Any) -> list[bytes]:
-    """An array of byte strings, as it is."""
-    # An entry that is no byte string is the link's fault; one that is no event is only `malformed` (profile §8).
+    """Read an array of byte strings without copying it."""
+    # A wrong type is a protocol error. Bytes that are not a valid event are only `malformed` (profile §8).
     if type(value) is not list or not set(map(type, value)) <= {bytes}:
         raise ProtocolError("not an array of byte strings")
     return value
 
 
 def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: bool = False) -> FieldReader:
-    """Read a map with exactly these keys into `kind`; an open-ended one may have more, which are ignored."""
+    """Return a reader that turns a map with these keys into `kind`. If `open_ended`, it ignores extra keys."""
 
     def read(value: Any) -> Any:
         if type(value) is not dict or not reads.keys() <= value.keys():
@@ -109,5 +109,5 @@ def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: boo
 
 
 def optional(read_value: FieldReader) -> FieldReader:
-    """Null, or a value."""
+    """Return a reader that also accepts null."""
     return lambda value: None if value is None else read_value(value)

@@ -1,6 +1,6 @@
-"""A peer's frame bytes to frozen frames: exact keys, types, sizes and ranges (profile §8, §10, §12).
+"""Decode and validate a peer's frames (profile §8, §10, §12).
 
-Everything here takes what a peer sent and raises ProtocolError alone.
+All input is untrusted, and only ProtocolError is raised.
 """
 
 from __future__ import annotations
@@ -69,7 +69,7 @@ def _watermark(value: Any) -> frames.WatermarkEntry:
     )
 
 
-# `next` and `digest` of an inbound are only ever compared with what the sender knows, so a mismatch is no error.
+# `next` and `digest` are only compared with the sender's state, so they need not be consistent with each other.
 _INBOUND: Final = field_decoder.struct(
     frames.Inbound,
     {"epoch": _EPOCH, "next": _NUMBER, "digest": field_decoder.byte_string(0, DIGEST_BYTES)},
@@ -101,7 +101,7 @@ _CLOCK: Final = field_decoder.mapping(_SITE, lambda value: min(field_decoder.u64
 
 
 def _hello(value: dict[str, Any]) -> frames.Hello:
-    # Read before anything else: a later version may have other keys, and deserves to be told so.
+    # Check the version first: a later one may have other keys, and should get a version error.
     version = field_decoder.u64(value.pop("v", None))
     if version != frames.VERSION:
         raise ProtocolError(f"the peer speaks version {version}, this node {frames.VERSION}", CloseCode.VERSION)
@@ -112,21 +112,21 @@ def _hello(value: dict[str, Any]) -> frames.Hello:
 def _request(value: dict[str, Any]) -> frames.Request:
     what = value.get("what")
     if what != frames.WHAT_TABLE and what != frames.WHAT_SITE:
-        raise ProtocolError("a request asks for a table or a site")
+        raise ProtocolError("what must be table or site")
     request: frames.Request = (_TABLE_REQUEST if what == frames.WHAT_TABLE else _SITE_REQUEST)(value)
     return request
 
 
 def _covering_request(value: dict[str, Any]) -> frames.Request:
-    """Feature `covering`: a request for a table may have one more key, which is true."""
+    """Read a request that may have the key `covering` (feature `covering`)."""
     covering = value.pop("covering", None)
     if covering is not None and (covering is not True or value.get("what") != frames.WHAT_TABLE):
-        raise ProtocolError("covering is true, in a request for a table")
+        raise ProtocolError("covering must be true, and is allowed only in a table request")
     return structs.replace(_request(value), covering=covering)
 
 
 def _ascending(read_item: FieldReader, most: int) -> FieldReader:
-    """An array in strictly ascending order."""
+    """Return a reader for an array in strictly ascending order."""
     read_array = field_decoder.array(read_item)
 
     def read(value: Any) -> tuple[Any, ...]:
@@ -260,7 +260,7 @@ _BYTES_OF: Final[Mapping[str, int]] = {"hello": HELLO_BYTES, "introduce": INTROD
 def _with(
     plain: Mapping[str, FieldReader], more: Mapping[str, Mapping[str, FieldReader]], features: frozenset[str]
 ) -> Mapping[str, FieldReader]:
-    """The frames of a stream where these features were agreed."""
+    """Return a stream's frame readers, including those of the negotiated features."""
     reads = dict(plain)
     for feature in features:
         reads.update(more.get(feature, {}))
@@ -268,19 +268,19 @@ def _with(
 
 
 def _open(data: bytes, reads: Mapping[str, FieldReader], items: int) -> tuple[str, dict[str, Any]]:
-    """The tag of one frame and the rest of its map."""
+    """Return a frame's tag and its remaining fields."""
     try:
         cbor.check_items_untrusted(data, items)
         value = cbor.decode_untrusted(data)
     except CodecError as error:
         raise ProtocolError(f"a frame is not deterministic CBOR: {error}") from None
     if type(value) is not dict:
-        raise ProtocolError("a frame is a map")
+        raise ProtocolError("a frame must be a map")
     tag = value.pop("t", None)
     if type(tag) is not str or tag not in reads:
-        raise ProtocolError(f"no frame of this stream: {tag[:32]!r}" if type(tag) is str else "a frame's t is text")
+        raise ProtocolError(f"unexpected frame type: {tag[:32]!r}" if type(tag) is str else "a frame's t must be text")
     if len(data) > _BYTES_OF.get(tag, len(data)):
-        raise ProtocolError(f"{tag}: {len(data)} bytes are more than {_BYTES_OF[tag]}", CloseCode.LIMIT)
+        raise ProtocolError(f"{tag}: {len(data)} bytes exceed the limit of {_BYTES_OF[tag]}", CloseCode.LIMIT)
     return tag, value
 
 
@@ -292,20 +292,20 @@ def _read(tag: str, value: dict[str, Any], reads: Mapping[str, FieldReader]) -> 
 
 
 def _inflated(value: dict[str, Any]) -> None:
-    """Put `events` in the place of `deflated`: a bounded inflate of one CBOR array (feature `deflate`)."""
+    """Replace `deflated` with the decompressed `events` (feature `deflate`)."""
     packed = value.pop("deflated")
     if type(packed) is not bytes or "events" in value:
-        raise ProtocolError("deflated is a byte string in place of events")
+        raise ProtocolError("deflated must be a byte string and cannot be combined with events")
     unpacked = inflate_untrusted(packed)
     try:
         cbor.check_items_untrusted(unpacked, EVENT_FRAME_ITEMS)
         value["events"] = cbor.decode_untrusted(unpacked)
     except CodecError as error:
-        raise ProtocolError(f"deflated holds no deterministic CBOR: {error}") from None
+        raise ProtocolError(f"deflated does not contain deterministic CBOR: {error}") from None
 
 
 def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.ControlFrame:
-    """One frame of the control stream; `features` are those that both sides agreed on."""
+    """Decode a control frame, given the negotiated features."""
     reads = _with(_CONTROL, _CONTROL_OF, features)
     tag, value = _open(data, reads, CONTROL_FRAME_ITEMS)
     frame: frames.ControlFrame = _read(tag, value, reads)
@@ -313,7 +313,7 @@ def decode_control_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES
 
 
 def boot_in_untrusted(control: bytes) -> bytes | None:
-    """The boot id in the hello with which the bytes of a control stream begin, an introduce aside; None without one."""
+    """Return the boot id from the hello at the start of a control stream, or None if there is no valid hello."""
     try:
         for data in FrameReader(INTRODUCE_BYTES).feed(control):
             frame = decode_control_untrusted(data)
@@ -325,7 +325,7 @@ def boot_in_untrusted(control: bytes) -> bytes | None:
 
 
 def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES) -> frames.EventFrame:
-    """One frame of an event stream; `features` are those that both sides agreed on."""
+    """Decode an event stream frame, given the negotiated features."""
     reads = _with(_EVENTS, _EVENTS_OF, features)
     tag, value = _open(data, reads, EVENT_FRAME_ITEMS)
     if tag == "batch" and frames.FEATURE_DEFLATE in features and "deflated" in value:
@@ -335,14 +335,14 @@ def decode_events_untrusted(data: bytes, features: frozenset[str] = NO_FEATURES)
 
 
 def decode_pairing_untrusted(data: bytes) -> frames.PairingFrame:
-    """One frame of a pairing stream."""
+    """Decode an invite pairing frame."""
     tag, value = _open(data, _PAIRING, EVENT_FRAME_ITEMS)
     frame: frames.PairingFrame = _read(tag, value, _PAIRING)
     return frame
 
 
 def decode_nearby_untrusted(data: bytes) -> frames.NearbyFrame:
-    """One frame of a nearby pairing stream."""
+    """Decode a nearby pairing frame."""
     tag, value = _open(data, _NEARBY, EVENT_FRAME_ITEMS)
     frame: frames.NearbyFrame = _read(tag, value, _NEARBY)
     return frame

@@ -1,6 +1,6 @@
-"""The frames of the control and event streams and of pairing, as frozen values, and their bytes (profile §8, §10).
+"""The frame types of the control, event and pairing streams, and their encoding (profile §8, §10).
 
-How a peer's bytes become one of them is in `frame_decoder.py`.
+Decoding is in `frame_decoder.py`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ MAC_BYTES: Final = 32
 OFFERED_ID_BYTES: Final = 16
 
 FEATURE_DEFLATE: Final = "deflate"
-FEATURE_COVERING: Final = "covering"  # a table may be asked for without its history
+FEATURE_COVERING: Final = "covering"  # a table may be requested without its superseded events
 FEATURE_LIVE: Final = "live"
 FEATURE_OFFER: Final = "offer"
 FEATURE_VERIFY: Final = "verify"
@@ -42,7 +42,7 @@ FEATURES: Final = (
     FEATURE_VOID,
     FEATURE_PROGRESS,
 )
-"""What this implementation lists in its hello."""
+"""The features that this implementation lists in its hello."""
 
 WHAT_TABLE: Final = "table"
 WHAT_SITE: Final = "site"
@@ -53,7 +53,7 @@ class Frame(msgspec.Struct, frozen=True):
 
 
 class Inbound(msgspec.Struct, frozen=True):
-    """What a side holds of the other's event stream; `digest` is that of frame `next - 1`, empty when `next` is 1."""
+    """A position in the peer's event stream. `digest` is that of frame `next - 1`, or empty if `next` is 1."""
 
     epoch: bytes
     next: int
@@ -61,7 +61,7 @@ class Inbound(msgspec.Struct, frozen=True):
 
 
 class Hello(Frame, frozen=True, tag="hello"):
-    """First on each side's half of the control stream."""
+    """Opens each direction of the control stream."""
 
     site: bytes
     name: str
@@ -78,9 +78,9 @@ class Hello(Frame, frozen=True, tag="hello"):
 
 
 class Ack(Frame, frozen=True, tag="ack"):
-    """Frame `no` is on disk; `rejected` are indexes into its events or records that are to be offered again.
+    """Confirms that frame `no` is durable. `rejected` indexes the events or records to send again.
 
-    `wanted` are the indexes of an offer whose events are not committed here; None in the ack of any other frame.
+    `wanted` indexes the offered events that the receiver lacks. It is None unless the frame was an offer.
     """
 
     epoch: bytes
@@ -94,7 +94,7 @@ class Ack(Frame, frozen=True, tag="ack"):
 
 
 class Nak(Frame, frozen=True, tag="nak"):
-    """A frame that was not the next one; `expected` 0 where the epoch is not current."""
+    """Reports an out-of-order frame. `expected` is 0 if the epoch is not current."""
 
     epoch: bytes
     expected: int
@@ -102,14 +102,14 @@ class Nak(Frame, frozen=True, tag="nak"):
 
 
 class After(msgspec.Struct, frozen=True):
-    """The last frame that the sender of watermarks had staged; `no` 0: none."""
+    """The last frame staged before a watermark report. `no` is 0 if there is none."""
 
     epoch: bytes
     no: int
 
 
 class WatermarkEntry(NamedTuple):
-    """The highest HLC applied of one group."""
+    """The highest applied HLC of one group."""
 
     site: bytes
     schema: str
@@ -119,16 +119,16 @@ class WatermarkEntry(NamedTuple):
 
 
 class Watermarks(Frame, frozen=True, tag="watermarks"):
-    """What was seen whole, per group."""
+    """Reports the HLC up to which the sender has each group completely."""
 
     after: After
     entries: tuple[WatermarkEntry, ...]
 
 
 class Request(Frame, frozen=True, tag="request"):
-    """Asks for the history of a table (`*` for either name) or of a site.
+    """Requests the history of a table (either name may be `*`) or of a site.
 
-    `covering`: what the states of the table's rows need is enough (feature `covering`).
+    With `covering`, only the events that determine the current rows are needed (feature `covering`).
     """
 
     id: bytes
@@ -140,7 +140,7 @@ class Request(Frame, frozen=True, tag="request"):
 
 
 class Links(Frame, frozen=True, tag="links"):
-    """The sites that its sender is linked to at present, besides the peer itself (feature `offer`)."""
+    """Lists the other sites that the sender is connected to (feature `offer`)."""
 
     sites: tuple[bytes, ...]
 
@@ -153,7 +153,7 @@ class Progress(Frame, frozen=True, tag="progress"):
 
 
 class Compare(Frame, frozen=True, tag="compare"):
-    """Opens a comparison, and answers to that under the same id: what either side has to compare (feature `verify`)."""
+    """Opens a comparison, or accepts one under the same id, and lists the sender's tables (feature `verify`)."""
 
     id: bytes
     nonce: bytes
@@ -163,7 +163,7 @@ class Compare(Frame, frozen=True, tag="compare"):
 
 
 class CompareRequest(Frame, frozen=True, tag="compare-ask"):
-    """Number `no` of what the side that opened asks; what `of` holds for each `what` is in `wire.comparison`."""
+    """A numbered request from the initiator. `wire.comparison_decoder` defines `of` for each `what`."""
 
     id: bytes
     no: int
@@ -172,7 +172,7 @@ class CompareRequest(Frame, frozen=True, tag="compare-ask"):
 
 
 class CompareResponse(Frame, frozen=True, tag="compare-tell"):
-    """The answer to it, entry by entry; of what does not fit the first entries alone, but for `tables` and `again`."""
+    """Answers a request entry by entry. It may be truncated to fit, except for `tables` and `again`."""
 
     id: bytes
     no: int
@@ -181,14 +181,14 @@ class CompareResponse(Frame, frozen=True, tag="compare-tell"):
 
 
 class CompareEnd(Frame, frozen=True, tag="compare-end"):
-    """No more is said in this comparison, by either side."""
+    """Ends a comparison. Either side may send it."""
 
     id: bytes
     reason: str
 
 
 class Bye(Frame, frozen=True, tag="bye"):
-    """Why the link is about to close."""
+    """Gives the reason for closing the connection."""
 
     code: int
     reason: str
@@ -217,7 +217,7 @@ class Batch(Frame, frozen=True, tag="batch"):
 
 
 class DeflatedBatch(Frame, frozen=True, tag="batch"):
-    """A batch as it is sent where `deflate` was agreed; it is read as a `Batch`."""
+    """The wire form of a compressed batch (feature `deflate`). It is decoded as a `Batch`."""
 
     epoch: bytes
     no: int
@@ -226,7 +226,7 @@ class DeflatedBatch(Frame, frozen=True, tag="batch"):
 
 
 class Live(Frame, frozen=True, tag="live"):
-    """The sender's own newest events, ahead of a backlog that brings them again in log order (feature `live`)."""
+    """The sender's newest own events, sent ahead of the backlog, which repeats them in order (feature `live`)."""
 
     epoch: bytes
     no: int
@@ -235,7 +235,7 @@ class Live(Frame, frozen=True, tag="live"):
 
 
 class Offer(Frame, frozen=True, tag="offer"):
-    """Events that the receiver may have (feature `offer`); how they are named is in `wire.offer_encoding`."""
+    """Lists events that the receiver may already have (feature `offer`); see `wire.offer_encoding`."""
 
     epoch: bytes
     no: int
@@ -289,31 +289,31 @@ class Paired(Frame, frozen=True, tag="paired"):
 
 
 class NearHello(Frame, frozen=True, tag="near-hello"):
-    """Nearby pairing, step 1: guest to host, bound to a nonce (profile §10, §13)."""
+    """Nearby pairing, step 1: the guest commits to a nonce (profile §10.4)."""
 
     commit: bytes
     name: str
 
 
 class NearOpen(Frame, frozen=True, tag="near-open"):
-    """Nearby pairing, step 2: host to guest, bound to a nonce."""
+    """Nearby pairing, step 2: the host commits to a nonce."""
 
     commit: bytes
     name: str
 
 
 class NearReveal(Frame, frozen=True, tag="near-reveal"):
-    """Nearby pairing, step 3, guest to host, and step 4, host to guest: the nonce."""
+    """Nearby pairing, steps 3 and 4: the guest, then the host, reveals its nonce."""
 
     nonce: bytes
 
 
 class NearYes(Frame, frozen=True, tag="near-yes"):
-    """Nearby pairing, step 5: the person at the guest said that the digits are equal."""
+    """Nearby pairing, step 5: the guest's user confirmed that the codes match."""
 
 
 class NearWelcome(Frame, frozen=True, tag="near-welcome"):
-    """Nearby pairing, step 6: the one at the host said so too; `port` is where the host listens for `ssp/1`."""
+    """Nearby pairing, step 6: the host's user confirmed too. `port` is the host's `ssp/1` port."""
 
     mesh: bytes
     founder: bytes
@@ -329,12 +329,12 @@ NearbyFrame: TypeAlias = NearHello | NearOpen | NearReveal | NearYes | NearWelco
 
 
 def tag_of(frame: Frame | type[Frame]) -> str:
-    """The value of a frame's key `t`."""
+    """Return the value of a frame's key `t`."""
     return str(frame.__struct_config__.tag)
 
 
 def _plain(value: Any) -> Any:
-    """A field as the CBOR data model has it."""
+    """Convert a field to CBOR-encodable types."""
     if isinstance(value, tuple | list):
         return [_plain(item) for item in value]
     if isinstance(value, dict):
@@ -345,16 +345,16 @@ def _plain(value: Any) -> Any:
 
 
 def encode_frame(frame: Frame) -> bytes:
-    """The deterministic CBOR of a frame, without its length prefix; CodecError for values that have none."""
+    """Encode a frame as deterministic CBOR, without a length prefix. Raises CodecError."""
     fields: dict[str, Any] = {"t": tag_of(frame)}
     for name in frame.__struct_fields__:
         value = getattr(frame, name)
         if value is None and isinstance(frame, Request | Ack):
-            continue  # the keys of the other kind of request are absent, and `wanted` but in the ack of an offer
+            continue  # unused optional keys are omitted, not null
         fields[name] = value if type(value) in (bytes, str, int) else _plain(value)
     return cbor.encode(fields)
 
 
 def digest(cbor_bytes: bytes) -> bytes:
-    """The digest of a frame: BLAKE3-256 over its CBOR bytes (profile §8)."""
+    """Return the BLAKE3-256 hash of a frame's CBOR (profile §8)."""
     return blake3_256(cbor_bytes)

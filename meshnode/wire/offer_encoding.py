@@ -1,9 +1,8 @@
-"""How an offer names events: by author, clock and the first half of the event id (profile §14, feature `offer`).
+"""Identify offered events by author, HLC and the first half of the event id (profile §14, feature `offer`).
 
-The clock lets a receiver look in the order in which it keeps its log. Only an event of the same author at the same
-clock matches a name, and nobody but the author can sign one: no member can have the events of another declined. Two
-events that their author gave one clock are told apart by 128 bits of their ids; to find two that agree in these takes
-2^64 tries, and reaches that one of the two misses some devices.
+The HLC lets the receiver look events up in index order. A match needs the same author and HLC, and only the author can
+sign such an event, so no member can suppress another's events. Two events with one author and HLC differ in 128 bits of
+their ids. A collision takes 2^64 attempts, and only keeps one of the author's own events from some devices.
 """
 
 from __future__ import annotations
@@ -18,13 +17,13 @@ from meshnode.model.site import SITE_BYTES
 from meshnode.wire import field_decoder
 from meshnode.wire.frames import OFFERED_ID_BYTES
 
-_STEP: Final = 3  # physical, logical, id: what the list of one author has for each event
+_STEP: Final = 3  # list entries per event: physical, logical, id
 _SITE: Final = field_decoder.byte_string(SITE_BYTES)
 _SHORT_ID: Final = field_decoder.byte_string(OFFERED_ID_BYTES)
 
 
 class OfferedEvent(NamedTuple):
-    """One event as an offer names it; in this order they are counted."""
+    """An entry of an offer. Entries are indexed in the sort order of this tuple."""
 
     site: bytes
     hlc: Hlc
@@ -32,7 +31,7 @@ class OfferedEvent(NamedTuple):
 
 
 def pack(named: Iterable[OfferedEvent]) -> dict[bytes, tuple[int | bytes, ...]]:
-    """As the frame has it: per author, the physical time of an event after the first as what it is above the last."""
+    """Group events by author and delta-encode their physical times."""
     packed: dict[bytes, list[int | bytes]] = {}
     before: dict[bytes, int] = {}
     for site, (physical, logical), short_id in sorted(named):
@@ -42,7 +41,7 @@ def pack(named: Iterable[OfferedEvent]) -> dict[bytes, tuple[int | bytes, ...]]:
 
 
 def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[OfferedEvent]:
-    """The events of a frame, in the order in which `wanted` counts them."""
+    """Yield an offer's events in the order that `wanted` indexes."""
     for site in sorted(events):
         physical = 0
         entries = events[site]
@@ -53,7 +52,7 @@ def unpack(events: Mapping[bytes, tuple[Any, ...]]) -> Iterator[OfferedEvent]:
 
 
 def offered_untrusted(value: Any) -> dict[bytes, tuple[Any, ...]]:
-    """The `events` of an offer: at least one, at most `OFFER_EVENTS`, each author's in strictly ascending order."""
+    """Validate an offer's `events`: 1 to `OFFER_EVENTS` entries, strictly ascending per author."""
     if type(value) is not dict or not value:
         raise ProtocolError("not a map of authors to events")
     if sum(len(entries) for entries in value.values() if type(entries) is list) > OFFER_EVENTS * _STEP:

@@ -1,7 +1,7 @@
-"""Pairing without a string: commitments, and the six digits that two people compare (profile §10).
+"""Commitments and the six-digit comparison code for pairing without an invite (profile §10.4).
 
-Each side is bound to its nonce before it learns the other's, so that whoever stands between the two cannot steer the
-digits of the one link towards those of the other: one guess in a million, for each time that somebody looks.
+Each side commits to its nonce before it learns the other's. A man in the middle therefore cannot steer the two codes to
+match, and succeeds only once in a million comparisons.
 """
 
 from __future__ import annotations
@@ -13,8 +13,8 @@ from enum import Enum
 from meshnode.codec import cbor
 from meshnode.codec.digest import blake3_256
 
-NO_MESH = bytes(16)  # external_aad of the bindings: the two have no mesh in common yet
-NONCE_BYTES = 32  # as much as it takes to hide in a commitment
+NO_MESH = bytes(16)  # external_aad of the key bindings, since the devices share no mesh yet
+NONCE_BYTES = 32  # long enough for the commitment to hide it
 
 _COMMITMENT = "meshnode nearby commitment v1"
 _CODE = "meshnode nearby code v1"
@@ -22,15 +22,15 @@ _DIGITS = 6
 
 
 class Role(Enum):
-    """Which of the two it is."""
+    """A device's role in nearby pairing."""
 
-    HOST = "host"  # the member that was opened and dialed
-    GUEST = "guest"  # the device that wants to become one
+    HOST = "host"  # the member, which accepts the connection
+    GUEST = "guest"  # the joining device
 
 
 @dataclass(frozen=True, slots=True)
 class Party:
-    """One side as TLS proved it."""
+    """The keys of one side, as authenticated by TLS."""
 
     public_key: bytes
     spki: bytes
@@ -38,29 +38,29 @@ class Party:
 
 @dataclass(frozen=True, slots=True)
 class NearbyParties:
-    """Both sides of one link, never from frames."""
+    """Both sides of a connection, taken from TLS and never from frames."""
 
     host: Party
     guest: Party
 
     def of(self, role: Role) -> Party:
-        """One of the two."""
+        """Return the party with this role."""
         return self.host if role is Role.HOST else self.guest
 
 
 def commitment(ends: NearbyParties, role: Role, nonce: bytes) -> bytes:
-    """What a side says before it reveals `nonce`; of no use to another side, or on another link."""
+    """Return a commitment to `nonce`, bound to the role and keys so that it cannot be replayed."""
     own = ends.of(role)
     return blake3_256(cbor.encode([_COMMITMENT, role.value, own.public_key, own.spki, nonce]))
 
 
 def matches_commitment(ends: NearbyParties, role: Role, committed: bytes, nonce: bytes) -> bool:
-    """Whether this nonce is the one that the side of that role committed to."""
+    """Return whether the party with this role committed to this nonce."""
     return hmac.compare_digest(committed, commitment(ends, role, nonce))
 
 
 def comparison_code(ends: NearbyParties, nonce_host: bytes, nonce_guest: bytes) -> str:
-    """Six digits that are equal on both screens iff both see the same two ends."""
+    """Return six digits that match on both devices if both see the same two parties."""
     host, guest = ends.host, ends.guest
     t = cbor.encode([_CODE, host.public_key, host.spki, guest.public_key, guest.spki, nonce_host, nonce_guest])
     return str(int.from_bytes(blake3_256(t)[:8], "big") % 10**_DIGITS).zfill(_DIGITS)

@@ -1,7 +1,7 @@
-"""Digests of a set of items by ranges: a tree of fixed fan-out over their first bytes (profile §15). Pure.
+"""A fixed fan-out tree of digests over the prefixes of a set's items (profile §15). Pure.
 
-The sum of a range is the XOR of its items beside their number. Items are keyed hashes, so ranges that differ have the
-same sum with probability 2^-128. Memory does not grow with the set: one sum for each of 2^16 ranges, and those above.
+A range's total is the count and XOR of its items. Items are keyed hashes, so different ranges collide with probability
+2^-128. Memory is constant: one total for each of the 2^16 leaves and their ancestors.
 """
 
 from __future__ import annotations
@@ -23,7 +23,7 @@ CHILDREN_BYTES: Final = FANOUT * TOTAL_BYTES
 
 
 class RangeTree:
-    """Made once from the sums and sizes of the smallest ranges."""
+    """An immutable tree, built from the sums and counts of its leaves."""
 
     __slots__ = ("_counts", "_sums")
 
@@ -39,7 +39,7 @@ class RangeTree:
 
     @classmethod
     def empty(cls) -> RangeTree:
-        """The tree of no items, which costs nothing."""
+        """Return the tree of the empty set, without computing any sums."""
         tree = cls.__new__(cls)
         sizes = [FANOUT**depth for depth in range(DEPTH + 1)]
         tree._sums = [bytes(ITEM_BYTES * size) for size in sizes]
@@ -48,7 +48,7 @@ class RangeTree:
 
     @classmethod
     def of(cls, items: Iterable[bytes]) -> RangeTree:
-        """The tree of a set that is at hand."""
+        """Build a tree from items."""
         sums, counts = [0] * LEAVES, [0] * LEAVES
         for item in items:
             leaf = leaf_of(item)
@@ -57,39 +57,39 @@ class RangeTree:
         return cls(sums, counts)
 
     def total(self, wanted: Range) -> Total:
-        """The sum and size of one range."""
+        """Return the count and sum of a range."""
         at = wanted.prefix * ITEM_BYTES
         return Total(self._counts[wanted.depth][wanted.prefix], self._sums[wanted.depth][at : at + ITEM_BYTES])
 
     def children(self, wanted: Range) -> bytes:
-        """Those of the ranges that it is divided into, packed."""
+        """Return the packed totals of a range's children."""
         return b"".join(pack_total(self.total(each)) for each in subranges(wanted))
 
 
 def leaf_of(item: bytes) -> int:
-    """The smallest range that an item lies in."""
+    """Return the index of the leaf that contains an item."""
     return int.from_bytes(item[:2], "big")
 
 
 def subranges(wanted: Range) -> list[Range]:
-    """The ranges one level deeper."""
+    """Return a range's children."""
     first = wanted.prefix * FANOUT
     return [Range(wanted.set, wanted.depth + 1, first + each) for each in range(FANOUT)]
 
 
 def leaves_of(wanted: Range) -> range:
-    """The smallest ranges within one."""
+    """Return the indexes of the leaves within a range."""
     shift = _BITS * (DEPTH - wanted.depth)
     return range(wanted.prefix << shift, (wanted.prefix + 1) << shift)
 
 
 def pack_total(total: Total) -> bytes:
-    """A sum and size as they travel."""
+    """Encode a total for the wire."""
     return _TOTAL.pack(*total)
 
 
 def unpack_totals(packed: bytes) -> list[Total]:
-    """Any number of them."""
+    """Decode concatenated totals."""
     return [Total(*each) for each in _TOTAL.iter_unpack(packed)]
 
 

@@ -1,4 +1,4 @@
-"""What the delivery store and a session tell each other: streams, staged frames, acks as plain values (profile §8)."""
+"""The values exchanged between a session and the delivery store: streams, staged frames and acks (profile §8)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.model.hlc import ZERO, Hlc
 from meshnode.wire.frames import Answered, Batch, Live, Offer, Records, WatermarkEntry
 
 PATH: Final = "quic"
-"""The transport path of every link so far; cursors are kept per (peer, path) (SSP/1 §14.1)."""
+"""The transport path of peer connections. Cursors are kept per (peer, path) (SSP/1 §14.1)."""
 
 Content: TypeAlias = Batch | Live | Offer | Records | Answered
 """A numbered frame of the event stream."""
@@ -22,7 +22,7 @@ GroupName: TypeAlias = tuple[bytes, str, str]
 
 
 class PeerWatermark(NamedTuple):
-    """How far a peer said that it has applied a group, and when it said so."""
+    """A peer's reported watermark for a group, and the time of the report."""
 
     hlc: Hlc
     told_ms: int
@@ -32,24 +32,24 @@ _LOAD_BYTES: Final = BATCH_BYTES // BATCH_EVENTS
 
 
 def load_of(items: int, size: int) -> int:
-    """What a frame of so many events and bytes costs to take in, in events of ordinary size."""
+    """Estimate the cost of ingesting a frame, in events of typical size."""
     return max(items, size // _LOAD_BYTES, 1)
 
 
 @dataclass(frozen=True, slots=True)
 class Staged:
-    """A frame in flight as the sender remembers it; its bytes stay in the store."""
+    """The metadata of a frame in flight. Its bytes stay in the store."""
 
     no: int
     digest: bytes
-    items: int  # how many events or records it carries or offers: what an index in its ack may name
-    live: bool = False  # a frame that went ahead of a backlog (feature `live`)
-    offers: bool = False  # whether it only offers them
+    items: int  # the number of events or records, which bounds the indexes in its ack
+    live: bool = False  # sent ahead of the backlog (feature `live`)
+    offers: bool = False  # the frame is an offer
 
 
 @dataclass(frozen=True, slots=True)
 class ReplacedEpoch:
-    """Where a peer may stand in an earlier epoch for the current one to go on: its last frame there, 0 none."""
+    """A position in an earlier epoch from which a peer can resume the current one. `no` is its last frame, or 0."""
 
     epoch: bytes
     no: int
@@ -65,52 +65,50 @@ class StagedFrame:
 
     @property
     def load(self) -> int:
-        """What it costs the peer to take in, in events."""
+        """The peer's cost of ingesting the frame, in events."""
         return load_of(self.staged.items, len(self.cbor))
 
 
 @dataclass(frozen=True, slots=True)
 class OutboundStream:
-    """One delivery stream to a peer as it is on disk."""
+    """The stored state of the stream to a peer."""
 
     epoch: bytes
     settled_no: int
     settled_digest: bytes  # of the last settled frame, empty while there is none
     staged: tuple[Staged, ...]  # unsettled, in order
-    rewound_ms: int  # wall clock of the last rewind to genesis, 0 never
-    replaces: tuple[
-        ReplacedEpoch, ...
-    ] = ()  # earlier epochs that this one went on from, while nothing of it is settled
+    rewound_ms: int  # wall time of the last rewind to genesis, or 0
+    replaces: tuple[ReplacedEpoch, ...] = ()  # valid until a frame of this epoch is settled
 
 
 @dataclass(frozen=True, slots=True)
 class Settlement:
-    """An ack that matched: this frame is settled, and these of its items are to be sent again, or first."""
+    """A validated ack, with the indexes of the items to resend (`rejected`) or to send (`wanted`)."""
 
     no: int
     digest: bytes
     rejected: tuple[int, ...]
     wanted: tuple[int, ...] = ()
     hlc: Hlc | None = None  # the peer's clock after it committed the frame
-    dropped: int = 0  # events of the frame that it did not keep
+    dropped: int = 0  # the number of events that the peer discarded
 
 
 @dataclass(frozen=True, slots=True)
 class AdvanceResult:
-    """What settling and staging left behind."""
+    """The result of settling acks and staging frames."""
 
     settled_no: int
     frames: tuple[StagedFrame, ...]  # every staged frame that the session did not know yet
     more: bool  # there is more to stage than there was room
-    watermarks: tuple[WatermarkEntry, ...] | None = None  # where asked for and nothing is left to stage
-    live_after: int = 0  # log position up to which events went ahead of the backlog, or are left to it
-    seen_to: int = 0  # end of the log, where the stream offers
-    waiting: bool = False  # whether events of others wait to be offered
+    watermarks: tuple[WatermarkEntry, ...] | None = None  # set if requested and nothing is left to stage
+    live_after: int = 0  # events up to this log position were sent live or left to the backlog
+    seen_to: int = 0  # the end of the log, if the stream uses offers
+    waiting: bool = False  # whether relayed events are waiting to be offered
 
 
 @dataclass(frozen=True, slots=True)
 class StoredAck:
-    """The recorded digest of a committed frame and the ack that answered it, byte for byte."""
+    """The digest of a committed frame and the exact bytes of its ack."""
 
     no: int
     digest: bytes
@@ -119,22 +117,22 @@ class StoredAck:
 
 @dataclass(frozen=True, slots=True)
 class InboundStream:
-    """What this node holds of a peer's stream; `digest` is that of frame `next - 1`, None where it is not known."""
+    """The stored state of the stream from a peer. `digest` is that of frame `next - 1`, or None if unknown."""
 
     epoch: bytes
     next: int
     digest: bytes | None
     acks: tuple[StoredAck, ...] = ()
-    link: int = 0  # the link that adopted the epoch
+    link: int = 0  # the connection that adopted the epoch
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptEpoch:
-    """The peer opened another epoch: it becomes the current one (profile §8)."""
+    """Makes the epoch that the peer opened the current one (profile §8)."""
 
     epoch: bytes
     next: int
-    link: int = 0  # `LinkState.link`: work of an older link that comes late must not undo what a newer one adopted
+    link: int = 0  # `LinkState.link`: a late job from an older connection must not override a newer one
 
 
 @dataclass(frozen=True, slots=True)
@@ -147,7 +145,7 @@ class ReceivedFrame:
 
     @property
     def load(self) -> int:
-        """What it costs to take in, in events."""
+        """The cost of ingesting the frame, in events."""
         match self.content:
             case Batch(events=data) | Live(events=data) | Records(records=data):
                 return load_of(len(data), sum(map(len, data)))
@@ -156,31 +154,31 @@ class ReceivedFrame:
 
 @dataclass(frozen=True, slots=True)
 class CommitResult:
-    """What one receiving transaction left on disk; the acks may be sent now."""
+    """The result of a durable receive transaction, whose acks may now be sent."""
 
     epoch: bytes
     next: int
     acks: tuple[StoredAck, ...]
-    added: bool = False  # whether log, records or watermarks grew: other peers' sessions want to know
-    offered: bool = False  # whether the peer offered anything: what it has needs no offer of ours
-    claimed: bool = False  # whether watermarks rose to what the peer told
+    added: bool = False  # the log, records or watermarks grew, so other sessions must be notified
+    offered: bool = False  # the peer offered events, which we need not offer back
+    claimed: bool = False  # our watermarks advanced to the peer's claims
     membership_changed: bool = False
-    answered: tuple[bytes, ...] = ()  # ids of requests of ours that the peer answered
-    own_ahead: Hlc | None = None  # a later event of this node's own than it knows, by what the peer claims
-    own_newest: Hlc = ZERO  # of this node's own events, where the peer answered anything
+    answered: tuple[bytes, ...] = ()  # ids of our requests that the peer answered
+    own_ahead: Hlc | None = None  # the peer claims this own event, which is newer than any we know
+    own_newest: Hlc = ZERO  # our newest own event; set if the peer answered a request
 
 
 @dataclass(frozen=True, slots=True)
 class LinkState:
-    """All that a new session needs of the store, read in one transaction."""
+    """The stored state that a new session needs, read in one transaction."""
 
     outbound: OutboundStream | None
     inbound: InboundStream | None
-    past_epochs: Mapping[bytes, int] = field(default_factory=dict)  # earlier epochs of ours, the last frame of each
-    requests: tuple[bytes, ...] = ()  # CBOR of what this node still asks of the peer
+    past_epochs: Mapping[bytes, int] = field(default_factory=dict)  # the last frame of each earlier epoch
+    requests: tuple[bytes, ...] = ()  # our outstanding requests to the peer, as CBOR
     incarnation: bytes = bytes(16)
     hlc: Hlc = ZERO
     max_hlc: tuple[tuple[bytes, Hlc], ...] = ()
-    own_newest: Hlc = ZERO  # of this very node's events, those that it keeps to itself too
-    link: int = 0  # links of this node, counted
+    own_newest: Hlc = ZERO  # our newest own event, including those in private tables
+    link: int = 0  # this connection's sequence number
     outbound_fault: str | None = None  # why our stream to this peer is stopped (NEOTH commit contract)

@@ -20,7 +20,7 @@ from support.seeded import random_bytes
 from meshnode.errors import PairingError
 from meshnode.features.pairing import invite_handshake, invite_store
 from meshnode.features.pairing.nearby_guest import pair_nearby
-from meshnode.features.pairing.nearby_handshake import STRANGERS
+from meshnode.features.pairing.nearby_handshake import MAX_HANDSHAKES
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 
 # --- invites
@@ -159,7 +159,7 @@ async def test_a_foreign_guest_is_let_in(tmp_path: Path) -> None:
 async def test_silent_strangers_keep_no_guest_out(tmp_path: Path) -> None:
     async with running(tmp_path) as here, AsyncExitStack() as strangers:
         port = await opened(here)
-        for _ in range(2 * STRANGERS):  # each is there, and says nothing
+        for _ in range(2 * MAX_HANDSHAKES):  # each is there, and says nothing
             stranger = await strangers.enter_async_context(visiting(port, Site(random_bytes(32))))
             stranger.say("near-hello", commit=stranger.committed(), name="stranger")
         async with visiting(port, Site(random_bytes(32))) as guest:
@@ -192,8 +192,8 @@ async def test_strangers_do_not_push_out_the_guest_that_is_compared(tmp_path: Pa
                 async with visiting(port, Site(random_bytes(32))) as stranger:
                     await stranger.wire.end()
 
-            strangers = [asyncio.create_task(come()) for _ in range(3 * STRANGERS)]
-            for ended in islice(asyncio.as_completed(strangers), STRANGERS):
+            strangers = [asyncio.create_task(come()) for _ in range(3 * MAX_HANDSHAKES)]
+            for ended in islice(asyncio.as_completed(strangers), MAX_HANDSHAKES):
                 await ended  # refused; those for whom there was no room hear nothing
             guest.say("near-yes")
             await here.node.nearby_answer(code, yes=True)

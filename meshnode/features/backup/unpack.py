@@ -33,7 +33,7 @@ def unpack(home: Home, archive: ArchiveReader, file: Path, progress: Progress = 
     """
     home.begin(IMPORT)
     if home.database_path.parent != home.path and home.database_path.exists():
-        raise UsageError(f"there is a database in {home.database_path} already: settings of a new home name none")
+        raise UsageError(f"{home.database_path} already exists: remove `database` from the new home's config.toml")
     try:
         _remove_partial(home)  # from an interrupted attempt
         _write_database(home.database_path, reporting(archive.database(), progress, "reading", archive.database_bytes))
@@ -81,7 +81,7 @@ def _prepare_database(home: Home, key: SiteKey) -> None:
     with closing(database_of(home, key).writer()) as database, database.transaction() as tx:
         migrate(tx)
         if meta.read_bytes(tx, meta.SITE) != key.site:
-            raise StoreError("the database in the file belongs to another device than its key")
+            raise StoreError("the database and the key in the file belong to different devices")
         incarnation = meta.read_bytes(tx, meta.INCARNATION)
     home.write_incarnation(incarnation)
 

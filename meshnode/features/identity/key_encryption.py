@@ -1,6 +1,6 @@
-"""The keys of a home go under a passphrase, under another one, or under none; the home is locked and no node runs.
+"""Set, change or remove the passphrase of a home's keys. The home must be locked and its node stopped.
 
-The site key goes last: after a crash before that, the same can be done again.
+The site key is rewritten last, so an interrupted change can be repeated.
 """
 
 from __future__ import annotations
@@ -19,15 +19,15 @@ from meshnode.model.site import SiteKey, site_text
 
 
 def protect(home: Home, passphrase: str, *, keyring: bool = False) -> KeysView:
-    """Put the keys under this passphrase; with `keyring` the system's keyring has it too, and nobody is asked for it.
+    """Encrypt the keys with this passphrase. With `keyring`, also save it in the OS keyring to avoid prompts.
 
-    Raises IdentityError where the present passphrase is another, or no keyring can be used; then nothing has changed.
+    Raises IdentityError, and changes nothing, if the current passphrase is wrong or no keyring is available.
     """
     return _rewrite(home, passphrase, keyring=keyring)
 
 
 def unprotect(home: Home) -> KeysView:
-    """Keep the keys under no passphrase, guarded by the modes of their files alone."""
+    """Store the keys unencrypted, protected only by file permissions."""
     return _rewrite(home, None, keyring=False)
 
 
@@ -47,14 +47,14 @@ def _rewrite(home: Home, passphrase: str | None, *, keyring: bool) -> KeysView:
     else:
         home.passphrase.become(secret)
     if before is not None and before != entry:
-        with suppress(MeshError):  # what it keeps opens nothing any more
+        with suppress(MeshError):  # the old entry is no longer used
             os_keyring.delete_passphrase(before)
     files = [str(path) for path in (*beside, home.site_key_path)]
     return KeysView(files=files, protected=secret is not None, keyring=keyring)
 
 
 def _opened(home: Home, path: Path, passphrase: str | None) -> SiteKey:
-    """A key beside the site key, which an attempt that was cut short may have put under the new passphrase already."""
+    """Read a secondary key, which an interrupted attempt may already have encrypted with the new passphrase."""
     if passphrase is not None and is_protected(path):
         with suppress(IdentityError):
             return read_key(path, Passphrase(passphrase))

@@ -1,8 +1,8 @@
-"""The owner says which copy this is: the device itself, or another one from now on (profile §8).
+"""Give a copied home a new site identity in the same mesh (profile §8).
 
-To become another site takes an invite, like joining: the new key is vouched for before anything here changes. It is
-kept as `site.key.new` until the database has changed over, so that a crash at any moment leaves the one or the other,
-and the same invite may be tried again.
+Like joining, this needs an invite, and the new key is vouched for before the database changes. The key is kept as
+`site.key.new` until the database has switched, so a crash leaves one identity or the other and the invite can be
+retried.
 """
 
 from __future__ import annotations
@@ -33,11 +33,11 @@ if TYPE_CHECKING:
 async def renew(
     home: Home, invite: str, *, name: str = "", timeout_s: float = 60.0, tell: ProgressCallback = lambda _text: None
 ) -> IdentityView:
-    """Become another site of the same mesh; the home is locked and no node runs. Rows and log stay.
+    """Become a new site of the same mesh, keeping rows and log. The home must be locked and its node stopped.
 
-    Raises InviteError, PairingError as joining does, UsageError where the invite is of another mesh.
+    Raises InviteError and PairingError as `join` does, and UsageError if the invite is for another mesh.
     """
-    from meshnode.features.pairing.invite_join import pair  # QUIC, of no use to the verbs that only open the store
+    from meshnode.features.pairing.invite_join import pair  # loads QUIC
 
     asked, called = parse_invite_untrusted(invite), name or home.config.name
     check_name(called)
@@ -45,7 +45,7 @@ async def renew(
         raise PairingError("this invite has expired: make a new one with `meshnode invite`, or set this device's clock")
     finish_renewal(home)
     if _read(home, meta.MESH_ID) != asked.mesh_id:
-        raise UsageError("the invite is of another mesh: a device of two meshes has a home for each")
+        raise UsageError("the invite is for another mesh: use a separate home for each mesh")
     former = _read(home, meta.SITE)
     key = home.write_renewed_key(secrets.token_bytes(SEED_BYTES))
     joined, address = await pair(asked, key, home.config, called, timeout_s, tell)
@@ -63,9 +63,9 @@ async def renew(
 
 
 def finish_renewal(home: Home) -> None:
-    """Where the database is another site's already, its key takes its place; a renewal that got no further is undone.
+    """Install the new key if the database has already switched to it. Otherwise the old key stays in use.
 
-    Called before the site key is read, by whoever holds the lock; what else was cut short left drafts, which go first.
+    Call this with the home locked, before reading the site key. It also removes leftover temporary files.
     """
     home.sweep()
     if not home.renewed_key_path.exists() or not home.database_path.exists():

@@ -1,6 +1,6 @@
-"""A device moves: one sealed file takes its keys, settings and database from the old home into a new one.
+"""Move a device to a new home through one encrypted file that holds its keys, settings and database.
 
-The database goes along, since there may be no other device that has the rows. Both homes are locked, and no node runs.
+The database is included because no other device may have its rows. Both homes must be locked, with no node running.
 """
 
 from __future__ import annotations
@@ -30,16 +30,16 @@ from meshnode.util.private_files import open_file, sync_folder
 
 
 def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
-    """Move the device into `file`, under its keys' passphrase, or under this one where they are under none.
+    """Export the device to `file`, encrypted with its keys' passphrase, or with `passphrase` if they have none.
 
-    Raises UsageError where the file cannot be had, IdentityError where this home is not the device or its key does not
-    open. From then on nothing is written or sent here (`home.move_marker`).
+    Afterwards this home no longer writes or syncs (`home.move_marker`). Raises UsageError if the file cannot be
+    written, and IdentityError if the home may be a copy, was already exported, or its key cannot be decrypted.
     """
     finish_renewal(home)
     check_not_moved(home)
     file = file.absolute()
     if file.exists():
-        raise UsageError(f"{file} is there already: name a new file")
+        raise UsageError(f"{file} already exists: choose another name")
     key, protected = home.site_key(), is_protected(home.site_key_path)
     secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
@@ -59,7 +59,7 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
             _write(draft, archive.encode_archive(archive.EXPORT, manifest, content, secret))
         _rename(home, draft, file)
     except OSError as error:
-        raise UsageError(f"cannot write {file}, and the device stays here: {reason_of(error)}") from error
+        raise UsageError(f"cannot write {file}, so the device was not moved: {reason_of(error)}") from error
     finally:
         draft.unlink(missing_ok=True)
         copy.unlink(missing_ok=True)
@@ -67,9 +67,9 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
 
 
 def import_device(home: Home, file: Path) -> MovedView:
-    """Make this device of a file that `export_device` wrote, in a home where no node lives yet.
+    """Import a file from `export_device` into a home that has no node yet.
 
-    Raises IdentityError for another passphrase or a file that is damaged; then there is no node in the home.
+    Raises IdentityError for a wrong passphrase or a damaged file, and leaves the home without a node.
     """
     file = file.absolute()
     try:
@@ -81,9 +81,7 @@ def import_device(home: Home, file: Path) -> MovedView:
     except OSError as error:
         raise unreadable_file(file, error) from error
     except CodecError as error:
-        raise IdentityError(
-            f"{file} is no device that `meshnode identity export` wrote, or is damaged: {error}"
-        ) from error
+        raise IdentityError(f"{file} is damaged or was not written by `meshnode identity export`: {error}") from error
     return _view(home, key, file)
 
 
@@ -99,7 +97,7 @@ def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
 
 
 def _rename(home: Home, draft: Path, file: Path) -> None:
-    """The moment in which the device moves: the home is marked first, so that it is never in both."""
+    """Commit the move. The home is marked first, so that the device is never active in both places."""
     try:
         mark_moved(
             home, MoveMarker(file=str(file), draft=str(draft), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}")
@@ -109,7 +107,7 @@ def _rename(home: Home, draft: Path, file: Path) -> None:
         if not file.exists():
             clear_move_marker(home)
         raise
-    with suppress(OSError):  # should a power cut undo the renaming, the draft says that the device stayed
+    with suppress(OSError):  # if a power cut undoes the rename, the draft shows that the device did not move
         sync_folder(file.parent)
 
 
@@ -117,7 +115,7 @@ def _copy_database(home: Home, key: SiteKey, copy: Path) -> None:
     file = database_of(home, key)
     with closing(file.reader()) as reader, reader.snapshot() as tx:
         if not may_publish(tx, home.incarnation()):
-            raise IdentityError(f"this node may be a copy of the device, choose first: {IDENTITY_CHOICE_HINT}")
+            raise IdentityError(f"cannot export a node that may be a copy of the device: {IDENTITY_CHOICE_HINT}")
     take_snapshot(file, copy)
 
 

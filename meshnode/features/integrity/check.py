@@ -1,8 +1,8 @@
-"""`check`: rows, clocks, watermarks and the log recomputed from the retained events, and what differs named.
+"""`check`: recompute rows, clocks and watermarks from the retained events and report differences. Read-only.
 
-State is a pure function of the delivered events (profile §5), so whatever cannot be computed again from the log is a
-difference. What lies below a table's horizon is frozen, and what was evicted, forgotten, compacted or taken back has no
-evidence any more: it is taken as given and counted. Reads only.
+State is a pure function of the delivered events (profile §5), so any state that the log does not reproduce is a
+difference. State whose events are below a horizon, evicted, forgotten, compacted or purged cannot be verified. It is
+accepted and counted as `given`.
 """
 
 from __future__ import annotations
@@ -75,22 +75,16 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
     check_held(tx, findings)
     check_conflicts(tx, findings)
     if pending_purges.pending(tx):
-        findings.add_difference(
-            "", "membership", "what is no longer acceptable is not all taken back yet: run the node"
-        )
+        findings.add_difference("", "membership", "revoked events are not fully purged yet: run the node")
         return
     claims = WatermarkChecker(tx, findings)
     for entry, destination in queries.registered_tables(tx):
         if not isinstance(destination, ReplicatedTable):
             findings.add_difference(entry.text, "table", destination)
         elif shapes.read(tx, destination.no) != (shapes.shape_of(destination), None):
-            findings.add_difference(
-                entry.text, "table", "its rows are not brought up to its changed schema yet: run the node"
-            )
+            findings.add_difference(entry.text, "table", "a schema change is not applied to all rows yet: run the node")
         elif capture_triggers.is_unsigned(tx, destination.no):
-            findings.add_difference(
-                entry.text, "table", "what was written to it by SQL is not all signed yet: run the node"
-            )
+            findings.add_difference(entry.text, "table", "some SQL writes are not signed yet: run the node")
         else:
             findings.tables += 1
             _Table(tx, sqlite, entry, destination, findings, claims).check()
@@ -98,7 +92,7 @@ def _check_content(tx: Tx, sqlite: ModuleType, key_of: KeyLookup, findings: Find
 
 
 class _Table:
-    """One destination against its events."""
+    """Checks one replicated table against its events."""
 
     def __init__(
         self,
@@ -119,7 +113,7 @@ class _Table:
         self._shown = 0
 
     def check(self) -> None:
-        """In as many passes as memory asks for; each takes the rows whose keys fall to it."""
+        """Check all rows, partitioned by key hash into as many passes as needed to bound memory."""
         sql = "SELECT count(*) FROM meshnode_log WHERE table_no = ?"
         events = int(self._tx.execute(sql, (self._destination.no,)).fetchone()[0])
         passes = events // EVENTS_PER_PASS + 1
@@ -147,7 +141,7 @@ class _Table:
                 self._row_differs(key_bytes, f"it has {pluralize(len(events), 'event')} and no clocks")
 
     def _events(self) -> Iterator[Event]:
-        """What feeds the rows of this table: never what lies below the horizon."""
+        """Yield the table's applied events at or above its horizon."""
         found = self._tx.execute(
             "SELECT CAST(event AS BLOB) FROM meshnode_log WHERE table_no = ? AND state = ? ORDER BY position",
             (self._destination.no, event_log.APPLIED),
@@ -156,14 +150,14 @@ class _Table:
             try:
                 event = event_log.parse(bytes(data))
             except EnvelopeError:
-                continue  # named already
+                continue  # reported by `check_log`
             if event.hlc >= self._entry.horizon and event.key and self._destination.resolves(event.key):
                 yield event
 
     def _row(self, key_bytes: bytes, packed: bytes, reason: str | None, events: list[tuple[Rank, Event]]) -> None:
         key: Any = cbor.decode_untrusted(key_bytes)
         if key.keys() != self._destination.key_names:
-            return  # of an earlier primary key
+            return  # written under an earlier primary key
         found = self._shadow.find(self._tx, key)
         self._shown += found is not None
         try:
@@ -172,7 +166,7 @@ class _Table:
             self._row_differs(key_bytes, str(error))
             return
         if self._is_forgotten(key_bytes):
-            self._differ(_text(key_bytes), "it was forgotten here and its clocks are still there: forget it again")
+            self._differ(_text(key_bytes), "the row was forgotten but its clocks remain: forget it again")
             return
         known = {rank for rank, _ in events}
         for rank in (state.tombstone, state.upsert, *state.columns.values()):
@@ -186,11 +180,11 @@ class _Table:
                 fold.upsert(rank, self._destination.accepted(event.columns))
         if fold.state != state:
             self._row_differs(key_bytes, _unlike(state, fold.state))
-        elif reason is None:  # what a trigger keeps of a withheld row is its own affair
+        elif reason is None:  # a trigger may leave anything in a withheld row
             self._values(key_bytes, fold, found)
 
     def _given(self, state: RowState, known: set[Rank]) -> RowState:
-        """The part of a state that nothing in the log can confirm and that need not be confirmed."""
+        """Return the part of a row's state whose events are legitimately absent from the log."""
         columns = {name: rank for name, rank in state.columns.items() if self._is_given(rank, known)}
         tombstone, upsert = state.tombstone, state.upsert
         keeps_tombstone = tombstone is not None and self._is_given(tombstone, known)
@@ -202,12 +196,12 @@ class _Table:
         return hlc_of_rank(rank) < self._entry.horizon or (self._evicted and rank not in known)
 
     def _values(self, key_bytes: bytes, fold: RowFold, found: tuple[Any, ...] | None) -> None:
-        """The SQL row holds what the winning events said, as its columns store it."""
+        """Check that the SQL row holds the winning events' values, after type affinity."""
         if not fold.state.exists or found is None:
             if fold.state.exists:
-                self._row_differs(key_bytes, "it exists and is not in SQL")
+                self._row_differs(key_bytes, "the row exists in the log but is missing from the SQL table")
             elif found is not None:
-                self._row_differs(key_bytes, "it does not exist and is in SQL")
+                self._row_differs(key_bytes, "the row is deleted in the log but present in the SQL table")
             return
         unknown = fold.state.columns.keys() - fold.values.keys()
         self._findings.given += len(unknown)
@@ -229,7 +223,7 @@ class _Table:
 
 
 def _was_evicted(tx: Tx) -> bool:
-    """Whether events were ever evicted here: after a `rehydrate` no horizon tells any more which are missing."""
+    """Return whether events were ever evicted. After `rehydrate`, no horizon shows which are missing."""
     sql = "SELECT 1 FROM meshnode_removed WHERE why = ? LIMIT 1"
     return tx.execute(sql, (removed_ranges.EVICTED,)).fetchone() is not None
 
@@ -241,7 +235,7 @@ def _unlike(stored: RowState, computed: RowState) -> str:
         for name in sorted(stored.columns.keys() | computed.columns.keys())
         if stored.columns.get(name) != computed.columns.get(name)
     ]
-    return f"its clocks are not those of its events: {', '.join(names)}"
+    return f"its clocks do not match its events: {', '.join(names)}"
 
 
 def _text(key_bytes: bytes) -> str:

@@ -1,4 +1,4 @@
-"""`check`, the conflict ledger: each conflict that is not over names two events that are here, or were taken out."""
+"""Check that both events of each open conflict are in the log or were deliberately removed."""
 
 from __future__ import annotations
 
@@ -41,10 +41,10 @@ def is_intact(tx: Tx, wanted: bytes) -> bool:
 def _faults(tx: Tx, sites: SiteNumbers, entry: TableEntry, conflict: Conflict) -> Iterator[str]:
     ranks = conflict.ours.rank, conflict.theirs.rank
     if conflict.id != conflict_id(entry.schema, entry.name, conflict.key_bytes, conflict.column, *ranks):
-        yield "its id is not that of its two events"
-    for side, whose in ((conflict.ours, "ours"), (conflict.theirs, "theirs")):
+        yield "its id does not match its two events"
+    for side, whose in ((conflict.ours, "our"), (conflict.theirs, "their")):
         if conflict.watched and not _is_here(tx, sites, conflict, side):
-            yield f"the event that is {whose} is not in the log, and was not removed"
+            yield f"{whose} event is not in the log, and its removal was not recorded"
 
 
 def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool:
@@ -53,11 +53,11 @@ def _is_here(tx: Tx, sites: SiteNumbers, conflict: Conflict, side: Side) -> bool
         return True
     if side is conflict.ours:
         return removed_ranges.is_recorded(tx, conflict.position)
-    return removed_ranges.any_recorded(tx)  # where it was is not known
+    return removed_ranges.any_recorded(tx)  # its position is unknown
 
 
 def _key_text(conflict: Conflict) -> str:
     try:
         return key_text(cbor.decode_untrusted(conflict.key_bytes))
     except CodecError:
-        return "that cannot be read"
+        return "with an unreadable key"

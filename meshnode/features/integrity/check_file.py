@@ -1,7 +1,7 @@
-"""What SQLite says of its own file; what it says of values is asked of the table again before it counts.
+"""Run SQLite's integrity check, and confirm its complaints about values against the table.
 
-SQLite 3.40.0 to 3.41.0 reads the wrong column of a WITHOUT ROWID table whose key is not declared first, and then takes
-sound rows for damaged ones.
+SQLite 3.40.0 to 3.41.0 reads the wrong column of a WITHOUT ROWID table whose key is not declared first, and reports
+valid rows as damaged.
 """
 
 from __future__ import annotations
@@ -16,7 +16,7 @@ from meshnode.store.tables.affinity import reads_as_number
 from meshnode.store.tables.definition import quote
 from meshnode.store.tables.table_writer import is_row_level
 
-_LINES: Final = 1_000_000  # told by one check: mistaken ones are a line per row, and must not crowd out the others
+_LINES: Final = 1_000_000  # false positives take a line per row and must not crowd out real errors
 _CLAIM: Final = re.compile(r"(NULL|NUMERIC|TEXT|non-[A-Z]+) value in (.+)\Z", re.DOTALL)
 _TYPES: Final = {
     "NULL": ("null",),
@@ -31,7 +31,7 @@ _TYPES: Final = {
 
 
 def check_file(tx: Tx, sqlite: ModuleType, findings: Findings) -> None:
-    """The database file by itself."""
+    """Check the structure of the database file."""
     mistaken: set[str] = set()  # at most a few per column: the lines name no row
     for line in _lines(tx, sqlite, findings):
         if line == "ok" or line in mistaken:
@@ -50,7 +50,7 @@ def _is_constraint(line: str) -> bool:
 
 
 def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
-    """What SQLite says of the file; table by table where an index needs a function or collation of the application."""
+    """Return SQLite's findings. Check table by table if an index needs an application's function or collation."""
     try:
         return [line for (line,) in tx.execute(f"PRAGMA integrity_check({_LINES})")]
     except sqlite.Error as error:
@@ -68,7 +68,7 @@ def _lines(tx: Tx, sqlite: ModuleType, findings: Findings) -> list[str]:
 
 
 def _is_mistaken(tx: Tx, line: str) -> bool:
-    """Whether the line claims a value of a type in a column that has none of it."""
+    """Return whether the line reports a value type that the column does not contain."""
     claim = _CLAIM.match(line)
     if claim is None or claim[1] not in _TYPES:
         return False
@@ -82,5 +82,5 @@ def _is_mistaken(tx: Tx, line: str) -> bool:
     table, name = map(quote, column)
     types = ", ".join(repr(each) for each in _TYPES[claim[1]])
     found = tx.execute(f"SELECT {name} FROM main.{table} NOT INDEXED WHERE typeof({name}) IN ({types})")  # noqa: S608
-    # In a numeric column text is wrong where it reads as a number, and only there.
+    # Text in a numeric column is an error only if it could be converted to a number.
     return not any(claim[1] != "TEXT" or (isinstance(value, str) and reads_as_number(value)) for (value,) in found)

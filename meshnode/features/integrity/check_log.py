@@ -1,4 +1,4 @@
-"""The log by itself: every row is the event that it holds, and counters are beyond what is there (profile §1, §8)."""
+"""Check the log's signatures, indexed columns, gaps and counters (profile §1, §8)."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.store.sqlite.u64 import from_sql
 
 KeyLookup: TypeAlias = Callable[[bytes], bytes | None]
 
-_MISLABELLED: Final = "its columns are not those of the event"
+_MISLABELLED: Final = "its columns do not match the event"
 
 
 class StoredRow(NamedTuple):
@@ -33,7 +33,7 @@ class StoredRow(NamedTuple):
 
 
 def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
-    """Each event is what its row says it is, and the clock and the next position are beyond all of them."""
+    """Check that each row matches its event, and that the clock and next position are ahead of the log."""
     mesh_id, sites = meta.read_bytes(tx, meta.MESH_ID), SiteNumbers()
     names = {row[0]: (row[1], row[2]) for row in tx.execute("SELECT no, schema, name FROM meshnode_tables")}
     newest, last = Hlc(0, 0), 0
@@ -61,13 +61,13 @@ def check_log(tx: Tx, findings: Findings, key_of: KeyLookup) -> None:
         findings.mendable.clock = True
     upcoming = meta.read_counter(tx, meta.NEXT_POSITION)
     if upcoming <= last:
-        findings.add_difference("", "next position", f"{upcoming} was given out before: the log ends at {last}")
+        findings.add_difference("", "next position", f"{upcoming} is already used: the log ends at {last}")
         findings.mendable.last = last
     _check_gap(tx, findings, last, upcoming)
 
 
 def check_log_row(row: StoredRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Event | None, str]:
-    """The event of a row, None where its bytes are none; and what is wrong with the two, empty where nothing is."""
+    """Return a row's event (None if invalid) and a description of its fault (empty if there is none)."""
     try:
         event = _opened(row.data, mesh_id, key_of)
     except EnvelopeError as error:
@@ -79,47 +79,47 @@ def check_log_row(row: StoredRow, mesh_id: bytes, key_of: KeyLookup) -> tuple[Ev
 
 
 def _check_gap(tx: Tx, findings: Findings, before: int, position: int) -> None:
-    """Positions without an event are those that were taken out on purpose, and no others."""
+    """Report missing positions that were not deliberately removed."""
     for first, last in removed_ranges.unrecorded(tx, before + 1, position - 1):
         where = f"log position {first}" if first == last else f"log positions {first} to {last}"
-        whose = "its event is" if first == last else "their events are"
-        findings.add_difference("", where, f"{whose} not there, and nothing says that it was taken out on purpose")
+        whose = "the event is" if first == last else "the events are"
+        findings.add_difference("", where, f"{whose} missing, and no removal was recorded")
         note(findings.mendable.gaps, (first, last))
 
 
 class _Counts:
-    """What is kept counted of the log (`store/log/event_counts.py`), counted again."""
+    """Recomputes the counters of `store.log.event_counts`."""
 
     def __init__(self) -> None:
         self._events: Counter[tuple[int, int, int]] = Counter()
         self._unresolved: Counter[tuple[int, int, int]] = Counter()
 
     def add(self, position: int, site_no: int, table_no: int, state: int) -> None:
-        """One more row of the log."""
+        """Count one log row."""
         part = position >> event_counts.CHUNK_BITS, site_no, table_no
         self._events[part] += 1
         self._unresolved[part] += state == event_log.UNRESOLVED
 
     def check(self, tx: Tx, findings: Findings) -> None:
-        """Compare."""
+        """Compare with the stored counters."""
         kept = event_counts.read_all(tx)
         found = {part: (events, self._unresolved[part]) for part, events in self._events.items()}
         wrong = [part for part in found.keys() | kept.keys() if found.get(part) != kept.get(part)]
         if wrong:
             findings.mendable.counted = True
             noted = sum(events for events, _ in kept.values())
-            what = f"{findings.events} events are there and {noted} are noted, {len(wrong)} of the counts are wrong"
+            what = f"{findings.events} events found, {noted} recorded; wrong counters: {len(wrong)}"
             findings.add_difference("", "counters of the log", what)
 
 
 def _opened(data: bytes, mesh_id: bytes, key_of: KeyLookup) -> Event:
-    """The event; its signature is verified unless its signer is no member any more."""
+    """Parse an event, and verify its signature if the signer's key is still known."""
     event = event_log.parse(data)
     return open_event_untrusted(data, mesh_id=mesh_id, key_of=key_of) if key_of(event.site) is not None else event
 
 
 def check_held(tx: Tx, findings: Findings) -> None:
-    """The meters that bound a site's share of the disk, counted again (profile §6)."""
+    """Recount the held events, whose counters limit each site's disk usage (profile §6)."""
     counted = "SELECT site_no, table_no, count(*), sum(length(event)) FROM meshnode_log WHERE state = 1 GROUP BY 1, 2"
     metered = "SELECT site_no, table_no, events, bytes FROM meshnode_held WHERE events > 0"
     found = {(row[0], row[1]): (row[2], row[3]) for row in tx.execute(counted)}
@@ -128,5 +128,5 @@ def check_held(tx: Tx, findings: Findings) -> None:
         if found.get(group) != noted.get(group):
             findings.mendable.metered = True
             findings.add_difference(
-                "", f"held events of group {group}", f"{found.get(group)} held, {noted.get(group)} noted"
+                "", f"held events of group {group}", f"{found.get(group)} held, {noted.get(group)} recorded"
             )

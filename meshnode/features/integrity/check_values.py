@@ -1,4 +1,4 @@
-"""What the columns of a destination make of values, asked of SQLite itself beside the database (profile §5)."""
+"""Compute the values that a table should hold, by letting SQLite apply its type affinity (profile §5)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.store.tables.definition import ReplicatedTable, quote
 
 
 class ShadowTable:
-    """A table in memory with the same column types: a value that goes through it comes back as it is stored."""
+    """An in-memory table with the same column types as a replicated table."""
 
     def __init__(self, sqlite: ModuleType, destination: ReplicatedTable) -> None:
         self._names = tuple(destination.columns)
@@ -29,17 +29,17 @@ class ShadowTable:
         self._select = f"SELECT {named} FROM {destination.quoted} WHERE {where}"  # noqa: S608
 
     def find(self, tx: Tx, key: Mapping[str, Any]) -> tuple[Any, ...] | None:
-        """What the destination holds of a row."""
+        """Return the row from the real table, or None."""
         found: tuple[Any, ...] | None = tx.execute(self._select, [key[name] for name in self._key]).fetchone()
         return found
 
     def compare(self, values: Mapping[str, Any], found: tuple[Any, ...]) -> Iterator[tuple[str, Any, Any]]:
-        """`(column, what these values become, what is there)`; a column without a value is null."""
+        """Yield `(column, expected, found)`. A column missing from `values` is expected to be null."""
         if self._names:
             self._connection.execute(self._update, [values.get(name) for name in self._names])
             stored = self._connection.execute("SELECT * FROM shadow").fetchone()
             yield from zip(self._names, stored, found, strict=True)
 
     def close(self) -> None:
-        """Free it."""
+        """Close the in-memory database."""
         self._connection.close()

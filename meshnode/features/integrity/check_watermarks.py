@@ -1,9 +1,9 @@
-"""Applied watermarks against the log: none claims more than can be demonstrated (SSP/1 §14.2, profile §6).
+"""Check that no applied watermark claims more than the log supports (SSP/1 §14.2, profile §6).
 
-A watermark says that everything of its group up to it was applied. What contradicts that is a difference: an event at
-or below it that is held, that was rejected and is not here, or that a row stands on and is gone; a watermark beyond
-what was ever reached, or of this very node beyond its clock. One that does not end at an event of the log (a relay told
-it, the event was dropped or taken out on purpose) cannot be recomputed: it is taken as given and counted.
+A watermark claims that its group is completely applied up to an HLC. It is wrong if an event at or below it is held,
+was rejected and never arrived, or is missing although a row depends on it. It is also wrong if it exceeds the highest
+HLC reached or, for this node's own events, the clock. A watermark that does not end at a logged event (a relay reported
+it, or the event was dropped or removed) cannot be verified and is counted as `given`.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ _Key: TypeAlias = tuple[int, int]  # site and table by number
 
 
 class WatermarkChecker:
-    """Gathers what rows miss while tables are checked, then looks at every watermark."""
+    """Collects missing events during the table checks, then checks every watermark."""
 
     def __init__(self, tx: Tx, findings: Findings) -> None:
         self._tx = tx
@@ -38,12 +38,12 @@ class WatermarkChecker:
         self._missing: dict[tuple[bytes, int], Hlc] = {}  # by author and table: the lowest
 
     def misses(self, table_no: int, rank: Rank) -> None:
-        """A row stands on an event that is not in the log, and nothing says that it was taken out on purpose."""
+        """Record that a row depends on an event that is missing from the log without a recorded removal."""
         group, hlc = (rank[_SITE_OF_RANK], table_no), hlc_of_rank(rank)
         self._missing[group] = min(self._missing.get(group, hlc), hlc)
 
     def check(self) -> None:
-        """Every group's watermark."""
+        """Check every group's watermark."""
         try:
             groups = watermarks.read_all(self._tx)
         except (struct.error, TypeError) as error:
@@ -64,21 +64,21 @@ class WatermarkChecker:
         claims = f"it claims {clock_text(group.applied)}"
         found = []
         if group.applied > group.reached:
-            found.append(f"{claims}, and nothing beyond {clock_text(group.reached)} was reached")
+            found.append(f"{claims}, but nothing beyond {clock_text(group.reached)} was reached")
         if site == self._own and group.applied > self._clock:
-            found.append(f"{claims}, and this node's own clock is at {clock_text(self._clock)}")
+            found.append(f"{claims}, but this node's own clock is at {clock_text(self._clock)}")
         end = self._position(group)
         passed = [hlc for hlc, position in held if end is None or position < end]
         if passed:
-            found.append(f"{claims}, and the event at {clock_text(min(passed))} is held")
+            found.append(f"{claims}, but the event at {clock_text(min(passed))} is held")
         found += [
-            f"{claims}, and the event at {clock_text(hlc)} was rejected and is not here"
+            f"{claims}, but the event at {clock_text(hlc)} was rejected and is not in the log"
             for hlc in group.rejected
             if hlc <= group.applied and not event_log.has_clock(self._tx, group.site_no, hlc)
         ]
         missing = self._missing.get((site, group.table_no))
         if missing is not None and missing <= group.applied:
-            found.append(f"{claims}, and the event at {clock_text(missing)}, on which a row stands, is not in the log")
+            found.append(f"{claims}, but a row depends on the event at {clock_text(missing)}, which is not in the log")
         if found:
             note(self._findings.mendable.watermarks, (group.site_no, group.table_no))
         for what in found:
@@ -89,10 +89,10 @@ class WatermarkChecker:
             self._findings.given += 1
 
     def _held(self) -> dict[_Key, list[tuple[Hlc, int]]]:
-        """The held events at or below the watermark of their group, with their positions.
+        """Return the HLCs and positions of held events at or below their group's watermark.
 
-        One that came after the event at which the watermark ends was late by its author's fault: a watermark is
-        monotonic, so it stands, and is taken as given.
+        One that arrived after the watermark's own event was sent out of order by its author. Watermarks never decrease,
+        so that watermark is counted as `given`.
         """
         found: dict[_Key, list[tuple[Hlc, int]]] = {}
         for site_no, table_no, physical, logical, position in self._tx.execute(
@@ -104,7 +104,7 @@ class WatermarkChecker:
         return found
 
     def _position(self, group: Group) -> int | None:
-        """Where the log has the event at which the watermark ends, applied; None where it has none."""
+        """Return the log position of the applied event at the watermark, or None."""
         physical, logical = map(to_sql, group.applied)
         row = self._tx.execute(
             "SELECT min(position) FROM meshnode_log WHERE site_no = ? AND physical = ? AND logical = ?"

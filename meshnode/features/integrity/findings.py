@@ -1,4 +1,4 @@
-"""What a check of the store found: every difference counted, the first ones named."""
+"""The results of a check. All differences are counted, and the first few are listed."""
 
 from __future__ import annotations
 
@@ -8,31 +8,31 @@ from typing import Final, TypeVar
 T = TypeVar("T")
 
 DIFFERENCES_NAMED: Final = 100  # further ones are only counted
-MENDED_AT_ONCE: Final = 10_000  # rows, and pieces of the log, that one `check --repair` looks after
+MENDED_AT_ONCE: Final = 10_000  # limit per kind of damage in one round of repair
 
 
 @dataclass(frozen=True, slots=True)
 class Difference:
-    """One thing that is not what the log says."""
+    """One inconsistency."""
 
-    table: str  # empty where no table is meant
+    table: str  # empty if it concerns no particular table
     where: str
     what: str
 
 
 @dataclass(slots=True)
 class Repairable:
-    """What of it can be computed again from the log, or asked of other members; each list is bounded."""
+    """Damage that can be recomputed from the log or refetched from peers. Each list is bounded."""
 
     rows: list[tuple[int, bytes]] = field(default_factory=list)  # by table and key bytes
-    gaps: list[tuple[int, int]] = field(default_factory=list)  # first and last position that the log has lost
-    damaged: list[int] = field(default_factory=list)  # positions whose bytes are no event, or not as signed
-    mislabelled: list[int] = field(default_factory=list)  # positions whose columns are not those of the event
-    watermarks: list[tuple[int, int]] = field(default_factory=list)  # by site and table: it claims too much
-    last: int = 0  # the last position of the log, where the next one to give out is not beyond it
-    clock: bool = False  # it is behind the log
-    counted: bool = False  # what is counted of the log is not what a count finds
-    metered: bool = False  # nor what is metered of held events
+    gaps: list[tuple[int, int]] = field(default_factory=list)  # inclusive ranges of lost log positions
+    damaged: list[int] = field(default_factory=list)  # positions of unreadable or wrongly signed events
+    mislabelled: list[int] = field(default_factory=list)  # positions whose columns do not match the event
+    watermarks: list[tuple[int, int]] = field(default_factory=list)  # too high; by site and table
+    last: int = 0  # the last log position, if the next position is not above it
+    clock: bool = False  # the clock is behind the log
+    counted: bool = False  # the event counters are wrong
+    metered: bool = False  # the counters of held events are wrong
     streams: int = 0  # damaged delivery streams and requests
 
     def __bool__(self) -> bool:
@@ -41,28 +41,28 @@ class Repairable:
         ) or (self.clock or self.counted or self.metered)
 
     def text(self) -> str:
-        """In words, for its owner."""
+        """Summarize the damage for a notice."""
         lost = len(self.damaged) + sum(last - first + 1 for first, last in self.gaps)
         parts = (
             (len(self.rows), "rows"),
-            (lost, "lost events, which the other members are asked for"),
-            (len(self.mislabelled), "rows of the log"),
+            (lost, "lost events (requested from peers)"),
+            (len(self.mislabelled), "log entries"),
             (len(self.watermarks), "watermarks"),
             (self.streams, "streams"),
-            (self.clock + bool(self.last) + self.counted + self.metered, "meters"),
+            (self.clock + bool(self.last) + self.counted + self.metered, "counters"),
         )
         return ", ".join(f"{count} {what}" for count, what in parts if count)
 
 
 @dataclass(slots=True)
 class Findings:
-    """What a check looked at and what it found."""
+    """The amount checked and the differences found."""
 
     events: int = 0
     tables: int = 0
     rows: int = 0
-    given: int = 0  # clocks, values and watermarks whose evidence is not kept any more
-    count: int = 0  # differences, named or not
+    given: int = 0  # clocks, values and watermarks whose events are no longer retained
+    count: int = 0  # all differences, including unlisted ones
     differences: list[Difference] = field(default_factory=list)
     mendable: Repairable = field(default_factory=Repairable)
     needs_rebuild: bool = False
@@ -80,6 +80,6 @@ class Findings:
 
 
 def note(found: list[T], item: T) -> None:
-    """Keep one more, within the bound."""
+    """Append an item unless the list is full."""
     if len(found) < MENDED_AT_ONCE:
         found.append(item)

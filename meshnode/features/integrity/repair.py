@@ -1,9 +1,9 @@
-"""`check --repair`: what a hand or a damaged disk changed is computed again from the log, or asked of other members.
+"""Repair a database in place, from its log and from peers, in bounded transactions.
 
-The events of the log are what is trusted (profile §5). Rows that are not what they say are written anew, clocks and
-SQL; a clock that names an event which the log has lost stays, with its value, until that event came again. Positions of
-lost events are passed over from then on, since their owner said so (profile §8), and every peer is asked for all that
-it holds; what claimed more than can be shown claims nothing meanwhile (SSP/1 §14.2). One bounded step a transaction.
+The log is the source of truth (profile §5). Rows that disagree with it are rewritten, except that a cell whose event
+was lost keeps its clock and value until the event returns. Lost positions are skipped from then on, since the user
+asked for the repair (profile §8), and every peer is asked for its full history. Unsupported watermarks are reset (SSP/1
+§14.2).
 """
 
 from __future__ import annotations
@@ -26,7 +26,7 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 
-MENDED: Final = "mended"  # a notice
+MENDED: Final = "mended"  # notice kind
 _WORK: Final = "mend"
 
 
@@ -43,19 +43,19 @@ class RepairJob:
         self._left = sorted(by_table.items())
 
     def step(self) -> bool:
-        """One transaction; whether there is more to do. BusyError while rows follow the schema or the membership."""
+        """Run one transaction and return whether work remains. Raises BusyError while rows are being rewritten."""
         if self._context.is_rewriting:
-            raise BusyError("rows still follow a changed schema or membership: check again when that is done")
+            raise BusyError("a schema or membership change is still being applied: check again when it is done")
         if not self._log_done:
-            self._context.transact(self._mend_log)
+            self._context.transact(self._repair_log)
             self._log_done = True
-        elif self._left and not self._context.transact(self._mend_some):
+        elif self._left and not self._context.transact(self._repair_rows):
             del self._left[0]
         return bool(self._left)
 
-    # --- the log and what is counted of it
+    # --- the log and its counters
 
-    def _mend_log(self, tx: Tx) -> None:
+    def _repair_log(self, tx: Tx) -> None:
         context, found = self._context, self._found
         for position in found.mislabelled:
             _label(context, tx, position)
@@ -80,49 +80,49 @@ class RepairJob:
         if found.streams:
             reset_streams(context, tx)
         if found:
-            context.record_notice(tx, MENDED, None, f"`check --repair` was asked for, and mended {found.text()}")
+            context.record_notice(tx, MENDED, None, f"`check --repair` repaired {found.text()}")
 
     # --- rows
 
-    def _mend_some(self, tx: Tx) -> bool:
-        """One step of one table; whether there is more of it."""
+    def _repair_rows(self, tx: Tx) -> bool:
+        """Repair one batch of the current table, and return whether it has more."""
         context, (table_no, keys) = self._context, self._left[0]
         entry = context.tables.numbered(tx, table_no)
         destination = context.destination(tx, entry)
         if destination is None:
-            return False  # it is said why
+            return False  # the check reports why the table is unusable
         work = context.work.get(_WORK)
-        if not (isinstance(work, _RowMend) and work.fits(entry, destination)):
+        if not (isinstance(work, _RowRepair) and work.fits(entry, destination)):
             readable = [key for key in sorted(keys) if _is_readable(tx, entry, table_no, key)]
-            work = context.work[_WORK] = _RowMend(context, tx, entry, destination, keys=readable)
+            work = context.work[_WORK] = _RowRepair(context, tx, entry, destination, keys=readable)
         more = work.step(tx)
         if not more:
             del context.work[_WORK]
         return more
 
 
-class _RowMend(Rebuild):
-    """Rows whose clocks or values are not those of their events, written anew."""
+class _RowRepair(Rebuild):
+    """Rewrites rows whose clocks or values do not match their events."""
 
     def _restater(self, tx: Tx) -> Rematerializer:
         return Rematerializer(self._context, tx, self._entry, self._destination, anew=True)
 
     def _given(self, tx: Tx, state: RowState) -> RowState:
-        """Besides what lies below the horizon, what stands on an event that is not in the log."""
+        """Return the state to keep: clocks below the horizon, and those whose event is missing from the log."""
         context, horizon = self._context, self._entry.horizon
 
         def stays(rank: Rank) -> bool:
             site, hlc = rank[16:32], hlc_of_rank(rank)
             number = context.sites.find(tx, site)
             if number is None or hlc > context.clock or context.membership.judge(site, hlc) is not None:
-                return False  # no event that was ever applied here
+                return False  # no such event can have been applied here
             return hlc < horizon or not event_log.contains(tx, number, hlc, rank[32:])
 
         return partial_state(state, stays)
 
 
 def _label(context: Context, tx: Tx, position: int) -> None:
-    """The columns of a row of the log are those of its event."""
+    """Reset a log row's columns from its event."""
     data = event_log.read_at(tx, position)
     if data is None:
         return
@@ -132,7 +132,7 @@ def _label(context: Context, tx: Tx, position: int) -> None:
 
 
 def _is_readable(tx: Tx, entry: TableEntry, table_no: int, key_bytes: bytes) -> bool:
-    """Whether a row can be computed again; clocks that cannot be read are dropped where the log tells all of them."""
+    """Return whether a row can be recomputed. Drop unreadable clocks if the log has the full history."""
     try:
         row_states.load(tx, table_no, [key_bytes])
     except CorruptStateError:

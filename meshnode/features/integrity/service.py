@@ -1,4 +1,4 @@
-"""`check` as a view: what the engine found in one snapshot of the store (profile §5)."""
+"""Run `check` and its in-place repair, and build the report (profile §5)."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from meshnode.model.membership import Membership
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 
-NOT_SALVAGED: Final = "not salvaged"  # `where` of a mending that reports a loss
-ROUNDS: Final = 3  # of mending: what stood on damaged events is seen only once these are out of the log
+NOT_SALVAGED: Final = "not salvaged"  # `where` of a `mendings` entry that reports a loss
+ROUNDS: Final = 3  # rows that depend on damaged events are found only after those events are removed
 
 
 def check_report(tx: Tx, sqlite: ModuleType, membership: Membership) -> CheckReport:
@@ -29,7 +29,7 @@ async def check_and_repair(
 ) -> CheckReport:
     """Check, repair in place, and check again. Raises DamagedError if the file must be rebuilt instead."""
     from meshnode.features.integrity.reconstruct import restore_own_events
-    from meshnode.features.integrity.repair import RepairJob  # of no use to who only reads
+    from meshnode.features.integrity.repair import RepairJob  # loads the engine
 
     async def check() -> Findings:
         return await storage.read_isolated(lambda tx: check_node(tx, storage.file.sqlite, membership(tx).key_of))
@@ -44,8 +44,8 @@ async def check_and_repair(
         if not found.mendable:
             break
         mendable = found.mendable
-        mending = await storage.write(lambda engine, mendable=mendable: RepairJob(engine.context, mendable))  # type: ignore[misc]
-        while await storage.write(lambda _, mending=mending: mending.step()):  # type: ignore[misc]
+        job = await storage.write(lambda engine, mendable=mendable: RepairJob(engine.context, mendable))  # type: ignore[misc]
+        while await storage.write(lambda _, job=job: job.step()):  # type: ignore[misc]
             pass
         for start in range(0, len(mendable.rows), BATCH_EVENTS):
             keys = mendable.rows[start : start + BATCH_EVENTS]
@@ -57,7 +57,7 @@ async def check_and_repair(
 
 
 def view_of(found: Findings, before: Findings | None = None) -> CheckReport:
-    """What a check found, and what one before it had found that is mended now."""
+    """Build a report. Differences that were in `before` and are now gone are listed as repaired."""
     left = {(each.table, each.where) for each in found.differences}
     gone = [each for each in before.differences if (each.table, each.where) not in left] if before else []
     return CheckReport(

@@ -1,4 +1,4 @@
-"""Who is in: the members as people see them, and the records by which one lets in, ranks and retires (profile §9)."""
+"""Issue the membership records that add, promote, demote and retire devices (profile §9)."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from meshnode.model.site import SiteKey, short_text, site_id_of, site_text
 from meshnode.runtime.site_lookup import NamedSite, find_site, named_sites
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.engine.core.context import Context
     from meshnode.runtime.engine import Engine
 
@@ -35,14 +35,14 @@ _KINDS: Final = {Vouch: "vouch", Role: "role", Retirement: "retirement"}
 
 
 async def recovery_signer(file: str | None, passphrase: str | None) -> SiteKey | None:
-    """The recovery key in a file, which may be under a passphrase; None where this device's own key is to sign."""
+    """Load the recovery key from a file. Without a file, return None: the device's own key signs."""
     if file is None:
         return None
     return await asyncio.to_thread(lambda: read_recovery(Path(os.path.expanduser(file)), Passphrase(passphrase)))
 
 
 def vouch(engine: Engine, subject: str, name: str, recovery: SiteKey | None) -> RecordView:
-    """Let a device in by its public key, or one in again whose vouch does not count any more."""
+    """Add a device by its public key, or re-add one whose vouch is no longer valid."""
 
     def issue(context: Context, tx: Tx) -> bytes:
         public_key, called = _vouched(context, tx, subject)
@@ -52,9 +52,9 @@ def vouch(engine: Engine, subject: str, name: str, recovery: SiteKey | None) -> 
 
 
 def set_role(engine: Engine, subject: str, role: str, recovery: SiteKey | None) -> RecordView:
-    """Say what a member may do from now on."""
+    """Change a member's role."""
     if role not in ROLES:
-        raise UsageError(f"{quoted(role)} is no role: there are {', '.join(sorted(ROLES))}")
+        raise UsageError(f"unknown role {quoted(role)}: choose one of {', '.join(sorted(ROLES))}")
     return _signed(
         engine,
         recovery,
@@ -65,10 +65,10 @@ def set_role(engine: Engine, subject: str, role: str, recovery: SiteKey | None) 
 def retire(
     engine: Engine, subject: str, at_ms: int | None, recovery: SiteKey | None, *, alone: bool = True
 ) -> RecordView:
-    """End a member, from `at_ms` on or from now on; `alone` unless others may be out with it."""
+    """Retire a member as of `at_ms` or now. With `alone`, refuse if others would lose their membership too."""
     now_ms = engine.context.env.wall_ms()
     if at_ms is not None and at_ms > now_ms:
-        raise UsageError("a device is retired from now on or from a time that is over: it is turned away at once")
+        raise UsageError("the retirement time must not be in the future: a retired device is refused at once")
     cutoff = None if at_ms is None else Hlc(at_ms, 0)
     return _signed(
         engine,
@@ -80,7 +80,7 @@ def retire(
 
 
 def leave(engine: Engine) -> LeaveView:
-    """Retire this very device, by its own key."""
+    """Retire this device, signing with its own key."""
     view = _signed(engine, None, lambda context, tx: issue_retirement(context, tx, own_key(context).site, signer=None))
     assert view.cutoff is not None
     return LeaveView(site=view.site, short=view.short, name=view.name, cutoff=view.cutoff)
@@ -132,7 +132,7 @@ def _member(context: Context, tx: Tx, subject: str) -> bytes:
 
 
 def _vouched(context: Context, tx: Tx, subject: str) -> tuple[bytes, str]:
-    """The public key that is meant, and the name it was known by."""
+    """Resolve a public key, site id or name to a public key and the device's known name."""
     try:
         public_key = bytes.fromhex(subject)
     except ValueError:
@@ -146,7 +146,7 @@ def _vouched(context: Context, tx: Tx, subject: str) -> tuple[bytes, str]:
 
 
 def _ever_vouched(context: Context, tx: Tx) -> dict[bytes, Vouch]:
-    """Whoever is a member or was vouched for by one: of several vouches, one that counts."""
+    """Return a vouch for every site that has one, preferring a valid vouch."""
     seen: dict[bytes, Vouch] = {}
     for record in stored_records(tx):
         body = record.body

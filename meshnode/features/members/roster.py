@@ -1,4 +1,4 @@
-"""Who is in, as people see it, and what the owner of a node should do about it (profile §9)."""
+"""Build the member list and the membership warnings shown by `status` (profile §9)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 def member_views(mesh: MeshSnapshot) -> list[MemberView]:
-    """Everybody who is or was a member: authorities by seniority, then the others as they came, then the retired."""
+    """List all members: authorities by seniority, then others by join time, then retired devices."""
     standing = authorities(mesh.membership)
     ranks = {each.site: number for number, each in enumerate(standing, 1)}
     retirements, kept = _retirements(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
@@ -29,24 +29,23 @@ def member_views(mesh: MeshSnapshot) -> list[MemberView]:
 
 
 def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[str]:
-    """What the owner of this node should do about who is in; in words for `status`."""
+    """Return the membership problems that the user should act on."""
     if membership.retired(own) is not None:
         return [RETIRED_HERE]
     warnings = [] if own in membership.by_site else [NO_MEMBER_HERE]
     if home.recovery_key_path.exists():
         warnings.append(
-            f"the recovery key still lies beside the node: move {home.recovery_key_path} off this device, "
-            "to a safe place"
+            f"the recovery key is still on this device: move {home.recovery_key_path} to a safe place elsewhere"
         )
     standing = authorities(membership)
     if not standing:
         warnings.append(
-            "no device can let others in or retire them: `meshnode role SITE authority --recovery FILE` makes one"
+            "no device can add or retire members: appoint one with `meshnode role SITE authority --recovery FILE`"
         )
     elif len(standing) == 1:
         warnings.append(
-            f"{site_label(membership, standing[0].site)} is the only device that can let others in or retire them: "
-            "`meshnode role SITE authority` there makes another one"
+            f"{site_label(membership, standing[0].site)} is the only device that can add or retire members: run "
+            "`meshnode role SITE authority` there to appoint another"
         )
     return warnings
 

@@ -1,4 +1,4 @@
-"""Joiners that hold an invite and wait for a person: who they are, and what was decided (profile §10, §13)."""
+"""List, approve and deny joiners whose invite requires confirmation (profile §10.3)."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from meshnode.model.formatting import quoted
 from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.engine.core.context import Context
 
 
 @dataclass(frozen=True, slots=True)
 class Candidate:
-    """Who proved to hold an invite; the name is what it calls itself."""
+    """A joiner that proved it holds an invite. `name` is self-reported."""
 
     invite_id: bytes
     public_key: bytes
@@ -29,7 +29,7 @@ class Candidate:
 
     @classmethod
     def of(cls, invite: StoredInvite) -> Candidate | None:
-        """The candidate of an invite, decided about or not."""
+        """Return an invite's candidate, whether pending or decided, or None."""
         key = invite.candidate
         if key is None:
             return None
@@ -38,16 +38,16 @@ class Candidate:
 
 
 def candidates(tx: Tx, now_ms: int) -> list[Candidate]:
-    """Those that wait, the oldest first."""
+    """Return the candidates awaiting approval, oldest first."""
     return [each for each in map(Candidate.of, invite_store.awaiting_approval(tx, now_ms)) if each is not None]
 
 
 def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
-    """A person said yes or no to the one of this site id, short id or name, in one transaction.
+    """Approve or deny the candidate with this site id, short id or name.
 
-    Yes consumes the invite and vouches. No ends the invite: who holds it that should not could come again.
+    Approval consumes the invite and vouches. Denial invalidates the invite, since its holder could otherwise retry.
     """
-    from meshnode.features.pairing.invite_validation import cannot_admit_reason, consume  # of no use to who only reads
+    from meshnode.features.pairing.invite_validation import cannot_admit_reason, consume  # loads the engine
 
     candidate = _named(candidates(tx, context.env.wall_ms()), named)
     if not approve:
@@ -55,18 +55,20 @@ def decide(context: Context, tx: Tx, named: str, *, approve: bool) -> Candidate:
         return candidate
     cannot = cannot_admit_reason(context, candidate.public_key)
     if cannot is not None:
-        why = "it was retired from the mesh" if cannot is CloseCode.RETIRED else "this device may not let others in now"
-        raise PairingError(f"{short_text(candidate.site)} cannot be let in: {why}")
+        why = "it was retired from the mesh" if cannot is CloseCode.RETIRED else "this device is not allowed to add it"
+        raise PairingError(f"cannot approve {short_text(candidate.site)}: {why}")
     consume(context, tx, candidate.invite_id, candidate.public_key, candidate.name)
     return candidate
 
 
 def _named(waiting: list[Candidate], named: str) -> Candidate:
-    # Names are the joiners' own choice: one that looks like another's id must not stand in its way.
+    # Match ids first: a joiner chooses its name, and must not be able to shadow another's id.
     found = [each for each in waiting if named in (short_text(each.site), site_text(each.site))]
     found = found or [each for each in waiting if each.name == named]
     if len({each.site for each in found}) > 1:
-        raise UsageError(f"several that wait are called {quoted(named)}: say which by its site id")
+        raise UsageError(f"several waiting devices are named {quoted(named)}: use the site id instead")
     if not found:
-        raise NotFoundError(f"nobody called {quoted(named)} waits to be let in: `meshnode status` shows who does")
+        raise NotFoundError(
+            f"no device named {quoted(named)} is waiting for approval: `meshnode status` lists those that are"
+        )
     return found[0]

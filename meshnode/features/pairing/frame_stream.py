@@ -1,4 +1,4 @@
-"""The one stream of a pairing ceremony, as frames that are awaited one by one (profile §10)."""
+"""Send and await frames on the single stream of a pairing handshake (profile §10)."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meshnode.net.quic.protocols import CloseInfo
 
 
 class PairingLink(Protocol):
-    """What the ceremony needs of an authenticated link (`net.quic.link.Link`)."""
+    """The part of `net.quic.link.Link` that pairing uses."""
 
     site: bytes
     public_key: bytes
@@ -23,14 +23,14 @@ class PairingLink(Protocol):
     on_closed: Callable[[CloseCode | None, str, bool], None]
 
     def send_control(self, data: bytes) -> None:
-        """Write to the one stream of the ceremony."""
+        """Write to the pairing stream."""
 
     def close(self, code: CloseCode, reason: str) -> None:
-        """End the link with an application close code."""
+        """Close the connection with an application close code."""
 
 
 class LinkClosedError(Exception):
-    """The other side or the network ended the link."""
+    """The connection was closed by the peer or lost."""
 
     def __init__(self, code: CloseCode | None, reason: str) -> None:
         super().__init__(reason)
@@ -38,7 +38,7 @@ class LinkClosedError(Exception):
 
 
 class FrameStream:
-    """The frames of a link's control stream, awaited one by one: of at most `limit` bytes each, and at most `most`."""
+    """Reads up to `most` frames, of up to `limit` bytes each, from a connection's control stream."""
 
     def __init__(self, link: PairingLink, limit: int, most: int) -> None:
         self._reader = FrameReader(limit)
@@ -52,11 +52,11 @@ class FrameStream:
             self._closed(link.ending.code, link.ending.reason, link.ending.local)
 
     def send(self, cbor: bytes) -> None:
-        """One frame to the other side."""
+        """Send one frame."""
         self._link.send_control(frame(cbor))
 
     async def next(self) -> bytes:
-        """The next frame; LinkClosedError where there is none, ProtocolError where it is none."""
+        """Return the next frame. Raises LinkClosedError, or ProtocolError for invalid framing."""
         item = await self._queue.get()
         if isinstance(item, Exception):
             raise item
@@ -67,7 +67,7 @@ class FrameStream:
             for cbor in self._reader.feed(data):
                 self._taken += 1
                 if self._taken > self._most:
-                    raise ProtocolError("more frames than the ceremony has")
+                    raise ProtocolError("too many pairing frames")
                 self._queue.put_nowait(cbor)
         except ProtocolError as error:
             self._link.on_control = lambda _data: None

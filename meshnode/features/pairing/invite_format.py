@@ -1,4 +1,4 @@
-"""The invite a person carries to the joining device, as text and in a QR code (profile §10)."""
+"""Encode and parse the text of an invite, which is also the content of its QR code (profile §10)."""
 
 from __future__ import annotations
 
@@ -18,7 +18,7 @@ SECRET_BYTES = 16
 
 _CHECK_BYTES = 4
 _ADDRESS_BYTES = 300  # one "host:port": a DNS name has at most 253 bytes
-_TEXT_CHARS = 16 * limits.KIB  # of a pasted invite; a full one has under 9,000
+_TEXT_CHARS = 16 * limits.KIB  # limit for pasted text; the largest invite has under 9,000 characters
 _FIELDS = frozenset({"v", "mesh", "site", "founder", "secret", "addrs", "expires"})
 _SIZES = {"mesh": 16, "site": 16, "founder": 32, "secret": SECRET_BYTES}
 _MISTYPED = "this invite was mistyped or cut short: copy it again in full, or show the QR code"
@@ -26,7 +26,7 @@ _MISTYPED = "this invite was mistyped or cut short: copy it again in full, or sh
 
 @dataclass(frozen=True, slots=True)
 class Invite:
-    """What the inviter tells the joiner out of band; whoever holds `secret` may join once, until `expires_ms`."""
+    """Passed to the joiner out of band. Any holder of `secret` may join, once, until `expires_ms`."""
 
     mesh_id: bytes
     site: bytes
@@ -36,7 +36,7 @@ class Invite:
     expires_ms: int
 
     def text(self) -> str:
-        """The printed form: prefix and lowercase unpadded base32 of the CBOR and its check bytes."""
+        """Return the prefix followed by the CBOR and checksum in lowercase, unpadded base32."""
         body = cbor.encode(
             {
                 "v": VERSION,
@@ -53,16 +53,16 @@ class Invite:
 
     @property
     def invite_id(self) -> bytes:
-        """The id that the joiner names first."""
+        """The id that the joiner sends in `pair-hello`."""
         return invite_id(self.secret)
 
     def expired(self, now_ms: int) -> bool:
-        """Whether it is past its time by this device's clock; the inviter's clock decides."""
+        """Return whether the invite has expired at `now_ms`. The inviter's clock is authoritative."""
         return now_ms > self.expires_ms
 
 
 def invite_id(secret: bytes) -> bytes:
-    """What names an invite on the wire without giving its secret away."""
+    """Derive an id that identifies an invite on the wire without revealing its secret."""
     return derive_key("meshnode 2026 invite id v1", secret)[:8]
 
 
@@ -72,14 +72,14 @@ def parse_invite_untrusted(text: str) -> Invite:
         raise InviteError("this is too long to be an invite")
     compact = "".join(text.split()).lower()
     if not compact.startswith(PREFIX):
-        raise InviteError(f"an invite begins with {PREFIX}")
+        raise InviteError(f"an invite must begin with {PREFIX}")
     body = _checked(compact.removeprefix(PREFIX).rstrip("="))
     try:
         fields = cbor.decode_untrusted(body)
     except CodecError as error:
         raise InviteError(f"this invite is damaged: {error}") from error
     if not isinstance(fields, dict) or type(fields.get("v")) is not int:
-        raise InviteError("this invite is damaged: its content is not an invite's")
+        raise InviteError("this invite is damaged: it has no version field")
     if fields["v"] != VERSION:
         raise InviteError("this invite was made by another version of meshnode: upgrade this device")
     return _invite_of(fields)
@@ -94,7 +94,7 @@ def _checked(encoded: str) -> bytes:
     if not body or not hmac.compare_digest(check, blake3_256(body)[:_CHECK_BYTES]):
         raise InviteError(_MISTYPED)
     if _base32(data) != encoded:
-        # The last character carries unused bits, which the decoder passes over: one invite has one text.
+        # The decoder ignores the unused bits of the last character. Accept only the canonical text.
         raise InviteError(_MISTYPED)
     return body
 

@@ -1,4 +1,4 @@
-"""Pairing over a link: the state machines of `pairing` joined to streams, deadlines and close codes (profile §10)."""
+"""Run the state machines of `invite_protocol` over a connection, with timeouts and close codes (profile §10)."""
 
 from __future__ import annotations
 
@@ -31,34 +31,32 @@ from meshnode.limits import (
 )
 from meshnode.model.site import SiteKey
 
-_REFUSAL = "pairing refused"  # one reason for every refusal with code 2: they look alike from outside
-WAITING = "waiting for confirmation"  # the other reason with code 2, for who proved to hold the invite (profile §13)
-DECLINED: Final = "declined"  # the one once that person said no
-ASKED_S = 2.0  # seconds without an answer after which a joiner tells that a person may be asked
-# How a link ends that can be made again at once.
+_REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
+WAITING = "waiting for confirmation"  # close reason for a proven joiner that awaits approval (profile §10.3)
+DECLINED: Final = "declined"  # close reason after the user denied it
+ASKED_S = 2.0  # delay after which the joiner reports that it may be waiting for approval
+# Close codes after which the joiner retries immediately.
 _LOST = frozenset({None, CloseCode.DUPLICATE, CloseCode.LIMIT, CloseCode.SHUTTING_DOWN})
-_LOOK_S = 1.0  # seconds between two looks whether a person has decided
+_LOOK_S = 1.0  # polling interval for the user's decision
 _MINUTE_MS = 60_000
-_FRAMES = 4  # frames taken from the other side; the ceremony has two each way
+_FRAMES = 4  # limit on received frames; the handshake has two each way
 
 
 class InviteStore(Protocol):
     """The inviter's store; each call is one transaction on the writer."""
 
     async def refusal(self, invite_id: bytes, public_key: bytes) -> CloseCode | None:
-        """Why a joiner may not try this invite, or None
-        (`features.pairing.invite_validation.invite_rejection_reason`).
-        """
+        """Return why this joiner may not use the invite, or None (`invite_rejection_reason`)."""
 
     async def settle(self, invite_id: bytes, proof: Proof, name: str) -> Admission | PendingApproval | CloseCode:
-        """Check, consume and vouch at once (`features.pairing.invite_validation.redeem_invite`)."""
+        """Check the proof, consume the invite and vouch, atomically (`redeem_invite`)."""
 
     async def decided(self, invite_id: bytes, seconds: float) -> bool:
-        """Whether `settle` would say more than that a person is asked; waits for that at most so long."""
+        """Wait up to `seconds` and return whether the invite is no longer awaiting approval."""
 
 
 class UnknownInvites:
-    """How many hellos were refused in the last minute, all strangers together; they burn nothing but our time."""
+    """Rate-limits replies to invalid invite ids, across all senders. They use up no invite's attempts."""
 
     def __init__(self, now_ms: Callable[[], int], per_minute: int = UNKNOWN_INVITES_PER_MINUTE) -> None:
         self._now_ms = now_ms
@@ -66,7 +64,7 @@ class UnknownInvites:
         self._refused: deque[int] = deque()
 
     def may_answer(self) -> bool:
-        """Count one refusal; False where it is not to be answered at once."""
+        """Count a refusal. Return False if the reply must be delayed."""
         now = self._now_ms()
         while self._refused and not now - _MINUTE_MS < self._refused[0] <= now:
             self._refused.popleft()
@@ -77,20 +75,21 @@ class UnknownInvites:
 
 
 def run_inviter(
-    link: PairingLink, ends: PairingParties, desk: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
+    link: PairingLink, ends: PairingParties, store: InviteStore, *, name: str, nonce: bytes, unknown: UnknownInvites
 ) -> Coroutine[Any, Any, bytes | None]:
-    """Listen at once; awaiting the result runs the inviter's side and returns the public key that was admitted.
+    """Start reading, and return a coroutine that runs the inviter's side and closes the connection.
 
-    Call it while the link is handed over: a joiner's first frame may be there already. The link is closed at the end.
+    Its result is the admitted public key, or None. Call this as the connection is handed over, because the joiner's
+    first frame may already be there.
     """
-    return _invite(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, desk, name, nonce, unknown)
+    return _invite(link, FrameStream(link, HELLO_BYTES, _FRAMES), ends, store, name, nonce, unknown)
 
 
 async def _invite(
     link: PairingLink,
     frames: FrameStream,
     ends: PairingParties,
-    desk: InviteStore,
+    store: InviteStore,
     name: str,
     nonce: bytes,
     unknown: UnknownInvites,
@@ -99,7 +98,7 @@ async def _invite(
     code, reason = CloseCode.NOT_AUTHENTICATED, _REFUSAL
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
-            refused = await _admit(frames, Inviter(ends, nonce), desk, ends, name, unknown, deadline)
+            refused = await _admit(frames, Inviter(ends, nonce), store, ends, name, unknown, deadline)
             if isinstance(refused, PendingApproval):
                 reason = WAITING
             elif isinstance(refused, str):
@@ -107,7 +106,7 @@ async def _invite(
             elif refused is None:
                 admitted = ends.joiner_public_key
                 code, reason = CloseCode.DONE, ""
-                await frames.next()  # the joiner closes; a further frame or silence is the end too
+                await frames.next()  # wait for the joiner to close; another frame or a timeout also ends it
             else:
                 code = refused
     except ProtocolError as error:
@@ -125,7 +124,7 @@ async def _invite(
 async def _admit(
     frames: FrameStream,
     inviter: Inviter,
-    desk: InviteStore,
+    store: InviteStore,
     ends: PairingParties,
     name: str,
     unknown: UnknownInvites,
@@ -133,20 +132,20 @@ async def _admit(
 ) -> CloseCode | PendingApproval | Literal["declined"] | None:
     named = inviter.receive_untrusted(await frames.next())
     assert isinstance(named, InviteIdentified)
-    refused = await desk.refusal(named.invite_id, ends.joiner_public_key)
+    refused = await store.refusal(named.invite_id, ends.joiner_public_key)
     if refused is not None:
         if refused is CloseCode.NOT_AUTHENTICATED and not unknown.may_answer():
-            await frames.next()  # until the joiner gives up or the deadline comes: a guess costs its sender that long
+            await frames.next()  # stall until the joiner gives up or times out, to slow down guessing
         return refused
     frames.send(inviter.opened())
     claimed = inviter.receive_untrusted(await frames.next())
     assert isinstance(claimed, ProofReceived)
-    answer = await desk.settle(claimed.invite_id, claimed.proof, claimed.name)
+    answer = await store.settle(claimed.invite_id, claimed.proof, claimed.name)
     if isinstance(answer, PendingApproval):
         until = asyncio.get_running_loop().time() + CONFIRM_HOLD_S
         deadline.reschedule(until + HANDSHAKE_S)
-        if await _decided(frames, desk, claimed.invite_id, until):
-            answer = await desk.settle(claimed.invite_id, claimed.proof, claimed.name)
+        if await _decided(frames, store, claimed.invite_id, until):
+            answer = await store.settle(claimed.invite_id, claimed.proof, claimed.name)
             if answer is CloseCode.NOT_AUTHENTICATED:
                 return DECLINED
     if not isinstance(answer, Admission):
@@ -155,26 +154,26 @@ async def _admit(
     return None
 
 
-async def _decided(frames: FrameStream, desk: InviteStore, invite_id: bytes, until: float) -> bool:
-    """Whether a person decided before `until`; the joiner, who has nothing to say meanwhile, may give up first."""
+async def _decided(frames: FrameStream, store: InviteStore, invite_id: bytes, until: float) -> bool:
+    """Return whether the user decided before `until`. The joiner may disconnect, but must not send a frame."""
     clock = asyncio.get_running_loop().time
-    said = asyncio.ensure_future(frames.next())
-    looking: asyncio.Future[bool] | None = None
+    incoming = asyncio.ensure_future(frames.next())
+    decision: asyncio.Future[bool] | None = None
     try:
         while clock() < until:
-            looking = asyncio.ensure_future(desk.decided(invite_id, min(_LOOK_S, until - clock())))
-            await asyncio.wait({said, looking}, return_when=asyncio.FIRST_COMPLETED)
-            if said.done():
-                said.result()  # raises where the link ended
-                raise ProtocolError("a pairing frame that is not due")
-            if looking.result():
+            decision = asyncio.ensure_future(store.decided(invite_id, min(_LOOK_S, until - clock())))
+            await asyncio.wait({incoming, decision}, return_when=asyncio.FIRST_COMPLETED)
+            if incoming.done():
+                incoming.result()  # raises if the connection closed
+                raise ProtocolError("unexpected pairing frame")
+            if decision.result():
                 return True
         return False
     finally:
-        under_way = [task for task in (said, looking) if task is not None]
-        for task in under_way:
+        pending = [task for task in (incoming, decision) if task is not None]
+        for task in pending:
             task.cancel()
-        await asyncio.gather(*under_way, return_exceptions=True)
+        await asyncio.gather(*pending, return_exceptions=True)
 
 
 async def run_joiner(
@@ -188,10 +187,10 @@ async def run_joiner(
     now_ms: Callable[[], int],
     on_asked: Callable[[], None] = lambda: None,
 ) -> Joined:
-    """Run the joiner's side; PairingError says what to do where it fails. The link is closed when this ends.
+    """Run the joiner's side and close the connection. Raises PairingError.
 
-    UnansweredError where nothing was decided: the link was lost, or the inviter's owner is asked, of which `on_asked`
-    tells while it goes on.
+    Raises UnansweredError if the attempt can be retried: the connection was lost, or approval is pending. `on_asked` is
+    called when approval appears to be pending.
     """
     frames = FrameStream(link, FRAME_BYTES, _FRAMES)
     code, reason = CloseCode.NOT_AUTHENTICATED, "pairing given up"
@@ -199,7 +198,7 @@ async def run_joiner(
     try:
         async with asyncio.timeout(PAIRING_S):
             if link.site != invite.site:
-                raise PairingError("another device than the inviter answered: nothing was told to it")
+                raise PairingError("a device other than the inviter answered; the invite was not sent to it")
             joiner = Joiner(invite, ends, key, name, random_bytes(NONCE_BYTES))
             frames.send(joiner.hello())
             while True:
@@ -225,10 +224,12 @@ async def run_joiner(
 def _unfinished(error: LinkClosedError, on_asked: Callable[[], None]) -> PairingError:
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == WAITING:
         on_asked()
-        return UnansweredError("nobody has confirmed at the inviter yet: the same invite goes on", asked=True)
+        return UnansweredError(
+            "the inviter has not approved this device yet: try again with the same invite", asked=True
+        )
     if error.code is CloseCode.NOT_AUTHENTICATED and str(error) == DECLINED:
         return PairingError(DECLINED_MESSAGE)
     if error.code is not None and error.code in REFUSED:
         return PairingError(REFUSED[error.code])
-    lost = f"the link to the inviter was lost before it answered ({error}): try again, the invite is still good"
+    lost = f"the connection to the inviter was lost ({error}): try again with the same invite"
     return UnansweredError(lost, asked=False) if error.code in _LOST else PairingError(lost)

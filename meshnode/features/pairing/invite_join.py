@@ -1,4 +1,4 @@
-"""Joining a mesh by an invite: find the inviter, run the ceremony, settle in (profile §10)."""
+"""Join a mesh with an invite: find the inviter, run the handshake and initialize the home (profile §10)."""
 
 from __future__ import annotations
 
@@ -34,14 +34,14 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.util.tasks import run_in_thread_shielded
 
-ROUND_S = 1.0  # seconds between two tries at the same address
-AGAIN_S = 0.5  # seconds before a ceremony that was not decided is begun again
-DIAL_S = 4.0  # seconds for one address to answer: there are others
+ROUND_S = 1.0  # interval between attempts on one address
+AGAIN_S = 0.5  # delay before retrying an undecided handshake
+DIAL_S = 4.0  # timeout per address
 
 ProgressCallback = Callable[[str], None]
-"""Takes a line for the person at this device, while the ceremony goes on."""
+"""Receives progress messages for the user during pairing."""
 
-# What the inviter itself answered: trying again would only be refused again.
+# Refusals by the inviter itself, which a retry would not change.
 _NO_SUCH_INVITE = REFUSED[CloseCode.NOT_AUTHENTICATED]
 _FINAL = frozenset({CloseCode.NOT_AUTHENTICATED, CloseCode.RETIRED})
 
@@ -54,13 +54,14 @@ async def join(
     timeout_s: float = 60.0,
     tell: ProgressCallback = lambda _text: None,
 ) -> JoinView:
-    """Become a member of the mesh of an invite; afterwards `Node(home)` runs this device.
+    """Join a mesh with an invite. Afterwards, `Node(home)` runs this device.
 
-    `home` is a folder in which no node lives yet, `name` what other people see this device called (default: the
-    host's name), `tell` gets lines for the person who waits. Where the inviter's owner is asked first, this waits as
-    long as the invite lives. Raises InviteError for a string that is no invite, PairingError where it has expired, the
-    inviter cannot be reached (with the addresses tried) or refuses, UsageError where a node lives in `home` already,
-    BusyError where another process is at work there. The same invite may be tried again with the same home.
+    `home` must not contain a node yet. `name` is the device name shown to other members (default: the host name), and
+    `tell` receives progress messages. If the invite requires approval, this waits until the invite expires. A failed
+    attempt can be repeated with the same invite and home.
+
+    Raises InviteError for a malformed invite, PairingError if it has expired or the inviter is unreachable or refuses,
+    UsageError if `home` already contains a node, and BusyError if another process is using it.
     """
     device = home if isinstance(home, Home) else Home(Path(home))
     asked, called = parse_invite_untrusted(invite), name or platform.node() or "meshnode"
@@ -70,7 +71,7 @@ async def join(
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "join"):
-        device.begin(JOINING)  # refuses too: somebody else may have been faster
+        device.begin(JOINING)  # checks again under the lock
         return await _join(device, asked, called, timeout_s, tell)
 
 
@@ -79,7 +80,7 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
     may_ask = home.passphrase.may_ask
     key = home.write_site_key(seed) if may_ask else await run_in_thread_shielded(lambda: home.write_site_key(seed))
     if key.site == invite.site:
-        raise UsageError("this invite was made by this very device")
+        raise UsageError("this invite was created by this device: use it on the device that should join")
     joined, address = await pair(invite, key, home.config, name, timeout_s, tell)
     mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, address)
     await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
@@ -102,33 +103,33 @@ async def pair(
     timeout_s: float,
     tell: ProgressCallback = lambda _text: None,
 ) -> tuple[Joined, str]:
-    """Run the ceremony with this key, again where it was not decided; what the inviter gave, and where it answered."""
+    """Run the handshake, retrying while it is undecided. Return the result and the inviter's address."""
     search, undecided = _Search(invite, config), ""
-    who = f"this one is {name!r}, site {short_text(key.site)}"
-    asked = _Once(tell, f"waiting for the other device, which may ask its owner: {who}")
+    who = f"this device is {name!r}, site {short_text(key.site)}"
+    asked = _Once(tell, f"waiting for the other device, which may require approval: {who}")
     clock = asyncio.get_running_loop().time
-    deadline = clock() + timeout_s  # of looking for the inviter: a ceremony has a bound of its own
+    deadline = clock() + timeout_s  # for finding the inviter; the handshake has its own timeout
     async with _endpoint(EndpointIdentity.create(invite.mesh_id, key, wall_ms())) as endpoint, search.looking():
         while True:
             try:
                 async with asyncio.timeout_at(deadline):
                     link = await search.reach(endpoint)
-                return await _ceremony(link, invite, key, name, asked), link.remote_address
+                return await _handshake(link, invite, key, name, asked), link.remote_address
             except TimeoutError:
                 raise PairingError(undecided or search.unreachable()) from None
             except UnansweredError as error:
                 undecided = str(error)
-                if error.asked:  # a person decides: the invite's own time is the bound
-                    undecided = "nobody confirmed at the inviter while the invite lived: ask for a new one"
+                if error.asked:  # wait for approval until the invite expires
+                    undecided = "the invite expired before the inviter approved this device: ask for a new one"
                     deadline = clock() + max(0.0, (invite.expires_ms - wall_ms()) / 1000)
             except PairingError as error:
-                if asked.told and str(error) == _NO_SUCH_INVITE:
+                if asked.called and str(error) == _NO_SUCH_INVITE:
                     raise PairingError(DECLINED_MESSAGE) from error
                 raise
             await asyncio.sleep(AGAIN_S)
 
 
-def _ceremony(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callable[[], None]) -> Awaitable[Joined]:
+def _handshake(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callable[[], None]) -> Awaitable[Joined]:
     ends = PairingParties(invite.mesh_id, invite.site, link.spki, key.public_key, link.own_spki)
     return run_joiner(
         link, ends, invite, key=key, name=name, random_bytes=secrets.token_bytes, now_ms=wall_ms, on_asked=asked
@@ -136,21 +137,21 @@ def _ceremony(link: Link, invite: Invite, key: SiteKey, name: str, asked: Callab
 
 
 class _Once:
-    """Tells it the first time that it is called."""
+    """Reports a message on the first call only."""
 
     def __init__(self, tell: ProgressCallback, text: str) -> None:
-        self.told = False
+        self.called = False
         self._tell, self._text = tell, text
 
     def __call__(self) -> None:
-        if not self.told:
-            self.told = True
+        if not self.called:
+            self.called = True
             self._tell(self._text)
 
 
 @asynccontextmanager
 async def _endpoint(identity: EndpointIdentity) -> AsyncIterator[Endpoint]:
-    """An endpoint that only dials: whoever knocks is refused."""
+    """Open an endpoint that refuses all incoming connections."""
     endpoint = await Endpoint.create(
         "",
         0,
@@ -166,7 +167,7 @@ async def _endpoint(identity: EndpointIdentity) -> AsyncIterator[Endpoint]:
 
 
 class _Search:
-    """Where the inviter may be: the invite's addresses, and announcements with its tag and site (profile §10)."""
+    """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
 
     def __init__(self, invite: Invite, config: Config) -> None:
         self._invite, self._browses = invite, config.mdns_enabled
@@ -186,7 +187,7 @@ class _Search:
 
     @asynccontextmanager
     async def looking(self) -> AsyncIterator[None]:
-        """Browse meanwhile, unless the settings turn mDNS off."""
+        """Browse mDNS within the context, if it is enabled."""
         if self._browses:
             self._discovery.start()
         try:
@@ -195,13 +196,13 @@ class _Search:
             await self._discovery.stop()
 
     async def reach(self, endpoint: Endpoint) -> Link:
-        """The first link to the inviter; tries every address, again and again, until cancelled."""
+        """Dial every address repeatedly, and return the first connection to the inviter."""
         while True:
-            rung = self._found.listen()
+            change = self._found.listen()
             link = await self._race(endpoint, list(self._addresses))
             if link is not None:
                 return link
-            await self._found.wait(rung, ROUND_S)
+            await self._found.wait(change, ROUND_S)
 
     async def _race(self, endpoint: Endpoint, addresses: list[Address]) -> Link | None:
         tasks = [asyncio.ensure_future(self._try(endpoint, address)) for address in addresses]
@@ -228,18 +229,18 @@ class _Search:
             return None
 
     def _on_this_machine(self) -> bool:
-        """An inviter that names nothing but loopback addresses is not looked for on the network."""
+        """Return whether the invite has only loopback addresses, so that the network need not be searched."""
         hosts = [parse_host(address.host) for address in self._addresses]
         return bool(hosts) and all(host is not None and ip_address(host).is_loopback for host in hosts)
 
     def _seen(self, sighting: DiscoveredSite) -> None:
-        """Nothing proves an unknown inviter's announcement; the transport binding will (profile §11)."""
+        """Add announced addresses. They are unverified until the TLS binding proves the site (profile §11)."""
         if sighting.site == self._invite.site and sighting.tag == mesh_tag(self._invite.mesh_id):
             self._addresses.update(dict.fromkeys(Address(host, sighting.port) for host in sighting.addresses))
             self._found.ring()
 
     def unreachable(self) -> str:
-        """Which addresses were tried, and what became of each."""
+        """Return an error message with the outcome for each address."""
         tried = "; ".join(self._failures.get(address, f"{address.text()}: no answer") for address in self._addresses)
         return (
             f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): is "

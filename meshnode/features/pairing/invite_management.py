@@ -1,4 +1,4 @@
-"""Invites as their maker sees them: made, asked about, used, and what a person says to those who ask (profile §10)."""
+"""The inviter's operations: create, list and withdraw invites, and approve joiners (profile §10)."""
 
 from __future__ import annotations
 
@@ -16,15 +16,15 @@ from meshnode.model.site import short_text, site_id_of, site_text
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import INVITE_ID_BYTES
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.runtime.engine import Engine
 
 OPEN = "open"
 
 
 def open_invite(engine: Engine, addresses: Sequence[str], ttl_ms: int, *, confirm: bool) -> InviteView:
-    """Make one, in a transaction of its own."""
-    from meshnode.features.pairing.invite_validation import create_invite  # of no use to who only reads
+    """Create an invite in a new transaction."""
+    from meshnode.features.pairing.invite_validation import create_invite  # loads the engine
 
     with engine.context.transaction() as tx:
         invite = create_invite(engine.context, tx, addrs=addresses, ttl_ms=ttl_ms, confirm=confirm)
@@ -38,8 +38,8 @@ def open_invite(engine: Engine, addresses: Sequence[str], ttl_ms: int, *, confir
 
 
 def founder_public_key(engine: Engine) -> bytes:
-    """The founder's public key, for who joins without an invite; MembershipError where nobody can be let in here."""
-    from meshnode.features.pairing.invite_validation import (  # of no use to who only reads
+    """Return the founder's public key for nearby pairing. Raises MembershipError on a non-authority."""
+    from meshnode.features.pairing.invite_validation import (  # loads the engine
         may_admit,
         no_authority_message,
     )
@@ -50,34 +50,34 @@ def founder_public_key(engine: Engine) -> bytes:
 
 
 def decide(engine: Engine, named: str, *, approve: bool) -> CandidateView:
-    """Say yes or no to one that asks, in a transaction of its own."""
+    """Approve or deny a candidate in a new transaction."""
     context = engine.context
     return _view(context.transact(lambda tx: approval.decide(context, tx, named, approve=approve)))
 
 
 def pending_candidates(tx: Tx, now_ms: int) -> list[CandidateView]:
-    """Those that ask now."""
+    """Return the candidates awaiting approval."""
     return [_view(each) for each in approval.candidates(tx, now_ms)]
 
 
 def open_invites(tx: Tx, now_ms: int) -> list[OpenInviteView]:
-    """Those that somebody may still come in by, the next to expire first."""
+    """Return the usable invites, soonest expiry first."""
     return [_open_view(each) for each in invite_store.list_open(tx, now_ms)]
 
 
 def withdraw(engine: Engine, invite_id: str) -> OpenInviteView:
-    """Take one back, in a transaction of its own; UsageError for what is no id."""
-    from meshnode.features.pairing.invite_validation import withdraw as taken_back  # of no use to who only reads
+    """Withdraw an invite in a new transaction. Raises UsageError for a malformed id."""
+    from meshnode.features.pairing.invite_validation import withdraw as withdraw_invite  # loads the engine
 
     context, named = engine.context, _id_bytes(invite_id)
-    return _open_view(context.transact(lambda tx: taken_back(context, tx, named)))
+    return _open_view(context.transact(lambda tx: withdraw_invite(context, tx, named)))
 
 
 def invite_status(tx: Tx, membership: Membership, invite_id: str, now_ms: int) -> InvitedView:
-    """What became of the invite of this id; UsageError for what is no id."""
+    """Return the state of an invite. Raises UsageError for a malformed id."""
     invite = invite_store.get(tx, _id_bytes(invite_id))
     if invite is None:
-        return InvitedView(state="expired")  # expired ones are forgotten when another one is made
+        return InvitedView(state="expired")  # expired invites are deleted when a new one is created
     who = _who(invite)
     if invite.consumed_by is not None:
         return InvitedView(state="joined", who=_joined(membership, invite.consumed_by, invite))
@@ -96,7 +96,7 @@ def _id_bytes(text: str) -> bytes:
     except ValueError:
         named = b""
     if len(named) != INVITE_ID_BYTES:
-        raise UsageError(f"{quoted(text)} is no id of an invite: it has {2 * INVITE_ID_BYTES} hex digits")
+        raise UsageError(f"invalid invite id {quoted(text)}: expected {2 * INVITE_ID_BYTES} hex digits")
     return named
 
 

@@ -1,4 +1,4 @@
-"""The pairing ceremony as two small state machines: frames in, frames or results out (profile §10)."""
+"""The invite handshake as two sans-I/O state machines (profile §10)."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from meshnode.wire.frames import Pair, Paired, PairHello, PairOpen, encode_frame
 
 @dataclass(frozen=True, slots=True)
 class InviteIdentified:
-    """The joiner named an invite: may it go on?"""
+    """The joiner sent an invite id, which the caller must look up."""
 
     invite_id: bytes
 
 
 @dataclass(frozen=True, slots=True)
 class ProofReceived:
-    """The joiner gave its proof: check it, consume the invite and store the vouch in one transaction."""
+    """The joiner sent its proof. The caller must check it, consume the invite and vouch in one transaction."""
 
     invite_id: bytes
     proof: Proof
@@ -44,7 +44,7 @@ class ProofReceived:
 
 @dataclass(frozen=True, slots=True)
 class Joined:
-    """The joiner is a member: what its store begins with."""
+    """The result of joining: the initial content of the new member's store."""
 
     records: tuple[bytes, ...]
     membership: Membership
@@ -58,12 +58,12 @@ class _Inviting(Enum):
     HELLO = auto()  # waits for pair-hello
     NAMED = auto()  # the invite is being looked up
     PAIR = auto()  # waits for pair
-    CLAIMED = auto()  # the proof is being settled
+    CLAIMED = auto()  # the proof is being checked
     DONE = auto()
 
 
 class Inviter:
-    """The inviter's side. Everything it is told of the link comes from TLS, everything of invites from the store."""
+    """The inviter's side. The parties' identities come from TLS, and invites from the store."""
 
     def __init__(self, ends: PairingParties, nonce: bytes) -> None:
         self._ends = ends
@@ -73,7 +73,7 @@ class Inviter:
         self._invite_id = b""
 
     def receive_untrusted(self, cbor: bytes) -> InviterStep:
-        """One frame of the joiner's; ProtocolError where it is not the one that is due."""
+        """Process a frame from the joiner. Raises ProtocolError if it is out of order."""
         frame = decode_pairing_untrusted(cbor)
         if self._state is _Inviting.HELLO and isinstance(frame, PairHello):
             self._state = _Inviting.NAMED
@@ -84,15 +84,15 @@ class Inviter:
             t = transcript(self._ends, self._nonce, self._joiner_nonce)
             proof = Proof(self._ends, t, frame.public_key, frame.mac, frame.sig)
             return ProofReceived(self._invite_id, proof, frame.name)
-        raise ProtocolError("a pairing frame that is not due")
+        raise ProtocolError("unexpected pairing frame")
 
     def opened(self) -> bytes:
-        """The invite may be tried: `pair-open`."""
+        """Return `pair-open`, once the invite is found to be usable."""
         self._advance(_Inviting.NAMED, _Inviting.PAIR)
         return encode_frame(PairOpen(nonce=self._nonce))
 
     def paired(self, mac: bytes, records: tuple[bytes, ...], name: str) -> bytes:
-        """The vouch is on disk: `paired`."""
+        """Return `paired`, once the vouch is durable."""
         self._advance(_Inviting.CLAIMED, _Inviting.DONE)
         return encode_frame(Paired(mac=mac, records=records, name=name))
 
@@ -109,11 +109,11 @@ class _Joining(Enum):
 
 
 class Joiner:
-    """The joiner's side. It believes `paired` only with the inviter's proof, and only if the records admit it."""
+    """The joiner's side. It accepts `paired` only with a valid proof and records that make it a member."""
 
     def __init__(self, invite: Invite, ends: PairingParties, key: SiteKey, name: str, nonce: bytes) -> None:
         if len(name.encode()) > LABEL_BYTES:
-            raise PairingError(f"a device name has at most {LABEL_BYTES} bytes")
+            raise PairingError(f"a device name must be at most {LABEL_BYTES} bytes")
         self._invite = invite
         self._ends = ends
         self._key = key
@@ -123,13 +123,13 @@ class Joiner:
         self._state = _Joining.START
 
     def hello(self) -> bytes:
-        """The first frame: which invite this is about."""
+        """Return `pair-hello`, which identifies the invite."""
         assert self._state is _Joining.START
         self._state = _Joining.OPEN
         return encode_frame(PairHello(invite=self._invite.invite_id, nonce=self._nonce))
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | Joined:
-        """One frame of the inviter's: the next frame to send, or the result. ProtocolError or PairingError."""
+        """Process a frame and return the reply or the result. Raises ProtocolError or PairingError."""
         frame = decode_pairing_untrusted(cbor)
         if self._state is _Joining.OPEN and isinstance(frame, PairOpen):
             self._state = _Joining.PAIRED
@@ -137,7 +137,7 @@ class Joiner:
         if self._state is _Joining.PAIRED and isinstance(frame, Paired):
             self._state = _Joining.DONE
             return self._joined_untrusted(frame, now_ms)
-        raise ProtocolError("a pairing frame that is not due")
+        raise ProtocolError("unexpected pairing frame")
 
     def _pair(self, nonce_i: bytes) -> bytes:
         self._transcript = transcript(self._ends, nonce_i, self._nonce)
@@ -157,16 +157,16 @@ class Joiner:
 def verify_admission_untrusted(
     records: Iterable[bytes], mesh_id: bytes, founder: bytes, own_site: bytes, now_ms: int
 ) -> Membership:
-    """The membership that the records amount to; PairingError unless this device is a member by it, and can write."""
+    """Evaluate the records. Raises PairingError unless they make this device a member that can write now."""
     membership = evaluate_records_untrusted(records, mesh_id=mesh_id, founder_key=founder)
     own = membership.by_site.get(own_site)
     if own is None or own.cutoff is not None:
-        raise PairingError("the inviter's records do not make this device a member: ask for an invite by another one")
+        raise PairingError("the inviter's records do not make this device a member: get an invite from another device")
     if beyond_skew(own.vouched_at.physical, now_ms):
         behind_s = (own.vouched_at.physical - now_ms) // 1000
         raise PairingError(
-            f"this device's clock is {behind_s} s behind the mesh's, more than the {SKEW_MS // 1000} s that are "
-            "accepted: set it, then do the same again"
+            f"this device's clock is {behind_s} s behind the mesh's, and the limit is {SKEW_MS // 1000} s: set the "
+            "clock and try again"
         )
     return membership
 
@@ -174,11 +174,11 @@ def verify_admission_untrusted(
 REFUSED = {
     CloseCode.NOT_AUTHENTICATED: "the inviter refused: the invite is used, expired or not for this mesh; "
     "make a new one there with `meshnode invite`",
-    CloseCode.RETIRED: "this device was retired from the mesh and cannot come back with its old key: "
+    CloseCode.RETIRED: "this device was retired from the mesh and cannot rejoin with its old key: "
     "start with a new home folder",
 }
-"""What to tell the person at the joiner when the inviter closed with a code; it never learns more than that."""
+"""The joiner's error message for each close code. The inviter reveals no more than the code."""
 DECLINED_MESSAGE = (
-    "the inviter refused: somebody said no there, or the invite was used or expired meanwhile; ask for a new one"
+    "the inviter refused: the request was denied, or the invite has been used or has expired; ask for a new one"
 )
-"""The same where somebody there was asked."""
+"""The joiner's error message for a refusal after it waited for approval."""

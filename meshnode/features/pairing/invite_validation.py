@@ -1,4 +1,4 @@
-"""Invites made and used up: each step one transaction on the writer (profile §10)."""
+"""Create, validate and redeem invites. Each step runs in one write transaction (profile §10)."""
 
 from __future__ import annotations
 
@@ -19,16 +19,16 @@ from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
 from meshnode.model.site import short_text, site_id_of
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # of no use to who only reads
+if TYPE_CHECKING:  # keeps read-only commands fast
     from meshnode.engine.core.context import Context
 
-PAIRED_RECORDS_BYTES = limits.FRAME_BYTES - limits.KIB  # of records in `paired`; the rest follows over ssp/1
-_ITEM_HEAD_BYTES = 5  # most that CBOR puts before one byte string here
+PAIRED_RECORDS_BYTES = limits.FRAME_BYTES - limits.KIB  # limit for `paired`; other records follow over ssp/1
+_ITEM_HEAD_BYTES = 5  # the largest CBOR header of a record
 
 
 @dataclass(frozen=True, slots=True)
 class Admission:
-    """The inviter's answer to a proof that held."""
+    """The inviter's reply to a valid proof."""
 
     mac: bytes = field(repr=False)
     records: tuple[bytes, ...]
@@ -36,25 +36,25 @@ class Admission:
 
 @dataclass(frozen=True, slots=True)
 class PendingApproval:
-    """The proof held, and a person has not decided about the joiner yet."""
+    """The proof is valid, but the user has not yet approved the joiner."""
 
 
 def create_invite(
     context: Context, tx: Tx, *, addrs: Sequence[str], ttl_ms: int = limits.INVITE_TTL_MS, confirm: bool = False
 ) -> Invite:
-    """Make and keep an invite; MembershipError unless this device is an authority.
+    """Create and store an invite. Raises MembershipError unless this device is an authority.
 
-    With `confirm` a person says yes to whoever proved to hold it, before that one becomes a member.
+    With `confirm`, the user must approve the joiner before it becomes a member.
     """
     now_ms = context.env.wall_ms()
     key = own_key(context)
     if ttl_ms <= 0:
-        raise UsageError("an invite must live for some time")
+        raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
     if not may_admit(context):
         raise MembershipError(no_authority_message(context))
     invite_store.remove_expired(tx, now_ms)
     if invite_store.open_count(tx, now_ms) >= limits.OPEN_INVITES:
-        raise UsageError(f"{limits.OPEN_INVITES} invites are open already: withdraw one")
+        raise UsageError(f"the limit of {limits.OPEN_INVITES} open invites is reached: withdraw one first")
     secret = context.env.random_bytes(SECRET_BYTES)
     kept = tuple(addrs[: limits.ADDRESSES_PER_SITE])
     invite = Invite(context.mesh_id, key.site, context.founder, secret, kept, now_ms + ttl_ms)
@@ -63,24 +63,23 @@ def create_invite(
 
 
 def withdraw(context: Context, tx: Tx, named: bytes) -> StoredInvite:
-    """Take an open invite back: who holds it is refused as with any other that is over, also who asks by it now.
-
-    NotFoundError where it is not open, with what became of it.
-    """
+    """Withdraw an invite, which also refuses its pending candidate. Raises NotFoundError if it is not open."""
     invite = invite_store.get(tx, named)
     if invite is not None and invite.open(context.env.wall_ms()):
         invite_store.withdraw(tx, named)
         return invite
     if invite is not None and invite.consumed_by is not None:
         joined = short_text(site_id_of(invite.consumed_by))
-        raise NotFoundError(f"the invite {named.hex()} was used by {joined} already: `meshnode retire {joined}`")
+        raise NotFoundError(
+            f"invite {named.hex()} was already used by {joined}: to remove that device, run `meshnode retire {joined}`"
+        )
     if invite is not None and invite.withdrawn:
-        raise NotFoundError(f"the invite {named.hex()} was withdrawn already")
-    raise NotFoundError(f"no invite {named.hex()} is open here: `meshnode invite list` shows those that are")
+        raise NotFoundError(f"invite {named.hex()} was already withdrawn")
+    raise NotFoundError(f"no open invite has the id {named.hex()}: see `meshnode invite list`")
 
 
 def invite_rejection_reason(context: Context, tx: Tx, named: bytes, public_key: bytes) -> CloseCode | None:
-    """None if a joiner with this key may try this invite. Those that are over and unknown ones look alike."""
+    """Return why this joiner may not use the invite, or None. Unusable and unknown invites get the same code."""
     cannot = cannot_admit_reason(context, public_key)
     if cannot is CloseCode.RETIRED:
         return cannot
@@ -93,10 +92,10 @@ def invite_rejection_reason(context: Context, tx: Tx, named: bytes, public_key: 
 def redeem_invite(
     context: Context, tx: Tx, named: bytes, proof: Proof, name: str
 ) -> Admission | PendingApproval | CloseCode:
-    """Check the proof; consume the invite and store the vouch together, or burn one try.
+    """Check the proof, then either consume the invite and vouch, or count a failed attempt.
 
-    The key that consumed it gets the answer again, without another vouch: its first may have been lost. Where a person
-    confirms, the first key that proved to hold the invite is the candidate, and gets an answer once they said yes.
+    The key that consumed an invite gets the reply again without a second vouch, in case the first reply was lost. If
+    the invite requires approval, the first proven key becomes the candidate and is answered once approved.
     """
     public_key = proof.ends.joiner_public_key
     refused = invite_rejection_reason(context, tx, named, public_key)
@@ -119,13 +118,13 @@ def redeem_invite(
 
 
 def consume(context: Context, tx: Tx, named: bytes, public_key: bytes, name: str) -> None:
-    """Use the invite up and vouch for the joiner, in the transaction of the caller."""
+    """Consume the invite and vouch for the joiner, in the caller's transaction."""
     invite_store.consume(tx, named, public_key)
     admit(context, tx, public_key, name, "with an invite")
 
 
 def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str) -> None:
-    """Vouch for the site unless it is a member already, which started again after it lost the answer."""
+    """Vouch for the site, unless it is already a member and is retrying after a lost reply."""
     site = site_id_of(public_key)
     if not context.membership.is_peer(site, public_key):
         issue_vouch(context, tx, public_key, name)
@@ -133,33 +132,33 @@ def admit(context: Context, tx: Tx, public_key: bytes, name: str, how: str) -> N
 
 
 def cannot_admit_reason(context: Context, public_key: bytes) -> CloseCode | None:
-    """Why this device cannot vouch for the site of this key, whoever asks."""
+    """Return why this device cannot vouch for this key, or None."""
     site = site_id_of(public_key)
     if context.membership.retired(site) is not None:
         return CloseCode.RETIRED
-    # The inviter's own key at another device, or the recovery key: neither can be admitted.
+    # Neither a copy of the inviter's own key nor the recovery key can be admitted.
     if site in (own_key(context).site, context.membership.founder) or not may_admit(context):
         return CloseCode.NOT_AUTHENTICATED
     return None
 
 
 def may_admit(context: Context) -> bool:
-    """Whether this device may let others in now."""
+    """Return whether this device may add members now."""
     issued = context.next_hlc(context.env.wall_ms())
     return context.membership.may_sign(own_key(context).site, issued)
 
 
 def no_authority_message(context: Context) -> str:
-    """Why nobody can be let in here, and where that can be done."""
+    """Explain why this device cannot add members, and name the devices that can."""
     if context.membership.retired(context.site) is not None:
         return RETIRED_HERE
     able = [site_label(context.membership, each.site) for each in authorities(context.membership)]
-    where = f"let devices in on {', '.join(able[:MAX_NAMED])}" if able else "no device is one at present"
-    return f"this device is no authority of the mesh: {where}"
+    where = f"add devices from {', '.join(able[:MAX_NAMED])}" if able else "the mesh currently has none"
+    return f"this device is not an authority of the mesh: {where}"
 
 
 def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...]:
-    """The records that a new member begins with, as far as they fit one frame."""
+    """Return a new member's initial records, as many as fit in one frame."""
     # Pairing negotiates no features; void records follow on the first sync link.
     unsendable = context.membership.unsendable(context.env.wall_ms(), knows_voids=False)
     others = (data for data in all_records(tx) if blake3_256(data) not in unsendable)
@@ -167,7 +166,7 @@ def records_for(context: Context, tx: Tx, public_key: bytes) -> tuple[bytes, ...
 
 
 def _that_fit(records: Sequence[bytes]) -> tuple[bytes, ...]:
-    """What makes the joiner a member comes first, so that it is there whatever does not fit."""
+    """Truncate to one frame. The joiner's own membership chain comes first, so it is always included."""
     kept: list[bytes] = []
     free = PAIRED_RECORDS_BYTES
     for data in dict.fromkeys(records):

@@ -1,4 +1,4 @@
-"""The guest of a nearby pairing: who is open on this network, and becoming a member by six digits (profile §10)."""
+"""The guest's side of nearby pairing: find an open device and join by comparing six digits (profile §10.4)."""
 
 from __future__ import annotations
 
@@ -30,12 +30,12 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
-DIAL_S = 4.0  # seconds for one address to answer: there may be others
-SETTLE_S = 1.0  # seconds that a name is looked for on: another device may have the same
+DIAL_S = 4.0  # timeout per address
+SETTLE_S = 1.0  # how long to keep browsing after a match, in case another device has the same name
 
 
 class Nearby:
-    """What is seen of open devices on this network; none of it is proven, and none of it grants anything."""
+    """Browses for devices that are open to pairing. Announcements are unverified and grant nothing."""
 
     def __init__(self, config: Config | None = None) -> None:
         settings = Config() if config is None else config
@@ -56,7 +56,7 @@ class Nearby:
     @classmethod
     @asynccontextmanager
     async def looking(cls, config: Config) -> AsyncIterator[Nearby]:
-        """Browse meanwhile, unless the settings turn mDNS off."""
+        """Browse mDNS within the context, if it is enabled."""
         nearby = cls(config)
         if config.mdns_enabled:
             nearby._discovery.start()
@@ -77,44 +77,45 @@ class Nearby:
 
     @property
     def trouble(self) -> str:
-        """Why others might not be found, if there is a reason."""
+        """The reason why discovery may miss devices, if any."""
         return self._off or self._discovery.state.reason
 
     def devices(self) -> list[NearbyDeviceView]:
-        """Those that are open now, by name."""
+        """Return the open devices, sorted by name."""
         return sorted(map(_view, self._seen.values()), key=lambda each: (each.name.casefold(), each.site))
 
     async def find(self, named: str, timeout_s: float) -> DiscoveredSite:
-        """The open device of this name, short id or site id; PairingError where there is none in time."""
+        """Return the open device with this name, short id or site id. Raises PairingError on timeout."""
         loop = asyncio.get_running_loop()
         end, settled = loop.time() + timeout_s, 0.0
         while True:
-            rung, found = self._changed.listen(), self._named(named)
+            change, found = self._changed.listen(), self._named(named)
             if len(found) > 1:
                 ids = ", ".join(short_text(each.site) for each in found)
-                raise UsageError(f"several devices here are called {quoted(named)}: say which by its short id ({ids})")
+                raise UsageError(f"several nearby devices are named {quoted(named)}: use a short id instead ({ids})")
             now = loop.time()
             if found and (found[0].site.hex().startswith(named) or (settled and now >= settled)):
                 return found[0]
             settled = (settled or now + SETTLE_S) if found else 0.0
             if now >= end and not found:
-                raise PairingError(self._nobody(named))
-            await ChangeNotifier.wait(rung, max(0.0, (settled or end) - now))
+                raise PairingError(self._not_found_message(named))
+            await ChangeNotifier.wait(change, max(0.0, (settled or end) - now))
 
     def _named(self, named: str) -> list[DiscoveredSite]:
         ids = [each for each in self._seen.values() if named in (short_text(each.site), site_text(each.site))]
         return ids or [each for each in self._seen.values() if each.name.casefold() == named.casefold()]
 
-    def _nobody(self, named: str) -> str:
+    def _not_found_message(self, named: str) -> str:
         open_now = ", ".join(repr(each.name) for each in self.devices())
         seen = f" (open: {open_now})" if open_now else f" ({self.trouble})" if self.trouble else ""
         return (
-            f"no device called {quoted(named)} is open to pairing on this network{seen}: `meshnode nearby --open` on it"
+            f"no device named {quoted(named)} is open to pairing on this network{seen}: run `meshnode nearby --open` "
+            "on it"
         )
 
 
 async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDeviceView], str]:
-    """Look around for so long: the devices that are open, and why others might not be seen."""
+    """Browse for `seconds`. Return the open devices, and any reason why some may be missing."""
     async with Nearby.looking(config) as nearby:
         await asyncio.sleep(seconds)
         return nearby.devices(), nearby.trouble
@@ -123,24 +124,26 @@ async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDev
 async def pair_nearby(
     home: Home | str | os.PathLike[str], where: str, *, ask: Confirm, name: str = "", timeout_s: float = 30.0
 ) -> JoinView:
-    """Become a member of the mesh of a nearby device that was opened; afterwards `Node(home)` runs this device.
+    """Join the mesh of a nearby device that is open to pairing. Afterwards, `Node(home)` runs this device.
 
-    `where` is the other device's name, short id, site id or `host:port`; `ask` shows the digits to the person here.
-    Raises PairingError with what to do, UsageError where a node lives in `home` already, BusyError where another
-    process is at work there. It may be tried again with the same home.
+    `where` is the other device's name, short id, site id or `host:port`. `ask` shows the code to the user and returns
+    whether it matches. A failed attempt can be repeated with the same home.
+
+    Raises PairingError if pairing fails, UsageError if `home` already contains a node, and BusyError if another process
+    is using it.
     """
     device, called = home if isinstance(home, Home) else Home(Path(home)), name or platform.node() or "meshnode"
     check_name(called)
     device.refuse_founded()
     device.prepare()
     with await acquire_lock(device.lock_path, "pair"):
-        device.begin(JOINING)  # refuses too: somebody else may have been faster
+        device.begin(JOINING)  # checks again under the lock
         key = device.write_site_key(secrets.token_bytes(SEED_BYTES))
         return await _pair(device, key, called, where, ask, timeout_s)
 
 
 async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float) -> JoinView:
-    addresses, expected = await _where(home.config, where, timeout_s)
+    addresses, expected = await _resolve(home.config, where, timeout_s)
     endpoint = await Endpoint.create(
         "",
         0,
@@ -170,8 +173,8 @@ async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Confirm, t
     )
 
 
-async def _where(config: Config, where: str, timeout_s: float) -> tuple[list[Address], bytes | None]:
-    """The addresses to try, and the site that was announced there, if a name was given."""
+async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[Address], bytes | None]:
+    """Resolve `where` to addresses and, unless it is an address itself, the expected site."""
     if ":" in where:
         return [parse_address(where)], None
     async with Nearby.looking(config) as nearby:
@@ -180,7 +183,7 @@ async def _where(config: Config, where: str, timeout_s: float) -> tuple[list[Add
 
 
 async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: bytes | None, each_s: float) -> Link:
-    """The first address that answers, one after the other: the host takes one guest at a time."""
+    """Dial the addresses in turn, because the host accepts one guest at a time."""
     failures: list[str] = []
     for address in addresses:
         try:
@@ -189,7 +192,7 @@ async def _reach(endpoint: Endpoint, addresses: Sequence[Address], expected: byt
             )
         except TransportError as error:
             if BUSY in str(error):
-                raise PairingError("the other device is pairing with another one just now: try again") from error
+                raise PairingError("the other device is busy pairing with another one: try again") from error
             failures.append(str(error))
     tried = "; ".join(failures) or "nothing"
     raise PairingError(f"the other device cannot be reached (tried {tried}): is it still open to pairing?")

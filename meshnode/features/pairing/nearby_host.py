@@ -1,7 +1,7 @@
-"""A member opened to nearby devices: for a short time, one comparison per opening (§10, §13).
+"""The host's side of nearby pairing: open for a limited time and for one code comparison (profile §10.4).
 
-Guests come as they like until one has revealed its nonce: somebody silent keeps nobody out. It has an endpoint of its
-own, whose bindings name no mesh; the node's own endpoint never answers `ssp-near/1`.
+Guests may connect until one reveals its nonce, so a silent guest cannot block the others. Pairing has its own endpoint,
+whose bindings name no mesh. The node's main endpoint never accepts `ssp-near/1`.
 """
 
 from __future__ import annotations
@@ -37,78 +37,76 @@ logger = logging.getLogger("meshnode.nearby")
 
 
 class Around(Protocol):
-    """What an opening needs of the node's network."""
+    """The part of the node's network that nearby pairing uses."""
 
     @property
     def port(self) -> int:
-        """Where it listens for `ssp/1`."""
+        """The node's `ssp/1` port."""
 
     @property
     def desk(self) -> NearbyStore:
-        """The store."""
+        """The membership store."""
 
     def announce_nearby(self, port: int) -> str:
-        """Say on the local network that this device is open there, 0: not any more; `on`, or why nobody hears it."""
+        """Announce the pairing port over mDNS, or stop if it is 0. Return `on`, or why announcing is impossible."""
 
     async def joined(self) -> None:
-        """Somebody was vouched for."""
+        """Handle a newly stored vouch."""
 
 
 class PairingMode:
-    """One opening; `view` is what people see of it, and `changed` is called whenever that is another."""
+    """One period of being open to pairing. `changed` is called whenever `view` changes."""
 
-    def __init__(self, settings: NetworkSettings, founder: bytes, around: Around, changed: Callable[[], None]) -> None:
+    def __init__(self, settings: NetworkSettings, founder: bytes, network: Around, changed: Callable[[], None]) -> None:
         self.view = NearbyView(state="closed")
         self._settings = settings
         self._founder = founder
-        self._around = around
+        self._network = network
         self._changed = changed
         self._endpoint: Endpoint | None = None
-        self._visits: set[asyncio.Task[None]] = set()  # as many as the endpoint has strangers, and the end
-        self._compared = False  # this opening's digits were given out
+        self._visits: set[asyncio.Task[None]] = set()  # bounded by the endpoint's handshake limit, plus the expiry task
+        self._compared = False  # a guest has claimed the comparison
         self._closing: asyncio.Task[None] | None = None
         self._answer: asyncio.Future[bool] | None = None
         self._expiry: asyncio.TimerHandle | None = None
 
     async def open(self, ttl_ms: int) -> None:
-        """Listen and announce. TransportError where no port can be had."""
+        """Listen and announce. Raises TransportError if no port can be bound."""
         listen = self._settings.config.listen
         self._endpoint = await Endpoint.create(
             "" if listen == "::" else listen,
             0,
             identity=EndpointIdentity.create(NO_MESH, self._settings.key, wall_ms()),
             admit=lambda _site, _key, _alpn: Admission.UNKNOWN,
-            on_link=self._came,
+            on_link=self._on_link,
             on_notice=lambda _kind, _site, _text: None,
             config=endpoint_config(),
         )
         port = self._endpoint.port
         self._expiry = asyncio.get_running_loop().call_later(ttl_ms / 1000, self._expire)
-        announced, addresses = self._around.announce_nearby(port), reachable_addresses(self._settings.config, port)
+        announced, addresses = self._network.announce_nearby(port), reachable_addresses(self._settings.config, port)
         self._show(state="open", until_ms=wall_ms() + ttl_ms, addresses=addresses, announced=announced)
 
     def answer(self, code: str, yes: bool) -> NearbyView:
-        """The word of the person here on these digits; NotFoundError where they are not to be compared now."""
+        """Confirm or decline a code. Raises NotFoundError if it is not awaiting confirmation."""
         if self._answer is None or self._answer.done() or code != self.view.code:
-            raise NotFoundError("these digits are not to be compared any more")
+            raise NotFoundError("this pairing code is not awaiting confirmation: start pairing again")
         self._answer.set_result(yes)
         if yes:
             self._show(state="agreed")
         return self.view
 
     async def close(self, reason: str) -> None:
-        """Let nobody in any more; safe to call twice."""
+        """Stop accepting guests. Idempotent."""
         await self._end_visits()
         agreed = self.view.state == "agreed"
         await self._shut("closed", reason)
         if self._closing is not None:
             await self._closing
         if agreed:
-            await self._around.joined()  # the vouch may be on disk already, or not: what is there counts
+            await self._network.joined()  # the vouch may have been stored already
 
-    # --- how it goes
-
-    def _came(self, link: Link) -> None:
+    def _on_link(self, link: Link) -> None:
         if self._compared or self.view.state != "open":
             link.close(CloseCode.LIMIT, BUSY)
             return
@@ -118,11 +116,11 @@ class PairingMode:
             self._founder,
             self._settings.name,
             secrets.token_bytes(NONCE_BYTES),
-            self._around.port,
-            lambda: self._turn(link),
+            self._network.port,
+            lambda: self._claim_comparison(link),
         )
-        ceremony = run_host(link, ends, self._around.desk, hosting, lambda comparison: self._ask(link, comparison))
-        self._begin(self._host(ceremony)).add_done_callback(lambda _: ceremony.close())  # it may never have begun
+        handshake = run_host(link, ends, self._network.desk, hosting, lambda comparison: self._ask(link, comparison))
+        self._begin(self._host(handshake)).add_done_callback(lambda _: handshake.close())  # it may never have started
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
@@ -130,24 +128,24 @@ class PairingMode:
         task.add_done_callback(self._visits.discard)
         return task
 
-    def _turn(self, link: Link) -> bool:
-        """Whether it is this guest's digits; from here on strangers do not push it out."""
+    def _claim_comparison(self, link: Link) -> bool:
+        """Claim the comparison for this guest, and protect its connection from eviction by other non-members."""
         if self._compared or self._endpoint is None:
             return False
         self._compared = True
         self._endpoint.keep(link)
         return True
 
-    async def _host(self, ceremony: Coroutine[Any, Any, HostResult]) -> None:
+    async def _host(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
         try:
-            visit = await ceremony
+            visit = await handshake
         except MeshError as error:
             visit = HostResult("", True, reason=str(error))
         except Exception:
-            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="a nearby ceremony")
-            visit = HostResult("", True, reason="internal error: the node's log says more")
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="nearby pairing")
+            visit = HostResult("", True, reason="internal error: see the node's log")
         if visit.joined:
-            await self._around.joined()
+            await self._network.joined()
         if visit.compared:
             await self._shut("joined" if visit.joined else "closed", visit.reason)
 
@@ -156,18 +154,18 @@ class PairingMode:
             site=site_text(link.site), short=short_text(link.site), name=comparison.name, since_ms=wall_ms()
         )
         self._answer = asyncio.get_running_loop().create_future()
-        self._around.announce_nearby(0)
+        self._network.announce_nearby(0)
         self._show(state="asks", code=comparison.code, who=who)
         return await self._answer
 
     def _expire(self) -> None:
-        """The time is over; digits that are being compared have a bound of their own."""
+        """Close at the end of the TTL. A comparison in progress has its own timeout."""
         if self.view.state == "open":
             self._begin(self._end())
 
     async def _end(self) -> None:
         await self._end_visits()
-        await self._shut("closed", "nobody came in time")
+        await self._shut("closed", "no device connected in time")
 
     async def _end_visits(self) -> None:
         visits = self._visits - {asyncio.current_task()}
@@ -181,10 +179,10 @@ class PairingMode:
         endpoint, self._endpoint = self._endpoint, None
         if endpoint is None:
             return
-        self._around.announce_nearby(0)
+        self._network.announce_nearby(0)
         self._show(state=state, reason=reason, code="")
         self._closing = asyncio.get_running_loop().create_task(endpoint.close())
-        await asyncio.shield(self._closing)  # who is cancelled here leaves no socket behind
+        await asyncio.shield(self._closing)  # cancellation must not leak the socket
 
     def _show(self, **changes: Any) -> None:
         self.view = msgspec.structs.replace(self.view, **changes)

@@ -1,7 +1,7 @@
-"""Pairing without a string as two small state machines: frames in, frames or results out (profile §10, §13).
+"""Nearby pairing as two sans-I/O state machines (profile §10.4).
 
-The guest dials and commits first, the host commits, the guest reveals, the host reveals: when the host shows the digits
-both are bound. Nothing of the mesh is in any frame before `near-welcome`.
+The guest commits to a nonce, the host commits, the guest reveals, and the host reveals. Both are therefore bound before
+a code is shown. No frame before `near-welcome` discloses anything about the mesh.
 """
 
 from __future__ import annotations
@@ -20,14 +20,14 @@ from meshnode.wire.pairing_code import NearbyParties, Role, commitment, comparis
 
 @dataclass(frozen=True, slots=True)
 class GuestIdentified:
-    """The guest said what it calls itself: may it go on?"""
+    """The guest sent its name. The caller decides whether it may continue."""
 
     name: str
 
 
 @dataclass(frozen=True, slots=True)
 class CodeComparison:
-    """What a person compares with the other screen; the name is what the other side calls itself."""
+    """The code that the user compares with the other screen, and the other device's self-reported name."""
 
     code: str
     name: str
@@ -35,7 +35,7 @@ class CodeComparison:
 
 @dataclass(frozen=True, slots=True)
 class GuestConfirmed:
-    """The person at the guest said that the digits are equal."""
+    """The guest's user confirmed that the codes match."""
 
 
 class _Hosting(Enum):
@@ -59,7 +59,7 @@ class Host:
         self.guest_name = ""
 
     def receive_untrusted(self, cbor: bytes) -> GuestIdentified | CodeComparison | GuestConfirmed:
-        """One frame of the guest's; ProtocolError where it is not the one that is due."""
+        """Process a frame from the guest. Raises ProtocolError if it is out of order."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _Hosting.HELLO and isinstance(frame, NearHello):
             self._state = _Hosting.NAMED
@@ -67,27 +67,27 @@ class Host:
             return GuestIdentified(frame.name)
         if self._state is _Hosting.REVEAL and isinstance(frame, NearReveal):
             if not matches_commitment(self._ends, Role.GUEST, self._committed, frame.nonce):
-                raise ProtocolError("another nonce was revealed than was committed to")
+                raise ProtocolError("the revealed nonce does not match the commitment")
             self._state = _Hosting.COMPARED
             return CodeComparison(comparison_code(self._ends, self._nonce, frame.nonce), self.guest_name)
         if self._state is _Hosting.COMPARED and isinstance(frame, NearYes):
             self._state = _Hosting.AGREED
             return GuestConfirmed()
-        raise ProtocolError("a nearby frame that is not due")
+        raise ProtocolError("unexpected nearby pairing frame")
 
     def opened(self) -> bytes:
-        """The guest may go on: `near-open`."""
+        """Return `near-open`, which lets the guest continue."""
         assert self._state is _Hosting.NAMED
         self._state = _Hosting.REVEAL
         return encode_frame(NearOpen(commit=commitment(self._ends, Role.HOST, self._nonce), name=self._name))
 
     def revealed(self) -> bytes:
-        """The guest is bound to its nonce and has told it: `near-reveal`."""
+        """Return `near-reveal`, once the guest has revealed its nonce."""
         assert self._state is _Hosting.COMPARED
         return encode_frame(NearReveal(nonce=self._nonce))
 
     def welcome(self, mesh_id: bytes, founder: bytes, records: tuple[bytes, ...], port: int) -> bytes:
-        """Both persons said yes, and the vouch is on disk: `near-welcome`."""
+        """Return `near-welcome`, once both users have confirmed and the vouch is durable."""
         assert self._state is _Hosting.AGREED
         self._state = _Hosting.DONE
         return encode_frame(NearWelcome(mesh=mesh_id, founder=founder, records=records, port=port))
@@ -104,7 +104,7 @@ class _Visiting(Enum):
 
 @dataclass(frozen=True, slots=True)
 class Welcome:
-    """The mesh that the host told of; where it answers follows from the link."""
+    """The mesh that the host described. The host's IP address comes from the connection."""
 
     mesh_id: bytes
     founder: bytes
@@ -112,12 +112,12 @@ class Welcome:
     port: int
 
     def at(self, host: bytes, address: str) -> JoinedMesh:
-        """What to settle in."""
+        """Return the data needed to initialize the guest's home."""
         return JoinedMesh(self.mesh_id, self.founder, host, self.records, address)
 
 
 class Guest:
-    """The new device's side. It believes `near-welcome` only after its person said yes, and if the records hold."""
+    """The joining device's side. It accepts `near-welcome` only after its user confirms, and with valid records."""
 
     def __init__(self, ends: NearbyParties, nonce: bytes, name: str) -> None:
         self._ends = ends
@@ -128,19 +128,19 @@ class Guest:
         self.host_name = ""
 
     def hello(self) -> bytes:
-        """The first frame: bound to a nonce that is not told."""
+        """Return `near-hello`, which commits to a nonce without revealing it."""
         assert self._state is _Visiting.START
         self._state = _Visiting.OPEN
         return encode_frame(NearHello(commit=commitment(self._ends, Role.GUEST, self._nonce), name=self._name))
 
     def agreed(self) -> bytes:
-        """The person here said that the digits are equal: `near-yes`."""
+        """Return `near-yes`, once the user has confirmed the code."""
         assert self._state is _Visiting.COMPARED
         self._state = _Visiting.AGREED
         return encode_frame(NearYes())
 
     def receive_untrusted(self, cbor: bytes, now_ms: int) -> bytes | CodeComparison | Welcome:
-        """One frame of the host's: the next frame to send, the digits, or the mesh. ProtocolError or PairingError."""
+        """Process a frame and return the reply, the code or the welcome. Raises ProtocolError or PairingError."""
         frame = decode_nearby_untrusted(cbor)
         if self._state is _Visiting.OPEN and isinstance(frame, NearOpen):
             self._state = _Visiting.REVEAL
@@ -148,13 +148,13 @@ class Guest:
             return encode_frame(NearReveal(nonce=self._nonce))
         if self._state is _Visiting.REVEAL and isinstance(frame, NearReveal):
             if not matches_commitment(self._ends, Role.HOST, self._committed, frame.nonce):
-                raise ProtocolError("another nonce was revealed than was committed to")
+                raise ProtocolError("the revealed nonce does not match the commitment")
             self._state = _Visiting.COMPARED
             return CodeComparison(comparison_code(self._ends, frame.nonce, self._nonce), self.host_name)
         if self._state is _Visiting.AGREED and isinstance(frame, NearWelcome):
             self._state = _Visiting.DONE
             return self._welcomed_untrusted(frame, now_ms)
-        raise ProtocolError("a nearby frame that is not due")
+        raise ProtocolError("unexpected nearby pairing frame")
 
     def _welcomed_untrusted(self, frame: NearWelcome, now_ms: int) -> Welcome:
         own, host = self._ends.guest.public_key, self._ends.host.public_key

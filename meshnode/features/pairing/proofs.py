@@ -1,4 +1,4 @@
-"""The proofs of the pairing ceremony: transcript, the two MACs, the joiner's signature (profile §10)."""
+"""The transcript, MACs and signature of the invite handshake (profile §10)."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ _KEY_CONTEXT = "meshnode 2026 invite v1"
 
 @dataclass(frozen=True, slots=True)
 class PairingParties:
-    """What both sides know of this link before a frame was sent: from the invite and from TLS, never from frames."""
+    """The identities of both sides, taken from the invite and from TLS, never from frames."""
 
     mesh_id: bytes
     inviter: bytes
@@ -27,7 +27,7 @@ class PairingParties:
 
 
 def transcript(ends: PairingParties, nonce_i: bytes, nonce_j: bytes) -> bytes:
-    """T: everything that a proof is bound to, so that none can be used on another link, by another key or twice."""
+    """Return the transcript T, which binds a proof to one connection, key and attempt."""
     return cbor.encode(
         [
             _LABEL,
@@ -43,23 +43,23 @@ def transcript(ends: PairingParties, nonce_i: bytes, nonce_j: bytes) -> bytes:
 
 
 def joiner_mac(secret: bytes, t: bytes) -> bytes:
-    """The joiner's proof that it holds the invite's secret."""
+    """Return the joiner's proof that it holds the invite's secret."""
     return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"joiner")
 
 
 def inviter_mac(secret: bytes, t: bytes) -> bytes:
-    """The inviter's proof that it holds the invite's secret."""
+    """Return the inviter's proof that it holds the invite's secret."""
     return keyed_hash(derive_key(_KEY_CONTEXT, secret), t + b"inviter")
 
 
 def joiner_signature(key: SiteKey, t: bytes) -> bytes:
-    """The joiner's proof that it holds the site key that its binding names."""
+    """Return the joiner's proof that it holds the site key in its TLS binding."""
     return key.sign(t)
 
 
 @dataclass(frozen=True, slots=True)
 class Proof:
-    """What the joiner claims in `pair`, with the transcript as the inviter saw it."""
+    """The content of `pair`, with the transcript as the inviter computed it."""
 
     ends: PairingParties
     transcript: bytes = field(repr=False)
@@ -68,7 +68,7 @@ class Proof:
     signature: bytes = field(repr=False)
 
     def holds(self, secret: bytes) -> bool:
-        """Whether all three parts are right; every one is always computed, and compared in constant time."""
+        """Verify the key, MAC and signature, in constant time and without short-circuiting."""
         same_key = hmac.compare_digest(self.public_key, self.ends.joiner_public_key)
         same_mac = hmac.compare_digest(self.mac, joiner_mac(secret, self.transcript))
         signed = ed25519.verify(self.ends.joiner_public_key, self.transcript, self.signature)
@@ -76,5 +76,5 @@ class Proof:
 
 
 def verify_inviter_proof(secret: bytes, t: bytes, mac: bytes) -> bool:
-    """Whether `paired` came from who made the invite, on this link."""
+    """Return whether `paired` came from the invite's creator, on this connection."""
     return hmac.compare_digest(mac, inviter_mac(secret, t))

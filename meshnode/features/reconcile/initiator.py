@@ -1,4 +1,4 @@
-"""One comparison that this node asks for, over the link to a peer (profile §15)."""
+"""The initiator's side of a comparison with a peer (profile §15)."""
 
 from __future__ import annotations
 
@@ -17,24 +17,24 @@ from meshnode.features.reconcile.table_negotiation import AdvertisedTables
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARE_IDLE_S, COMPARE_SCAN_S, COMPARE_WAIT_S
 from meshnode.runtime.storage import Storage
-from meshnode.wire import comparison as words
+from meshnode.wire import comparison
 from meshnode.wire.comparison import CANNOT_READ, ID_BYTES, NONCE_BYTES, Agreement, TableDescriptor, agree, match_tables
 from meshnode.wire.frames import Compare, CompareEnd, CompareFrame, CompareRequest, CompareResponse
 
 
 @dataclass(frozen=True, slots=True)
 class Outcome:
-    """One comparison that came to its end."""
+    """The result of a completed comparison."""
 
     narrowed: RangeSearch
     agreement: Agreement
-    pairs: Sequence[tuple[TableDescriptor, TableDescriptor]]  # of the agreed tables, ours and theirs
+    pairs: Sequence[tuple[TableDescriptor, TableDescriptor]]  # ours and theirs, for each agreed table
     own: AdvertisedTables
-    refused: Sequence[tuple[str, str, bool]]  # schema, name and whether it is this side that does not take it whole
+    refused: Sequence[tuple[str, str, bool]]  # schema, name, and whether this side is the one that excludes it
 
 
 class ComparisonInitiator:
-    """One comparison that this node asks for."""
+    """Drives a `RangeSearch` against the local store and the peer."""
 
     def __init__(
         self, storage: Storage, driver: SessionDriver, only: tuple[str, str] | None, reading: ScanTask
@@ -51,65 +51,65 @@ class ComparisonInitiator:
         self._left_s = COMPARE_WAIT_S
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
-        """The peer's word; what was not asked for is a protocol-error."""
+        """Accept a response from the peer. An unsolicited one raises ProtocolError."""
         if isinstance(frame, CompareEnd):
             todo = ": run `meshnode doctor` there" if frame.reason == CANNOT_READ else ""
             self.lost(f"the other side ended the comparison: {frame.reason}{todo}")
             return
         if self._answer is None or self._answer.done() or isinstance(frame, CompareRequest):
-            raise ProtocolError("an answer that nobody asked for")
+            raise ProtocolError("unsolicited comparison response")
         self._answer.set_result(frame)
 
     def lost(self, why: str) -> None:
-        """No more comes."""
+        """Fail the pending request and any later ones."""
         self._over = True
         if self._answer is not None and not self._answer.done():
             self._answer.set_exception(TransportError(why))
 
     def end(self) -> None:
-        """Nobody waits for it any more."""
+        """Cancel the scan and tell the peer that the comparison is over."""
         self._reading.over = True
         if not self._over:
             self._over = True
             self.driver.compare(CompareEnd(self.id, "done"))
 
     async def run(self) -> Outcome:
-        """Compare; TransportError where the peer does not go through with it."""
+        """Run the comparison. Raises TransportError if the peer does not complete it."""
         offered, only = self.driver.offered.scope, self._only
         own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, only=only))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        told = await self._exchange(Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._idle_s)
-        if not isinstance(told, Compare):
-            raise self._broke("it did not say what it has")
-        theirs = told.tables
+        response = await self._exchange(Compare(self.id, nonce, own.hlc, own.thinned, own.tables), self._idle_s)
+        if not isinstance(response, Compare):
+            raise self._protocol_failure("it did not list its tables")
+        theirs = response.tables
         chosen = await self._storage.read(lambda tx: table_negotiation.accepted_tables(tx, offered, theirs))
         names = {(each.schema, each.name) for each in own.tables}
         chosen = [each for each in chosen if only is None or tuple(theirs[each][:2]) in names]
         every = list(match_tables(own.tables, theirs).values())
         pairs = [every[each] for each in chosen]
         agreement = agree(
-            (nonce, told.nonce),
-            (own.hlc, within_skew(told.hlc, own.hlc)),
+            (nonce, response.nonce),
+            (own.hlc, within_skew(response.hlc, own.hlc)),
             pairs,
-            thinned=own.thinned or told.thinned,
+            thinned=own.thinned or response.thinned,
         )
         narrowed = RangeSearch(chosen)
         await self.narrow(narrowed, agreement)
-        told_names = {(each.schema, each.name) for each in theirs}
-        refused = [(*name, False) for name in sorted(names - told_names)]
+        peer_names = {(each.schema, each.name) for each in theirs}
+        refused = [(*name, False) for name in sorted(names - peer_names)]
         if only is None:
-            refused += [(*name, True) for name in sorted(told_names - {(each.schema, each.name) for each, _ in pairs})]
+            refused += [(*name, True) for name in sorted(peer_names - {(each.schema, each.name) for each, _ in pairs})]
         return Outcome(narrowed, agreement, pairs, own, refused)
 
     async def narrow(self, narrowed: RangeSearch, agreement: Agreement) -> None:
-        """Go on until there is nothing to ask any more."""
+        """Run the search until it has no more queries."""
         while (step := narrowed.step()) is not None:
             own = asyncio.ensure_future(self._own(step.own, agreement))
             theirs = asyncio.ensure_future(self._their(step.theirs))
             try:
                 narrowed.take(*await asyncio.gather(own, theirs))
             except ProtocolError as error:
-                raise self._broke(str(error)) from error
+                raise self._protocol_failure(str(error)) from error
             finally:
                 own.cancel()
                 theirs.cancel()
@@ -120,38 +120,38 @@ class ComparisonInitiator:
         return await answer_request(self._storage, self.driver, self._side, ask)
 
     async def _their(self, ask: Query) -> tuple[Any, ...]:
-        if not ask.of and ask.what != words.TABLES:
+        if not ask.of and ask.what != comparison.TABLES:
             return ()
         self._no += 1
-        question = CompareRequest(self.id, self._no, ask.what, ask.of)
-        told = await self._exchange(question, COMPARE_SCAN_S if ask.what == words.TABLES else self._idle_s)
-        if not isinstance(told, CompareResponse) or (told.no, told.what) != (self._no, ask.what):
-            raise self._broke("its answer is to another question")
-        return told.of
+        request = CompareRequest(self.id, self._no, ask.what, ask.of)
+        response = await self._exchange(request, COMPARE_SCAN_S if ask.what == comparison.TABLES else self._idle_s)
+        if not isinstance(response, CompareResponse) or (response.no, response.what) != (self._no, ask.what):
+            raise self._protocol_failure("its response does not match the request")
+        return response.of
 
     @property
     def _idle_s(self) -> float:
-        """How long an answer is waited for: each may be slow, and not all of them."""
+        """The timeout for one response, limited by the remaining budget for all of them."""
         return max(min(COMPARE_IDLE_S, self._left_s), 0.0)
 
     async def _exchange(self, frame: CompareFrame, seconds: float) -> Compare | CompareResponse:
         if self._over:
-            raise TransportError("the link ended while the two were compared")
+            raise TransportError("the connection closed during the comparison")
         loop = asyncio.get_running_loop()
-        asked = loop.time()
+        started = loop.time()
         self._answer = loop.create_future()
         self.driver.compare(frame)
         try:
             async with asyncio.timeout(seconds):
                 return await self._answer
         except TimeoutError:
-            slow = f" ({COMPARE_WAIT_S:g} s for all questions)" if seconds < COMPARE_IDLE_S else ""
+            slow = f" ({COMPARE_WAIT_S:g} s for all requests)" if seconds < COMPARE_IDLE_S else ""
             raise TransportError(f"the other side did not answer within {seconds:.0f} s{slow}") from None
         finally:
             self._answer = None
-            if seconds <= COMPARE_IDLE_S:  # reading its log has its own time
-                self._left_s -= loop.time() - asked
+            if seconds <= COMPARE_IDLE_S:  # the peer's scan has a separate timeout
+                self._left_s -= loop.time() - started
 
-    def _broke(self, how: str) -> TransportError:
+    def _protocol_failure(self, how: str) -> TransportError:
         self.driver.link.close(CloseCode.PROTOCOL_ERROR, f"a comparison: {how}")
-        return TransportError(f"the other side broke the protocol of a comparison: {how}")
+        return TransportError(f"the other side broke the comparison protocol: {how}")

@@ -1,4 +1,4 @@
-"""What the items of a comparison are, and why this side does not have what the other names (profile §15)."""
+"""Identify the items of a comparison, and explain why this side lacks the peer's (profile §15)."""
 
 from __future__ import annotations
 
@@ -25,18 +25,18 @@ from meshnode.store.sqlite.u64 import from_sql
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
-from meshnode.wire import comparison as words
+from meshnode.wire import comparison
 from meshnode.wire.comparison import Agreement, EventName, Name, RowName
 
 
 class ItemLookup:
-    """Over one snapshot."""
+    """Lookups within one database snapshot."""
 
     def __init__(self, tx: Tx, agreement: Agreement, stream: Stream, membership: Membership, taken: Sequence[bool]):
         self._tx = tx
         self._agreement = agreement
         self._membership = membership
-        self._taken = taken  # of each table, whether it still crosses
+        self._taken = taken  # per table, whether it is still fully replicated
         self._sites = SiteNumbers()
         self._delivery = _Delivery(tx, stream)
         numbers = TableNumbers()
@@ -45,11 +45,9 @@ class ItemLookup:
         self._destinations: dict[int, ReplicatedTable | None] = {}
         self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
 
-    # --- what an item is
-
     def name(self, place: ItemLocation) -> Name | None:
-        """None for what is not here any more."""
-        if place.set == words.EVENTS:
+        """Identify the item at a location, or return None if it is gone."""
+        if place.set == comparison.EVENTS:
             return self._event(place)
         table = self._table(place.table)
         row = table.row(place.key) if table is not None else None
@@ -67,21 +65,21 @@ class ItemLookup:
         except EnvelopeError:
             site, event_id = self._sites.site_of(self._tx, site_no), blake3_256(data if type(data) is bytes else b"")
             clock = (from_sql(physical), from_sql(logical))
-            return EventName(words.EVENTS, place.table, site, *clock, event_id, b"", None, words.DAMAGED)
-        state = words.PENDING if self._delivery.owes(place.position, site_no, self._entries[place.table]) else 0
+            return EventName(comparison.EVENTS, place.table, site, *clock, event_id, b"", None, comparison.DAMAGED)
+        state = comparison.PENDING if self._delivery.owes(place.position, site_no, self._entries[place.table]) else 0
         columns = None if event.columns is None else tuple(event.columns)
         key = event.key_bytes
-        return EventName(words.EVENTS, place.table, event.site, *event.hlc, event.event_id, key, columns, state)
+        return EventName(comparison.EVENTS, place.table, event.site, *event.hlc, event.event_id, key, columns, state)
 
     def _row(self, table: int, row: ComparedRow) -> RowName:
         frozen = hlc_of_rank(row.lowest) < self._agreement.tables[table].horizon
         return RowName(
-            words.FROZEN if frozen else words.ROWS,
+            comparison.FROZEN if frozen else comparison.ROWS,
             table,
             row.key,
             hlc_of_rank(row.lowest),
             hlc_of_rank(row.highest),
-            words.item_of(self._agreement.key, encode_clocks(row)),
+            comparison.item_of(self._agreement.key, encode_clocks(row)),
             row.state,
         )
 
@@ -90,14 +88,12 @@ class ItemLookup:
             self._tables[table] = open_table(self._tx, self._agreement, table)
         return self._tables[table]
 
-    # --- why it is not here
-
     def explain_missing_untrusted(self, name: Name) -> int:
-        """Why this side does not have what the other named; the name is what the other made of it."""
+        """Return the reason code for lacking an item that the peer identified."""
         if name.table >= len(self._entries) or not self._taken[name.table]:
-            return words.POLICY
+            return comparison.POLICY
         if len(name.key) > EVENT_BYTES:
-            return words.UNEXPLAINED
+            return comparison.UNEXPLAINED
         if isinstance(name, RowName):
             return self._why_row(name)
         return self._why_event(name)
@@ -105,33 +101,33 @@ class ItemLookup:
     def _why_row(self, name: RowName) -> int:
         entry, table = self._entries[name.table], self._table(name.table)
         if table is None:
-            return words.SCHEMA
+            return comparison.SCHEMA
         if entry.no is not None and held.is_forgotten(self._tx, entry.no, name.key):
-            return words.HORIZON
+            return comparison.HORIZON
         row = table.row(name.key)
-        # The row is here in another state: that state was named for itself, unless it has moved on.
+        # Our version of the row is reported as its own item, unless it has changed since the bound.
         moved = row is not None and RowClassifier(self._agreement, name.table).set_of(row) is None
-        return words.WAITED_FOR if moved else words.UNEXPLAINED
+        return comparison.WAITED_FOR if moved else comparison.UNEXPLAINED
 
     def _why_event(self, name: EventName) -> int:
         tx, entry = self._tx, self._entries[name.table]
         if held.has_receipt(tx, name.id) or name.hlc < entry.horizon:
-            return words.HORIZON
+            return comparison.HORIZON
         if self._membership.key_of(name.site) is None or self._membership.judge(name.site, name.hlc) is not None:
-            return words.POLICY
+            return comparison.POLICY
         arrived = self._is_here(name)
         if arrived is not None:
             return arrived
         if self._is_waited_for(name, entry):
-            return words.WAITED_FOR
+            return comparison.WAITED_FOR
         if not self._resolves(name):
-            return words.SCHEMA
+            return comparison.SCHEMA
         if self._agreement.thinned and self._is_superseded(name, entry):
-            return words.HORIZON
-        return words.UNEXPLAINED
+            return comparison.HORIZON
+        return comparison.UNEXPLAINED
 
     def _is_waited_for(self, name: EventName, entry: TableEntry) -> bool:
-        """It was rejected here, or somebody is asked for it and has not answered."""
+        """Return whether the event was rejected here, or an outstanding request covers it."""
         site_no = self._sites.find(self._tx, name.site)
         if site_no is not None and entry.no is not None:
             group = watermarks.load(self._tx, site_no, entry.no)
@@ -140,16 +136,16 @@ class ItemLookup:
         return any(covers(each, name.site, entry.schema, entry.name) for each in self._requests)
 
     def _is_here(self, name: EventName) -> int | None:
-        """It came since this side was read, or it lies here and names no row; None where it is not here."""
+        """Return a reason code if the event is in the log after all: it arrived after the scan, or is unresolved."""
         site_no = self._sites.find(self._tx, name.site)
         position = None if site_no is None else event_log.position_of(self._tx, site_no, name.hlc, name.id)
         if position is None:
             return None
         outline = event_log.outline_after(self._tx, position - 1, position, 1)
-        return words.SCHEMA if outline and outline[0][3] == event_log.UNRESOLVED else words.WAITED_FOR
+        return comparison.SCHEMA if outline and outline[0][3] == event_log.UNRESOLVED else comparison.WAITED_FOR
 
     def _resolves(self, name: EventName) -> bool:
-        """Whether it names a row of the table as it is here; without a table here it would be held."""
+        """Return whether the event's key fits the local table. Without a table, the event would be held."""
         if name.table not in self._destinations:
             entry = self._entries[name.table]
             found = open_replicated_table(self._tx, entry) if entry.registered else ""
@@ -164,7 +160,7 @@ class ItemLookup:
             return False
 
     def _is_superseded(self, name: EventName, entry: TableEntry) -> bool:
-        """Whether no state of the row needs it, by the clocks that the row has here (merge/covering_set.py)."""
+        """Return whether later events have overwritten all of this event (`merge.covering_set`)."""
         if entry.no is None:
             return False
         found = row_states.load(self._tx, entry.no, [name.key]).get(name.key)
@@ -179,7 +175,7 @@ class ItemLookup:
 
 
 class _Delivery:
-    """What this side still owes the other, by its stream."""
+    """Determines from the outbound stream which events are still undelivered."""
 
     def __init__(self, tx: Tx, stream: Stream) -> None:
         self._tx, self._stream = tx, stream
@@ -191,7 +187,7 @@ class _Delivery:
         self._own_no = own_number(tx)
 
     def owes(self, position: int, site_no: int, entry: TableEntry) -> bool:
-        """Whether the event of a position has not been acknowledged yet, as far as this side knows."""
+        """Return whether the peer has yet to acknowledge the event at this position."""
         at = self._outbound
         if at is None or position in self._staged or resend_queue.contains(self._tx, self._stream, position):
             return True

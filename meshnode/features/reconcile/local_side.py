@@ -1,4 +1,4 @@
-"""One side of a comparison once it was read: it answers questions, and sends again what the other has not got (§15)."""
+"""Answer comparison queries from a completed scan, and queue missing events for resending (profile §15)."""
 
 from __future__ import annotations
 
@@ -17,17 +17,17 @@ from meshnode.store.delivery import resend_queue
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableNumbers
-from meshnode.wire import comparison as words
+from meshnode.wire import comparison
 from meshnode.wire.comparison import Name, Range, name_bytes
 from meshnode.wire.range_tree import DEPTH, leaf_of
 
-PLACES: Final = 65_536  # items whose places are remembered to be named: against a peer that lists everything
+PLACES: Final = 65_536  # limit on cached item locations, in case a peer lists everything
 
-_NOWHERE: Final = -1  # the number of a peer that nothing is stored about
+_NOWHERE: Final = -1  # the site number of a peer with no stored state
 
 
 class LocalSide:
-    """Answers with what the store holds, over any snapshot; what moved since it was read shows as a difference."""
+    """Answers queries from any snapshot. Changes since the scan appear as differences."""
 
     def __init__(self, scan: Scan, peer: bytes, path: str, offered: Scope) -> None:
         self._scan = scan
@@ -37,24 +37,24 @@ class LocalSide:
         self._places: dict[bytes, ItemLocation] = {}
 
     def answer_untrusted(self, tx: Tx, what: str, of: Sequence[Any], membership: Membership) -> tuple[Any, ...]:
-        """The answers to one question but `again`; of what does not fit, the first entries."""
+        """Answer any query except `again`, truncating the result to fit one frame."""
         match what:
-            case words.TABLES:
+            case comparison.TABLES:
                 return self._scan.totals()
-            case words.RANGES:
+            case comparison.RANGES:
                 return tuple(self._scan.children(each) for each in of)
-            case words.ITEMS:
+            case comparison.ITEMS:
                 return self._items(tx, of)
-        naming = self._naming(tx, membership)
-        if what == words.WHY:
-            return tuple(naming.explain_missing_untrusted(each) for each in of)
+        lookup = self._lookup(tx, membership)
+        if what == comparison.WHY:
+            return tuple(lookup.explain_missing_untrusted(each) for each in of)
         self._find(tx, of)
-        return _fitting(naming, [self._places.get(each) for each in of])
+        return _fitting(lookup, [self._places.get(each) for each in of])
 
     def positions(self, items: Sequence[bytes]) -> list[int]:
-        """Where these events are, of those that were listed."""
+        """Return the log positions of these event items, skipping those that were not listed."""
         places = [self._places.get(each) for each in items]
-        return [each.position for each in places if each is not None and each.set == words.EVENTS]
+        return [each.position for each in places if each is not None and each.set == comparison.EVENTS]
 
     def _items(self, tx: Tx, of: Sequence[Range]) -> tuple[bytes, ...]:
         lists = self._scan.items(tx, of)
@@ -68,29 +68,29 @@ class LocalSide:
         self._places.update(found)
 
     def _find(self, tx: Tx, items: Sequence[bytes]) -> None:
-        """Look again for those whose places are not remembered any more."""
+        """Locate the items that have dropped out of the cache."""
         known = {each: self._places[each] for each in items if each in self._places}
         leaves = sorted({leaf_of(each) for each in items if each not in known})
-        ranges = [Range(set_no, DEPTH, leaf) for leaf in leaves for set_no in words.SETS]
+        ranges = [Range(set_no, DEPTH, leaf) for leaf in leaves for set_no in comparison.SETS]
         while ranges:
             lists = self._scan.items(tx, ranges)
             ranges = ranges[len(lists) :]
             known.update({item: found[item] for found in lists for item in items if item in found})
         self._remember(known)
 
-    def _naming(self, tx: Tx, membership: Membership) -> ItemLookup:
+    def _lookup(self, tx: Tx, membership: Membership) -> ItemLookup:
         stream = Stream(self._peer, SiteNumbers().find(tx, self._peer) or _NOWHERE, self._path)
-        crossing, numbers = ReplicatedTables(tx, self._offered), TableNumbers()
+        replicated, numbers = ReplicatedTables(tx, self._offered), TableNumbers()
         tables = self._scan.agreement.tables
-        taken = [crossing.whole(numbers.entry(tx, each.schema, each.name)) for each in tables]
+        taken = [replicated.whole(numbers.entry(tx, each.schema, each.name)) for each in tables]
         return ItemLookup(tx, self._scan.agreement, stream, membership, taken)
 
 
-def _fitting(naming: ItemLookup, places: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
+def _fitting(lookup: ItemLookup, places: Sequence[ItemLocation | None]) -> tuple[Name | None, ...]:
     names: list[Name | None] = []
     size = 0
     for place in places:
-        name = None if place is None else naming.name(place)
+        name = None if place is None else lookup.name(place)
         size += 1 if name is None else name_bytes(name)
         if names and size > COMPARED_BYTES:
             break
@@ -99,7 +99,7 @@ def _fitting(naming: ItemLookup, places: Sequence[ItemLocation | None]) -> tuple
 
 
 def queue_resend(context: Context, peer: bytes, path: str, positions: Sequence[int]) -> int:
-    """Put these events into the peer's re-offer set: they go out first, as far as the policy lets them."""
+    """Add events to the peer's resend queue. They are sent first, subject to policy."""
     with context.transaction() as tx:
         resend_queue.add(tx, stream_of(context, tx, peer, path), resend_queue.EVENT, positions, waiting=False)
     return len(positions)

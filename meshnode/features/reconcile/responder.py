@@ -1,4 +1,4 @@
-"""One comparison that a peer asks for: told, agreed on, read, and its questions answered in turn (profile §15)."""
+"""The responder's side of a comparison with a peer (profile §15)."""
 
 from __future__ import annotations
 
@@ -15,47 +15,47 @@ from meshnode.features.reconcile.scan_task import ScanTask, answer_request, with
 from meshnode.features.replication.session_driver import SessionDriver
 from meshnode.limits import COMPARE_IDLE_S, COMPARE_REQUESTS, COMPARE_WORK_S
 from meshnode.runtime.storage import Storage
-from meshnode.wire import comparison as words
+from meshnode.wire import comparison
 from meshnode.wire.comparison import NONCE_BYTES, agree, match_tables
 from meshnode.wire.frames import Compare, CompareFrame, CompareRequest, CompareResponse
 
 
 class ComparisonResponder:
-    """One comparison that a peer asks for."""
+    """Agrees on tables, scans them, and answers the peer's requests in order."""
 
     def __init__(self, storage: Storage, driver: SessionDriver, opened: Compare, reading: ScanTask) -> None:
         self.id = opened.id
         self.driver = driver
         self.reading = reading
         self.worked_s = 0.0
-        """Seconds that were spent on it: whoever asks waits as long before the next one."""
+        """The time spent on this comparison. The peer waits as long before its next one."""
         self.task: asyncio.Task[None] | None = None
         self._storage = storage
         self._opened = opened
-        self._asks: asyncio.Queue[CompareRequest] = asyncio.Queue(1)
+        self._requests: asyncio.Queue[CompareRequest] = asyncio.Queue(1)
 
     def on_frame_untrusted(self, frame: CompareFrame) -> None:
-        """The next question; one at a time."""
-        if not isinstance(frame, CompareRequest) or self._asks.full():
-            raise ProtocolError("in a comparison one question waits for its answer before the next")
-        self._asks.put_nowait(frame)
+        """Accept the next request. Only one may be outstanding."""
+        if not isinstance(frame, CompareRequest) or self._requests.full():
+            raise ProtocolError("expected one comparison request at a time")
+        self._requests.put_nowait(frame)
 
     async def run(self) -> str:
-        """Tell what there is, read it, and answer; why it ends. TimeoutError where nothing is asked for too long."""
+        """Serve the comparison and return the reason for ending it. Raises TimeoutError if the peer goes idle."""
         theirs, offered = self._opened.tables, self.driver.offered.scope
         named = [(each.schema, each.name) for each in theirs]
-        told = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, named=named))
+        own = await self._storage.read(lambda tx: table_negotiation.advertise_tables(tx, offered, named=named))
         nonce = secrets.token_bytes(NONCE_BYTES)
-        self.driver.compare(Compare(self.id, nonce, told.hlc, told.thinned, told.tables))
+        self.driver.compare(Compare(self.id, nonce, own.hlc, own.thinned, own.tables))
         first = await self._next(1)
-        if first.what != words.TABLES or any(each >= len(told.tables) for each in first.of):
-            raise ProtocolError("a comparison begins with the tables to compare, of those that were told")
-        pairs = list(match_tables(theirs, told.tables).values())
+        if first.what != comparison.TABLES or any(each >= len(own.tables) for each in first.of):
+            raise ProtocolError("the first comparison request must select from the listed tables")
+        pairs = list(match_tables(theirs, own.tables).values())
         agreement = agree(
             (self._opened.nonce, nonce),
-            (within_skew(self._opened.hlc, told.hlc), told.hlc),
+            (within_skew(self._opened.hlc, own.hlc), own.hlc),
             [pairs[each] for each in first.of],
-            thinned=self._opened.thinned or told.thinned,
+            thinned=self._opened.thinned or own.thinned,
         )
         with self._working():
             side = await self.reading.side(agreement, self.driver)
@@ -77,12 +77,12 @@ class ComparisonResponder:
 
     async def _next(self, no: int) -> CompareRequest:
         async with asyncio.timeout(COMPARE_IDLE_S):
-            ask = await self._asks.get()
-        if ask.no != no:
-            raise ProtocolError(f"question {ask.no} of a comparison where {no} is the next")
-        return ask
+            request = await self._requests.get()
+        if request.no != no:
+            raise ProtocolError(f"expected comparison request {no}, got {request.no}")
+        return request
 
-    async def _answer(self, side: LocalSide, ask: CompareRequest) -> None:
+    async def _answer(self, side: LocalSide, request: CompareRequest) -> None:
         with self._working():
-            of = await answer_request(self._storage, self.driver, side, Query(ask.what, ask.of))
-        self.driver.compare(CompareResponse(self.id, ask.no, ask.what, of))
+            of = await answer_request(self._storage, self.driver, side, Query(request.what, request.of))
+        self.driver.compare(CompareResponse(self.id, request.no, request.what, of))

@@ -1,6 +1,6 @@
-"""What a comparison with another member reads: the log in its order, and rows with their clocks (profile §15).
+"""The SQL reads of a comparison: the log in order, and rows with their clocks (profile §15).
 
-Millions of rows go through here, so what is done to each is kept short: a page of clocks, one look for all its values.
+Millions of rows pass through here, so each page of rows takes one query for clocks and one for values.
 """
 
 from __future__ import annotations
@@ -22,18 +22,18 @@ from meshnode.store.tables.queries import presentable
 from meshnode.wire.comparison import ABSENT, MISSING, SHOWN, WITHHELD
 
 PAGE: Final = 512
-_SHORT: Final = 32  # keys of a look that is not a whole page: few shapes, so that prepared statements are used again
-_SHORT_TEXT: Final = 0x60  # the head of a CBOR text of less than 24 bytes is this and its length
+_SHORT: Final = 32  # short key lists are padded to this length, so that prepared statements are reused
+_SHORT_TEXT: Final = 0x60  # plus the length, this is the CBOR header of text under 24 bytes
 _SHORT_TEXT_BYTES: Final = 24
 
 LoggedRow: TypeAlias = tuple[int, int, "int | bytes", "int | bytes", bytes]
-"""Position, number of its table, clock as SQLite holds it, and the bytes."""
+"""Position, table number, the HLC as stored in SQLite, and the event's bytes."""
 
 _Groups: TypeAlias = list[tuple[Rank, list[str]]]
 
 
 def scan_log(tx: Tx, first: int, last: int) -> Any:
-    """A cursor over the events from one position up to another; those that named no row are left out."""
+    """Return a cursor over an inclusive range of log positions, without unresolved events."""
     return tx.execute(
         "SELECT position, table_no, physical, logical, event FROM meshnode_log"
         " WHERE position BETWEEN ? AND ? AND state <> ? ORDER BY position",
@@ -42,33 +42,33 @@ def scan_log(tx: Tx, first: int, last: int) -> Any:
 
 
 class ComparedRow(NamedTuple):
-    """One row that there ever was, with its clocks in the one order in which nodes compare them."""
+    """A live or deleted row, with its clocks in canonical order."""
 
     key: bytes
     tombstone: Rank | None
-    groups: _Groups  # by rank: the columns that each won, the last being the highest upsert
-    shown: int | tuple[Any, ...]  # its values in the order of the columns, or why it shows none
+    groups: _Groups  # ranks in ascending order, each with the columns that it won
+    shown: int | tuple[Any, ...]  # the values in column order, or a state code if there are none
 
     @property
     def lowest(self) -> Rank:
-        """The lowest of its ranks."""
+        """The row's lowest rank."""
         ranks = [rank for rank in (self.groups[0][0] if self.groups else None, self.tombstone) if rank is not None]
         return min(ranks, default=bytes(RANK_BYTES))
 
     @property
     def highest(self) -> Rank:
-        """The highest of them."""
+        """The row's highest rank."""
         ranks = [rank for rank in (self.groups[-1][0] if self.groups else None, self.tombstone) if rank is not None]
         return max(ranks, default=bytes(RANK_BYTES))
 
     @property
     def state(self) -> int:
-        """Whether it is there."""
+        """The row's state code (`wire.comparison`)."""
         return self.shown if isinstance(self.shown, int) else SHOWN
 
 
 class ComparedTable:
-    """The rows of one table, over these columns alone."""
+    """Reads the rows of one table, restricted to the given columns."""
 
     def __init__(self, tx: Tx, destination: ReplicatedTable, columns: Sequence[str]) -> None:
         self._tx = tx
@@ -82,23 +82,23 @@ class ComparedTable:
         rows = f"SELECT {selected} FROM {destination.quoted} WHERE"  # noqa: S608
         self._one = "?" if len(names) == 1 else "(" + ", ".join("?" * len(names)) + ")"
         self._select = f"{rows} {key} IN (" if len(names) == 1 else f"{rows} ({key}) IN (VALUES "
-        # Keys of one column often have one length, or are numbers: then both have the same order.
+        # Numeric and fixed-length keys sort alike in SQL and as key bytes, which allows a range scan.
         self._in_order = len(names) == 1
         self._following = f"{rows} {key} >= ? ORDER BY {key} LIMIT ?"
         self._key_of = _key_reader(destination)
 
     def page(self, after: bytes) -> list[ComparedRow]:
-        """The next rows in key-bytes order, beyond a key."""
+        """Return the page of rows after a key, in key-bytes order."""
         return self._read("key > ? ORDER BY key LIMIT ?", after, PAGE)
 
     def between(self, first: bytes, end: bytes | None) -> list[ComparedRow]:
-        """The rows from one key on, up to but without another; so many that there is an end to it."""
+        """Return up to one page of rows with `first <= key < end`."""
         if end is None:
             return self._read("key >= ? ORDER BY key LIMIT ?", first, PAGE)
         return self._read("key >= ? AND key < ? ORDER BY key LIMIT ?", first, end, PAGE)
 
     def row(self, key: bytes) -> ComparedRow | None:
-        """One row by its key."""
+        """Return the row with this key, or None."""
         found = self._read("key = ?", key)
         return found[0] if found else None
 
@@ -109,14 +109,14 @@ class ComparedTable:
         rows = []
         for (key, _, reason), (tombstone, groups), values in zip(found, self._clocks(found), shown, strict=True):
             if not groups or reason is not None:
-                values = WITHHELD if groups else ABSENT  # whatever SQL shows of it
+                values = WITHHELD if groups else ABSENT  # regardless of what the SQL table holds
             elif self._defaults and values != MISSING:
                 values = self._without_defaults(groups, values)
             rows.append(ComparedRow(key, tombstone, groups, values))
         return rows
 
     def _clocks(self, found: Sequence[tuple[bytes, bytes, str | None]]) -> list[tuple[Rank | None, _Groups]]:
-        """The clocks of each row, in their one order."""
+        """Decode each row's clocks into canonical order."""
         try:
             clocks = clock_groups([state for _, state, _ in found])
         except (msgspec.DecodeError, TypeError) as error:
@@ -133,13 +133,13 @@ class ComparedTable:
         return clocks
 
     def _without_defaults(self, groups: _Groups, values: tuple[Any, ...]) -> tuple[Any, ...]:
-        """What an unmaterialized column shows is each node's own."""
+        """Blank the columns that no event wrote, since their defaults may differ between nodes."""
         won = {name for _, names in groups for name in names}
         hidden = {at for at in self._defaults if self._columns[at] not in won}
         return tuple(None if at in hidden else value for at, value in enumerate(values))
 
     def _values(self, keys: Sequence[Any]) -> list[Any]:
-        """The values that SQL shows of the rows with these keys, or that it shows none."""
+        """Return the SQL values for each key, or MISSING."""
         size = self._size
         if self._in_order and len(keys) > _SHORT and keys[0] is not None:
             rows = self._tx.execute(self._following, (keys[0], len(keys))).fetchall()
@@ -162,13 +162,13 @@ class ComparedTable:
 
 
 def _restricted(groups: _Groups, kept: Collection[str]) -> _Groups:
-    """The clocks of these columns alone; the highest upsert says that the row is there, even if it won none of them."""
+    """Restrict clocks to these columns. The highest upsert always stays, since it marks the row as existing."""
     found = [(rank, [name for name in names if name in kept]) for rank, names in groups]
     return [(rank, names) for rank, names in found if names or rank == groups[0][0]]
 
 
 def pages(table: ComparedTable) -> Iterator[list[ComparedRow]]:
-    """Every row, a page at a time."""
+    """Yield all rows, a page at a time."""
     after = b""
     while page := table.page(after):
         yield page
@@ -176,15 +176,15 @@ def pages(table: ComparedTable) -> Iterator[list[ComparedRow]]:
 
 
 def encode_rows(table: int, rows: Sequence[ComparedRow]) -> list[bytes]:
-    """The one encoding of each row, of which its item is made: MessagePack in its shortest forms, floats of 64 bits."""
+    """Encode rows canonically for hashing: shortest-form MessagePack with 64-bit floats."""
     try:
         return [_encode((table, row)) for row in rows]
-    except TypeError:  # a text that is not UTF-8, made by a trigger
+    except TypeError:  # a trigger stored text that is not UTF-8
         return [_encode((table, _presentable(row))) for row in rows]
 
 
 def encode_clocks(row: ComparedRow) -> bytes:
-    """The clocks alone."""
+    """Encode a row's clocks without its values."""
     return _encode((row.tombstone, row.groups))
 
 
@@ -193,7 +193,7 @@ def _presentable(row: ComparedRow) -> ComparedRow:
 
 
 def _key_reader(destination: ReplicatedTable) -> Callable[[bytes], Any]:
-    """What makes of key bytes the value of the key column, of several a tuple; None of an earlier primary key."""
+    """Return a decoder from key bytes to a value, a tuple for a composite key, or None for an outdated key."""
     names = [column.name for column in destination.key]
 
     def read(key_bytes: bytes) -> Any:
@@ -212,7 +212,7 @@ def _key_reader(destination: ReplicatedTable) -> Callable[[bytes], Any]:
     start = len(prefix)
 
     def read_short_text(key_bytes: bytes) -> Any:
-        """The common key: one short text, which is what follows its head."""
+        """Decode the common case, a single short text, without the CBOR parser."""
         if key_bytes.startswith(prefix) and 0 <= key_bytes[start] - _SHORT_TEXT < _SHORT_TEXT_BYTES:
             return key_bytes[start + 1 :].decode()
         return read(key_bytes)

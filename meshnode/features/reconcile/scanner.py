@@ -1,8 +1,7 @@
-"""Reads what is compared with another member, once: sums of ranges, and where in the store a range's items are (§15).
+"""Scan the log and the rows once, to build range trees and a sparse index of the items (profile §15).
 
-The log and the rows are read in one snapshot, in slices, on whatever thread the caller has. What is kept of an item is
-the number of its smallest range, two bytes, and where every 32nd of them lies: a range is listed by reading those few
-slices again that its items are in.
+The scan reads one snapshot on the caller's thread. It keeps two bytes per item, its leaf number, and the location of
+every 32nd item. Listing a range rereads only the slices that contain its items.
 """
 
 from __future__ import annotations
@@ -37,17 +36,17 @@ from meshnode.wire.comparison import (
 )
 from meshnode.wire.range_tree import LEAVES, RangeTree, leaf_of, leaves_of
 
-SLICE: Final = 4096  # events or rows between two breaths
-STRIDE: Final = 32  # items between two places that are kept
+SLICE: Final = 4096  # events or rows between progress callbacks
+STRIDE: Final = 32  # items between stored locations
 _PAIR: Final = struct.Struct(">QQ")
 _LEAF_SHIFT: Final = 8 * (ITEM_BYTES - 2)
 
-Breath = Callable[[int], None]
-"""Called every slice with how many items were read; raises to end it."""
+OnProgress = Callable[[int], None]
+"""Receives the number of items read since the last call. It may raise to abort the scan."""
 
 
 class ItemLocation(NamedTuple):
-    """Where an item is: an event's position, or a row's key in a table of the agreement."""
+    """An event's log position, or a row's key in one of the agreed tables."""
 
     set: int
     table: int
@@ -56,7 +55,7 @@ class ItemLocation(NamedTuple):
 
 
 class _Sums:
-    """One set as it is read."""
+    """The running totals of one set, by leaf and by table."""
 
     def __init__(self, tables: int) -> None:
         self.leaves = [0] * LEAVES
@@ -65,7 +64,7 @@ class _Sums:
         self.sizes = [0] * tables
 
     def add(self, table: int, items: Sequence[int]) -> None:
-        """Items of one table."""
+        """Add items that belong to one table."""
         leaves, counts, total = self.leaves, self.counts, 0
         for item in items:
             leaf = item >> _LEAF_SHIFT
@@ -83,57 +82,57 @@ class _Sums:
 
 
 class _Order:
-    """The smallest range of each item in the order in which they are read, and the item that each slice begins with."""
+    """The leaf of each item in scan order, and the index at which each slice starts."""
 
     def __init__(self) -> None:
         self.leaves = array("H")
         self.starts = array("Q")
 
     def add(self, items: Sequence[int]) -> range:
-        """Some more, in slices of their own; returns which of them begin one."""
+        """Append items as new slices, and return the indexes of those that start a slice."""
         begins = range(0, len(items), STRIDE)
         self.starts.extend(len(self.leaves) + at for at in begins)
         self.leaves.extend(item >> _LEAF_SHIFT for item in items)
         return begins
 
     def slices(self, wanted: bytearray) -> list[int]:
-        """The slices that items of the marked ranges are in."""
+        """Return the slices that contain items of the marked leaves."""
         found = {bisect_right(self.starts, at) - 1 for at, leaf in enumerate(self.leaves) if wanted[leaf]}
         return sorted(found)
 
 
 class Scan:
-    """One side of a comparison as it was in one snapshot."""
+    """The totals and item index of one database snapshot."""
 
-    def __init__(self, tx: Tx, agreement: Agreement, breath: Breath) -> None:
+    def __init__(self, tx: Tx, agreement: Agreement, on_progress: OnProgress) -> None:
         self.agreement = agreement
         self._last = meta.read_counter(tx, meta.NEXT_POSITION) - 1
         self._events, self._positions = _Order(), array("Q")  # of the first event of each slice
         self._rows = _Order()
         self._keys: list[tuple[int, bytes]] = []  # table and key of the first row of each slice
         sums = [_Sums(len(agreement.tables)) for _ in SETS]
-        chosen = Chosen(tx, agreement)
-        self._read_events(tx, chosen, sums[EVENTS], breath)
+        chosen = EventFilter(tx, agreement)
+        self._read_events(tx, chosen, sums[EVENTS], on_progress)
         for table in range(len(agreement.tables)):
-            self._read_rows(tx, table, sums, breath)
+            self._read_rows(tx, table, sums, on_progress)
         self._trees = [each.tree() for each in sums]
         self._totals = tuple(
             TableTotals(tuple(each.total(at) for each in sums), chosen.above[at], chosen.below[at])
             for at in range(len(agreement.tables))
         )
 
-    # --- what is asked of it
+    # --- queries
 
     def totals(self) -> tuple[TableTotals, ...]:
-        """What this side has of each table."""
+        """Return the totals of each agreed table."""
         return self._totals
 
     def children(self, wanted: Range) -> bytes:
-        """The sums of the ranges that one is divided into."""
+        """Return the packed totals of a range's children."""
         return self._trees[wanted.set].children(wanted)
 
     def items(self, tx: Tx, wanted: Sequence[Range]) -> list[dict[bytes, ItemLocation]]:
-        """What the first of these ranges hold now, at least one of them and as many as fit one answer."""
+        """List the current items of as many leading ranges as fit in one response, and at least one."""
         lists: list[dict[bytes, ItemLocation]] = []
         marks = {each: bytearray(LEAVES) for each in SETS}
         owners: dict[tuple[int, int], int] = {}
@@ -162,7 +161,7 @@ class Scan:
 
     # --- events
 
-    def _read_events(self, tx: Tx, chosen: Chosen, sums: _Sums, breath: Breath) -> None:
+    def _read_events(self, tx: Tx, chosen: EventFilter, sums: _Sums, on_progress: OnProgress) -> None:
         key = self.agreement.key
         cursor = scan_queries.scan_log(tx, 1, self._last)
         while page := cursor.fetchmany(SLICE):
@@ -174,10 +173,10 @@ class Scan:
                 for table in set(tables):
                     sums.add(table, [item for item, of in zip(items, tables, strict=True) if of == table])
             self._positions.extend(rows[at][0] for at in self._events.add(items))
-            breath(len(page))
+            on_progress(len(page))
 
     def _events_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, ItemLocation]]:
-        chosen = Chosen(tx, self.agreement)
+        chosen = EventFilter(tx, self.agreement)
         for slice_no in self._events.slices(leaves):
             following = slice_no + 1
             last = self._positions[following] - 1 if following < len(self._positions) else self._last
@@ -189,12 +188,12 @@ class Scan:
 
     # --- rows
 
-    def _read_rows(self, tx: Tx, table: int, sums: Sequence[_Sums], breath: Breath) -> None:
+    def _read_rows(self, tx: Tx, table: int, sums: Sequence[_Sums], on_progress: OnProgress) -> None:
         source = open_table(tx, self.agreement, table)
         if source is None:
             return
         set_of = RowClassifier(self.agreement, table).set_of
-        unsaid = 0
+        unreported = 0
         for page in scan_queries.pages(source):
             items = items_of(self.agreement.key, scan_queries.encode_rows(table, page))
             sets = list(map(set_of, page))
@@ -203,13 +202,13 @@ class Scan:
             else:
                 for set_no in (ROWS, FROZEN):
                     sums[set_no].add(table, [item for item, of in zip(items, sets, strict=True) if of == set_no])
-            # A row that does not count keeps its place too: when it is listed it may.
+            # Index excluded rows too: they may qualify by the time they are listed.
             self._keys.extend((table, page[at].key) for at in self._rows.add(items))
-            unsaid += len(page)
-            if unsaid >= SLICE:
-                breath(unsaid)
-                unsaid = 0
-        breath(unsaid)
+            unreported += len(page)
+            if unreported >= SLICE:
+                on_progress(unreported)
+                unreported = 0
+        on_progress(unreported)
 
     def _rows_in(self, tx: Tx, leaves: bytearray) -> Iterator[tuple[bytes, ItemLocation]]:
         sources: dict[int, ComparedTable | None] = {}
@@ -227,13 +226,13 @@ class Scan:
                     yield item, ItemLocation(set_no, table, key=row.key)
 
     def _end_of(self, slice_no: int) -> bytes | None:
-        """The key that the next slice of the same table begins with."""
+        """Return the first key of the next slice, or None at the end of the table."""
         following = self._keys[slice_no + 1 : slice_no + 2]
         return following[0][1] if following and following[0][0] == self._keys[slice_no][0] else None
 
 
-class Chosen:
-    """Which events of the log are compared; counts those that are left out."""
+class EventFilter:
+    """Selects the events to compare, and counts those excluded by the bound or a horizon."""
 
     def __init__(self, tx: Tx, agreement: Agreement) -> None:
         self.above = [0] * len(agreement.tables)
@@ -245,7 +244,7 @@ class Chosen:
         self._tables = {entry.no: at for at, entry in enumerate(entries) if entry.no is not None}
 
     def table_of(self, row: LoggedRow) -> int | None:
-        """The event's table among those agreed on, None where it is not compared."""
+        """Return the index of the event's table in the agreement, or None if the event is excluded."""
         table = self._tables.get(row[1])
         if table is None:
             return None
@@ -261,7 +260,7 @@ class Chosen:
         return table
 
     def of(self, page: Sequence[LoggedRow]) -> tuple[Sequence[LoggedRow], list[int]]:
-        """The events of a page that are compared, and the table of each."""
+        """Return a page's selected events and the table of each."""
         whole = self._whole(page)
         if whole is not None:
             return page, [whole] * len(page)
@@ -269,7 +268,7 @@ class Chosen:
         return [row for row, _ in found], [table for _, table in found]
 
     def _whole(self, page: Sequence[LoggedRow]) -> int | None:
-        """The table of a page whose events are all compared, seen at a glance; None where it takes a closer look."""
+        """Return the table if the whole page clearly belongs to it and is selected, or None. A fast path."""
         numbers, physicals = {row[1] for row in page}, [row[2] for row in page if type(row[2]) is int]
         table = self._tables.get(numbers.pop()) if len(numbers) == 1 else None
         if table is None or len(physicals) < len(page):
@@ -279,21 +278,21 @@ class Chosen:
 
 
 def bytes_of(row: LoggedRow) -> bytes:
-    """An event's bytes; what a hand put in their place is something else than any event."""
+    """Return an event's bytes, or empty bytes if the column was overwritten with another type."""
     return row[4] if type(row[4]) is bytes else b""
 
 
 class RowClassifier:
-    """Tells the sets of a table's rows apart."""
+    """Assigns a table's rows to the ROWS or FROZEN set."""
 
     def __init__(self, agreement: Agreement, table: int) -> None:
-        # A rank goes on after its clock: at the bound it is not above it, at the horizon not below.
+        # A rank starts with its HLC. The padding makes both the bound and the horizon inclusive.
         self._bound = _PAIR.pack(*agreement.bound) + b"\xff" * RANK_BYTES
         self._horizon = _PAIR.pack(*agreement.tables[table].horizon)
         self._has_horizon = any(agreement.tables[table].horizon)
 
     def set_of(self, row: ComparedRow) -> int | None:
-        """None of a row that something later than the bound decides of, or nothing at all any more."""
+        """Return the row's set, or None if it has no clocks or was written after the bound."""
         _, tombstone, groups, _ = row
         highest = groups[-1][0] if groups else tombstone
         if highest is None or highest > self._bound or (tombstone is not None and tombstone > self._bound):
@@ -302,7 +301,7 @@ class RowClassifier:
 
 
 def open_table(tx: Tx, agreement: Agreement, table: int) -> ComparedTable | None:
-    """The rows of a table of the agreement, None where rows are not compared, or it is no table here any more."""
+    """Open an agreed table, or return None if its rows are not compared or its definition no longer fits."""
     agreed = agreement.tables[table]
     if not agreed.rows:
         return None

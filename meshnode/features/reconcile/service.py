@@ -1,4 +1,4 @@
-"""`verify`: compare this node with a linked member, tell what differs and why, and have it mended (profile §15)."""
+"""`verify`: compare this node with a connected member, report the differences and repair them (profile §15)."""
 
 from __future__ import annotations
 
@@ -35,23 +35,23 @@ from meshnode.store.log import event_log
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
 from meshnode.util.notifier import ChangeNotifier
-from meshnode.wire import comparison as words
+from meshnode.wire import comparison
 from meshnode.wire.comparison import EventName, TableDescriptor, TableTotals
 from meshnode.wire.stream_state import PATH
 
-ROWS_NAMED: Final = 200  # rows that a report names
-EVENTS_NAMED: Final = 8  # events of each of them
-TRIES: Final = 4  # links that a comparison may go through: those of one peer settle within seconds
-RELINK_S: Final = 5.0  # seconds that another link may take to be there
-REPAIR_S: Final = 30.0  # seconds at most until what was asked for again has come
-PROGRESS_S: Final = 0.2  # seconds between two words of progress
-LOOK_S: Final = 0.5  # seconds between two looks that no bell asked for
+ROWS_NAMED: Final = 200  # rows listed in a report
+EVENTS_NAMED: Final = 8  # events listed per row
+TRIES: Final = 4  # connections tried; duplicate connections to a peer are resolved within seconds
+RELINK_S: Final = 5.0  # how long to wait for a replacement connection
+REPAIR_S: Final = 30.0  # how long to wait for resent events
+PROGRESS_S: Final = 0.2  # interval between progress reports
+LOOK_S: Final = 0.5  # polling interval in the absence of change notifications
 
 Tell = Callable[[VerifyProgress], None]
 
 
 class Verification:
-    """One `verify`, from the question to the report."""
+    """One run of `verify`."""
 
     def __init__(
         self, network: Network, storage: Storage, site: bytes, name: str, only: tuple[str, str] | None, tell: Tell
@@ -64,17 +64,17 @@ class Verification:
         self._tell = tell
 
     async def run(self, *, repair: bool) -> VerifyReport:
-        """Compare; with `repair`, send each other what is missing, and compare again."""
+        """Compare. With `repair`, exchange the missing events and compare again."""
         begun = time.monotonic()
-        report, repaired = await self._patiently(repair=repair)
+        report, repaired = await self._with_retries(repair=repair)
         if any(repaired):
-            report, _ = await self._patiently(repair=False)
+            report, _ = await self._with_retries(repair=False)
         return msgspec.structs.replace(
             report, sent_again=repaired[0], asked_again=repaired[1], seconds=round(time.monotonic() - begun, 3)
         )
 
-    async def _patiently(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
-        """Again where the link was replaced by another one: of two that were dialed at once only one stays."""
+    async def _with_retries(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
+        """Retry if the connection was replaced, as happens when both sides dial at once."""
         for left in reversed(range(TRIES)):
             driver = self._network.driver_to(self._site)
             try:
@@ -89,23 +89,23 @@ class Verification:
         loop = asyncio.get_running_loop()
         end = loop.time() + RELINK_S
         while self._network.driver_to(self._site) is None and loop.time() < end:
-            rung = self._storage.changed.listen()
-            await ChangeNotifier.wait(rung, LOOK_S)
+            change = self._storage.changed.listen()
+            await ChangeNotifier.wait(change, LOOK_S)
         return self._network.driver_to(self._site) is not None
 
     async def _once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
-        """The report, and how many events were sent again, by this side and by the other."""
+        """Return the report, and the number of events resent by this side and by the peer."""
         driver = self._network.driver_to(self._site)
         if driver is None:
             raise UsageError(
-                f"{self._name!r} ({short_text(self._site)}) is not linked, so it cannot be compared with: "
-                "`meshnode peers` says why"
+                f"cannot compare with {self._name!r} ({short_text(self._site)}) because it is not connected: see "
+                "`meshnode peers`"
             )
         progress = _Progress(self._tell)
-        asking = self._network.comparisons.open(driver, self._only, progress.read)
+        initiator = self._network.comparisons.open(driver, self._only, progress.read)
         try:
             self._tell(VerifyProgress(state="waiting"))
-            outcome = await asking.run()
+            outcome = await initiator.run()
             self._tell(VerifyProgress(state="comparing", items=progress.items))
             found = classify_differences(outcome.narrowed, outcome.agreement)
             report = _report(self._site, self._name, outcome, found)
@@ -113,21 +113,21 @@ class Verification:
             if not repair or not (ours or theirs):
                 return report, (0, 0)
             self._tell(VerifyProgress(state="repairing", items=len(ours) + len(theirs)))
-            await _repair(self._storage, asking, outcome, found)
+            await _repair(self._storage, initiator, outcome, found)
             return report, (len(ours), len(theirs))
         finally:
-            self._network.comparisons.close(asking)
+            self._network.comparisons.close(initiator)
 
 
 def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
-    """The one member that was named, and what it calls itself."""
+    """Return the site and current name of the only member in `members`."""
     (member,) = members
-    heard = peers.read_all(tx)
-    return member.site, heard[member.site].name if member.site in heard else member.name
+    known = peers.read_all(tx)
+    return member.site, known[member.site].name if member.site in known else member.name
 
 
 class _Progress:
-    """Tells, from the loop, what a thread reads."""
+    """Forwards throttled progress from the scanning thread to the event loop."""
 
     def __init__(self, tell: Tell) -> None:
         self.items = 0
@@ -146,11 +146,11 @@ class _Progress:
 # --- repair
 
 
-async def _repair(storage: Storage, asking: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
-    """Have what is missing sent both ways, and wait until it came, for a while."""
-    narrowed, peer = outcome.narrowed, asking.driver.peer
+async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
+    """Resend missing events in both directions, and wait up to `REPAIR_S` for them to arrive."""
+    narrowed, peer = outcome.narrowed, initiator.driver.peer
     narrowed.request_resend(*found.missing)
-    await asking.narrow(narrowed, outcome.agreement)
+    await initiator.narrow(narrowed, outcome.agreement)
     wanted = [name for name in map(narrowed.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
 
     def settled(tx: Tx) -> bool:
@@ -166,11 +166,11 @@ async def _repair(storage: Storage, asking: ComparisonInitiator, outcome: Outcom
     loop = asyncio.get_running_loop()
     end = loop.time() + REPAIR_S
     while True:
-        rung = storage.changed.listen()
+        change = storage.changed.listen()
         left = end - loop.time()
         if await storage.read(settled) or left <= 0:
             return
-        await ChangeNotifier.wait(rung, min(left, LOOK_S))
+        await ChangeNotifier.wait(change, min(left, LOOK_S))
 
 
 # --- the report
@@ -191,7 +191,7 @@ def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> Veri
             table=table_text(schema, name),
             compared=False,
             kind=DifferenceKind.POLICY.text,
-            note=f"does not cross whole {'here' if here else 'there'}",
+            note=f"not fully replicated {'here' if here else 'there'}",
         )
         for schema, name, here in outcome.refused
     ]
@@ -219,13 +219,15 @@ def _table(own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, the
     if own.horizon != theirs.horizon:
         kind = kind or DifferenceKind.HORIZON.text
         note = "; ".join(filter(None, [note, _horizons(own.horizon, theirs.horizon)]))
-    rows_here, rows_there = (sum(each.sets[at].size for at in (words.ROWS, words.FROZEN)) for each in (here, there))
+    rows_here, rows_there = (
+        sum(each.sets[at].size for at in (comparison.ROWS, comparison.FROZEN)) for each in (here, there)
+    )
     return ComparedTableView(
         table=table_text(own.schema, own.name),
         compared=True,
         equal=here.sets == there.sets,
-        events_here=here.sets[words.EVENTS].size,
-        events_there=there.sets[words.EVENTS].size,
+        events_here=here.sets[comparison.EVENTS].size,
+        events_there=there.sets[comparison.EVENTS].size,
         rows_here=rows_here,
         rows_there=rows_there,
         above_here=here.above,
@@ -268,7 +270,7 @@ def _row(each: Difference, texts: Sequence[str]) -> ComparedRowView:
 
 
 def _key(key_bytes: bytes) -> Values | None:
-    """The row key; the bytes may be the peer's."""
+    """Decode untrusted key bytes, or return None if they are invalid."""
     try:
         key = cbor.decode_untrusted(key_bytes)
     except CodecError:

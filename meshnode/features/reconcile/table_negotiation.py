@@ -1,4 +1,4 @@
-"""What a node tells another member of the tables that both may compare, and which of the other's it goes into (§15)."""
+"""Decide which tables to advertise for a comparison, and which of the peer's to accept (profile §15)."""
 
 from __future__ import annotations
 
@@ -20,29 +20,29 @@ from meshnode.store.tables.definition import Column, ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.wire.comparison import ColumnDescriptor, TableDescriptor, shape_digest
 
-_FIRST_GENERATION: Final = 1  # of a policy that never changed
-_TABLE_OVERHEAD: Final = 64  # bytes beside the names
+_FIRST_GENERATION: Final = 1  # the policy has never changed
+_TABLE_OVERHEAD: Final = 64  # encoded size of a descriptor without its names
 
 
 @dataclass(frozen=True, slots=True)
 class AdvertisedTables:
-    """One side of a comparison as it begins."""
+    """This side's opening state for a comparison."""
 
     hlc: Hlc
-    thinned: bool  # there may be less here than the history: what no row's state needs
+    thinned: bool  # superseded events may be missing
     tables: tuple[TableDescriptor, ...]
-    more: int  # tables that do not fit
+    more: int  # the number of tables that did not fit in the frame
 
 
 class ReplicatedTables:
-    """Which tables cross whole between this node and one peer: of others either side may lack what it likes."""
+    """Decides which tables are fully replicated with a peer. Other tables may differ legitimately."""
 
     def __init__(self, tx: Tx, offered: Scope) -> None:
         self._policy = policies.read(tx)
         self._offered = offered
 
     def whole(self, entry: TableEntry) -> bool:
-        """Whether every event of a table comes in and goes out."""
+        """Return whether every event of the table is both accepted and sent."""
         return (
             not entry.reserved
             and self._policy.accepts_full_history(entry.schema, entry.name, entry.table_class)
@@ -54,37 +54,35 @@ class ReplicatedTables:
 def advertise_tables(
     tx: Tx, offered: Scope, *, only: tuple[str, str] | None = None, named: Iterable[tuple[str, str]] = ()
 ) -> AdvertisedTables:
-    """What this side has to compare with a peer that wants `offered`: one table or all, and those that it named.
+    """Describe the tables comparable with a peer whose scope is `offered`: `only`, or all known and `named` ones.
 
-    NotFoundError for one table that nobody ever named, UsageError for one that does not cross whole.
+    Raises NotFoundError if `only` is unknown, and UsageError if it is not fully replicated.
     """
-    crossing, numbers = ReplicatedTables(tx, offered), TableNumbers()
+    replicated, numbers = ReplicatedTables(tx, offered), TableNumbers()
     if only is not None:
         entries = [numbers.entry(tx, *only)]
         if entries[0].no is None:
-            raise NotFoundError(
-                f"nothing is known of a table {entries[0].text!r}: `meshnode table list` has those here"
-            )
-        if not crossing.whole(entries[0]):
+            raise NotFoundError(f"unknown table {entries[0].text!r}: see `meshnode table list`")
+        if not replicated.whole(entries[0]):
             raise UsageError(
-                f"table {entries[0].text!r} does not cross whole between the two: its class, the scope or the replay "
-                "budget keeps some of it from either, so it cannot be compared"
+                f"cannot compare table {entries[0].text!r}: it is not fully replicated between the two devices, "
+                "because of its class, the scope or the replay budget"
             )
     else:
         known = {(each.schema, each.name): each for each in numbers.known(tx)}
         known.update({name: numbers.entry(tx, *name) for name in named if name not in known})
-        entries = [each for each in known.values() if crossing.whole(each)]
-    told = _fitting([_told(tx, each) for each in entries])
-    return AdvertisedTables(meta.read_clock(tx), _is_thinned(tx), told, len(entries) - len(told))
+        entries = [each for each in known.values() if replicated.whole(each)]
+    descriptors = _fitting([_describe(tx, each) for each in entries])
+    return AdvertisedTables(meta.read_clock(tx), _is_thinned(tx), descriptors, len(entries) - len(descriptors))
 
 
 def accepted_tables(tx: Tx, offered: Scope, theirs: Sequence[TableDescriptor]) -> list[int]:
-    """Of the tables that a peer told, those that this side goes into: unheard-of ones are empty here."""
-    crossing, numbers = ReplicatedTables(tx, offered), TableNumbers()
-    return [at for at, each in enumerate(theirs) if crossing.whole(numbers.entry(tx, each.schema, each.name))]
+    """Return the indexes of the peer's tables that this side will compare. Unknown tables count as empty."""
+    replicated, numbers = ReplicatedTables(tx, offered), TableNumbers()
+    return [at for at, each in enumerate(theirs) if replicated.whole(numbers.entry(tx, each.schema, each.name))]
 
 
-def _told(tx: Tx, entry: TableEntry) -> TableDescriptor:
+def _describe(tx: Tx, entry: TableEntry) -> TableDescriptor:
     destination = open_replicated_table(tx, entry) if entry.registered else ""
     if isinstance(destination, str):
         return TableDescriptor(entry.schema, entry.name, *entry.horizon)
@@ -101,11 +99,11 @@ def _key_shape(destination: ReplicatedTable) -> bytes:
     return shape_digest([destination.rowid_key, *columns])
 
 
-def _fitting(told: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:
-    """As many as one frame takes; tables with rows first, since those people care for."""
+def _fitting(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:
+    """Truncate to one frame, preferring tables that exist in SQL."""
     kept: list[TableDescriptor] = []
     size = columns = 0
-    for each in sorted(told, key=lambda table: not table.key):
+    for each in sorted(descriptors, key=lambda table: not table.key):
         names = (each.schema, each.name, *(column.name for column in each.columns))
         size += sum(len(name.encode()) for name in names) + _TABLE_OVERHEAD + 12 * len(each.columns)
         columns += len(each.columns)
@@ -116,7 +114,7 @@ def _fitting(told: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:
 
 
 def _is_thinned(tx: Tx) -> bool:
-    """What was evicted or compacted here is gone; what was opted in came without its history."""
+    """Return whether history may be missing because of eviction, compaction or a later opt-in."""
     return policies.generation(tx) > _FIRST_GENERATION or removed_ranges.any_of(
         tx, (removed_ranges.EVICTED, removed_ranges.COMPACTED)
     )

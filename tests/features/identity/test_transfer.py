@@ -167,10 +167,10 @@ async def test_a_file_that_is_none_or_damaged_leaves_no_node(tmp_path: Path) -> 
     data = (tmp_path / "file").read_bytes()
     cases = {
         "wrong passphrase": (data, "wrong", "another passphrase"),
-        "no device": (b"PK" + data, WORD, "no device"),
+        "no device": (b"PK" + data, WORD, "identity export"),
         "cut short": (data[: len(data) // 2], WORD, "cut short"),
         "damaged": (data[:-1] + bytes([data[-1] ^ 1]), WORD, "damaged"),
-        "empty": (b"", WORD, "no device"),
+        "empty": (b"", WORD, "identity export"),
     }
     for name, (content, passphrase, says) in cases.items():
         (tmp_path / "case").write_bytes(content)

@@ -61,8 +61,8 @@ def test_values_are_compared_as_their_columns_store_them(tmp_path: Path) -> None
 FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "value": (lambda b: b.sql("UPDATE t SET a = 2 WHERE id = 1"), "id=1", "column 'a' holds 2, the log says 1"),
     "value type": (lambda b: b.sql("UPDATE t SET a = 1.0 WHERE id = 1"), "id=1", "holds 1.0, the log says 1"),
-    "row gone": (lambda b: b.sql("DELETE FROM t WHERE id = 3"), "id=3", "it exists and is not in SQL"),
-    "row back": (lambda b: b.sql("INSERT INTO t (id) VALUES (2)"), "id=2", "it does not exist and is in SQL"),
+    "row gone": (lambda b: b.sql("DELETE FROM t WHERE id = 3"), "id=3", "missing from the SQL table"),
+    "row back": (lambda b: b.sql("INSERT INTO t (id) VALUES (2)"), "id=2", "present in the SQL table"),
     "row from nowhere": (
         lambda b: b.sql("INSERT INTO t (id) VALUES (9)"),
         "rows in SQL",
@@ -73,7 +73,7 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "clocks": (
         lambda b: b.sql("UPDATE meshnode_rows SET state = ?", RowState(b"\xff" * 64).pack()),
         "row",
-        "its clocks are not those of its events: tombstone",
+        "its clocks do not match its events: tombstone",
     ),
     "event": (
         lambda b: b.sql("UPDATE meshnode_log SET event = substr(event, 1, 300) || x'00' WHERE position = 1"),
@@ -96,12 +96,12 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "event gone": (
         lambda b: b.sql("DELETE FROM meshnode_log WHERE position = 2"),
         "log position 2",
-        "nothing says that it was taken out",
+        "no removal was recorded",
     ),
     "last event gone": (
         lambda b: b.sql("DELETE FROM meshnode_log WHERE position = 7"),
         "log position 7",
-        "nothing says that it was taken out",
+        "no removal was recorded",
     ),
     "position": (
         lambda b: b.sql("UPDATE meshnode_meta SET value = 3 WHERE name = 'next_position'"),
@@ -152,7 +152,7 @@ def test_what_lies_below_the_horizon_is_taken_as_given_and_counted(bench: Bench)
 def test_a_schema_that_the_node_has_not_followed_yet_is_said(bench: Bench) -> None:
     bench.sql("ALTER TABLE t ADD COLUMN z")
     (difference,) = checked(bench).differences
-    assert "changed schema" in difference.what
+    assert "schema change" in difference.what
     while bench.engine.follow_schema():
         pass
     assert checked(bench).differences == []

@@ -74,36 +74,36 @@ def test_what_the_door_claimed_is_recomputed(bench: Bench) -> None:
 
 
 FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, int, str]] = {
-    "held": (lambda b: claim(b, "late", 5), "late", 2, f"it claims {told(5)}, and the event at {told(4)} is held"),
+    "held": (lambda b: claim(b, "late", 5), "late", 2, f"it claims {told(5)}, but the event at {told(4)} is held"),
     "held, at the end": (
         lambda b: claim(b, "late", 6),
         "late",
         2,
-        f"it claims {told(6)}, and the event at {told(4)} is held",
+        f"it claims {told(6)}, but the event at {told(4)} is held",
     ),
     "rejected": (
         lambda b: claim(b, "s.t", SKEW_MS + 1),
         "s.t",
         2,
-        f"it claims {told(SKEW_MS + 1)}, and the event at {told(SKEW_MS + 1)} was rejected and is not here",
+        f"it claims {told(SKEW_MS + 1)}, but the event at {told(SKEW_MS + 1)} was rejected and is not in the log",
     ),
     "beyond what was reached": (
         lambda b: claim(b, "t", 9, reached=3),
         "t",
         2,
-        f"it claims {told(9)}, and nothing beyond {told(3)} was reached",
+        f"it claims {told(9)}, but nothing beyond {told(3)} was reached",
     ),
     "beyond the node's own clock": (
         lambda b: claim(b, "t", 10**9, site=1),
         "t",
         1,
-        f"it claims {told(10**9)}, and this node's own clock is at",
+        f"it claims {told(10**9)}, but this node's own clock is at",
     ),
     "an event on which a row stands is gone": (
         lambda b: b.sql("DELETE FROM meshnode_log WHERE position = 1"),
         "t",
         2,
-        f"it claims {told(3)}, and the event at {told(1)}, on which a row stands, is not in the log",
+        f"it claims {told(3)}, but a row depends on the event at {told(1)}, which is not in the log",
     ),
 }
 

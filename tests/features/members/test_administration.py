@@ -83,7 +83,7 @@ async def test_members_say_who_role_by_whom_and_since_when(tmp_path: Path) -> No
             await b.retire("a")
         with pytest.raises(MembershipError, match=r"no authority but a member; it can be done by 'a' .*, 'b' "):
             await c.retire(invited.short)
-        with pytest.raises(UsageError, match="no role"):
+        with pytest.raises(UsageError, match="unknown role"):
             await a.set_role("b", "owner")
         with pytest.raises(NotFoundError, match="meshnode members"):
             await a.set_role("nobody", "reader")
@@ -293,7 +293,7 @@ async def test_the_recovery_key_is_taken_from_a_file_of_this_mesh_alone(tmp_path
         ):
             with pytest.raises(kind, match=says):
                 await b.retire("a", recovery=str(file))
-        with pytest.raises(UsageError, match="a time that is over"):
+        with pytest.raises(UsageError, match="in the future"):
             await a.retire("b", at_ms=wall_ms() + 3_600_000)
         assert not any(view.retired for view in await a.members())
 

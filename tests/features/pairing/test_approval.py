@@ -102,7 +102,7 @@ async def test_no_ends_the_invite_for_everybody(inviter: Device) -> None:
         _, again = await Ceremony(desk, invite, key).both
         assert type(again) is PairingError
     assert inviter.context.membership.by_site.keys() == {FIRST.site}
-    with pytest.raises(NotFoundError, match="nobody called 'phone'"):
+    with pytest.raises(NotFoundError, match="no device named 'phone'"):
         desk.decide("phone", approve=True)
 
 
@@ -230,7 +230,7 @@ def demote(device: Device) -> None:
     device.run(lambda tx: issue_role(device.context, tx, FIRST.site, "member", signer=FOUNDER))
 
 
-@pytest.mark.parametrize(("meanwhile", "why"), [(retire, "retired"), (demote, "may not let others in")])
+@pytest.mark.parametrize(("meanwhile", "why"), [(retire, "retired"), (demote, "not allowed to add")])
 async def test_yes_that_cannot_count_changes_nothing(
     inviter: Device, meanwhile: Callable[[Device], None], why: str
 ) -> None:

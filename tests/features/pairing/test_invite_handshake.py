@@ -335,7 +335,7 @@ async def test_a_false_inviter_is_not_believed(inviter: Device) -> None:
 async def test_another_site_than_the_inviter_is_told_nothing(inviter: Device) -> None:
     invite = make_invite(inviter)
     _, ours = memory_links(LAPTOP, PHONE)
-    with pytest.raises(PairingError, match="another device"):
+    with pytest.raises(PairingError, match="other than the inviter"):
         await joining(inviter, ours, invite, PHONE)
     assert ours.sent == []
 
@@ -525,10 +525,10 @@ def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) ->
     assert inviter.run(answered_until) is None
     made = [make_invite(inviter) for _ in range(limits.OPEN_INVITES)]
     assert len({each.secret for each in made}) == limits.OPEN_INVITES
-    with pytest.raises(UsageError, match="open already"):
+    with pytest.raises(UsageError, match="open invites"):
         make_invite(inviter)
     time.now_ms = made[0].expires_ms
-    with pytest.raises(UsageError, match="open already: withdraw one"):
+    with pytest.raises(UsageError, match="open invites.*withdraw one"):
         make_invite(inviter)
     inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, made[1].invite_id))
     again = make_invite(inviter, 1)
@@ -549,9 +549,9 @@ async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, ti
     assert [each.invite_id for each in inviter.run(lambda tx: invite_store.list_open(tx, time.now_ms))] == [
         expired.invite_id
     ]
-    with pytest.raises(NotFoundError, match=f"used by .* already: `meshnode retire {short_text(LAPTOP.site)}`"):
+    with pytest.raises(NotFoundError, match=f"already used by .*`meshnode retire {short_text(LAPTOP.site)}`"):
         withdraw(used)
-    with pytest.raises(NotFoundError, match="withdrawn already"):
+    with pytest.raises(NotFoundError, match="already withdrawn"):
         withdraw(withdrawn)
     time.now_ms = expired.expires_ms + 1
     for gone in (expired, replace(expired, secret=bytes(16))):

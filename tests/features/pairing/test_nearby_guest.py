@@ -40,7 +40,7 @@ async def test_two_of_one_name_are_told_apart_by_their_ids() -> None:
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
     nearby._saw(seen(TWO, "Desk"))
-    with pytest.raises(UsageError, match=r"several devices here are called 'desk': .*\(01010101, 02020202\)"):
+    with pytest.raises(UsageError, match=r"several .* 'desk': .*\(01010101, 02020202\)"):
         await nearby.find("desk", 5.0)
     assert (await nearby.find("02020202", 5.0)).site == TWO
 
@@ -53,7 +53,7 @@ async def test_a_second_one_that_shows_just_after_is_noticed(monkeypatch: pytest
     await asyncio.sleep(0)
     assert not finding.done()
     nearby._saw(seen(TWO, "desk"))
-    with pytest.raises(UsageError, match="several devices"):
+    with pytest.raises(UsageError, match="several nearby devices"):
         await finding
 
 
@@ -78,7 +78,7 @@ async def test_one_that_comes_while_it_is_looked_for() -> None:
 async def test_nobody_is_one_line_with_who_is_there() -> None:
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
-    with pytest.raises(PairingError, match=r"no device called 'nas' is open .*\(open: 'desk'\): `meshnode nearby"):
+    with pytest.raises(PairingError, match=r"no device named 'nas' is open .*\(open: 'desk'\).*`meshnode nearby"):
         await nearby.find("nas", 0.05)
     nearby._gone(ONE)
     with pytest.raises(PairingError, match=r"\(starting\)"):

@@ -101,7 +101,7 @@ async def test_one_opening_shows_digits_once(desk: Node, tmp_path: Path, monkeyp
     with monkeypatch.context() as patch:
         patch.setattr(nearby_guest, "DIAL_S", 0.2)  # only for the dial that must fail
         assert "cannot be reached (tried " in await refused(pairing(tmp_path / "lap", opened))
-    with pytest.raises(NotFoundError, match="not to be compared any more"):
+    with pytest.raises(NotFoundError, match="not awaiting confirmation"):
         await desk.nearby_answer(view.code, yes=True)
     assert await desk.peers() == []
     await _pairs(desk, tmp_path / "lap")  # opened again, the same home goes on
@@ -118,7 +118,7 @@ async def test_another_guest_is_told_to_wait(desk: Node, tmp_path: Path) -> None
     opened = await desk.nearby_open()
     first = pairing(tmp_path / "lap", opened)
     view = await asked(desk)
-    assert "another one just now" in await refused(pairing(tmp_path / "phone", opened))
+    assert "busy pairing" in await refused(pairing(tmp_path / "phone", opened))
     await desk.nearby_answer(view.code, yes=True)
     await first
     assert [peer.name for peer in await desk.peers()] == ["lap"]
@@ -132,7 +132,7 @@ async def test_an_answer_about_other_digits_counts_for_nothing(desk: Node, tmp_p
         await desk.nearby_answer(other, yes=True)
     assert (await desk.nearby()).state == "asks"
     await desk.nearby_close()
-    assert "not open to pairing any more" in await refused(guest)
+    assert "no longer open" in await refused(guest)
     assert await desk.peers() == []
 
 
@@ -140,7 +140,7 @@ async def test_it_closes_by_itself(desk: Node, tmp_path: Path, monkeypatch: pyte
     monkeypatch.setattr(nearby_guest, "DIAL_S", 0.2)  # nobody listens there any more
     opened = await desk.nearby_open(50)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
-    assert (closed.state, closed.reason) == ("closed", "nobody came in time")
+    assert (closed.state, closed.reason) == ("closed", "no device connected in time")
     assert "cannot be reached" in await refused(pairing(tmp_path / "lap", opened))
 
 
@@ -148,7 +148,7 @@ async def test_opening_again_ends_what_was_under_way(desk: Node, tmp_path: Path)
     guest = pairing(tmp_path / "lap", await desk.nearby_open())
     await asked(desk)
     await desk.nearby_open()
-    assert "not open to pairing any more" in await refused(guest)
+    assert "no longer open" in await refused(guest)
     assert (await desk.nearby()).state == "open"
 
 
@@ -166,7 +166,7 @@ async def test_a_node_that_is_left_or_cut_off_is_open_no_more(desk: Node, tmp_pa
     guest = pairing(tmp_path / "lap", await desk.nearby_open())
     await asked(desk)
     await desk.set_online(False)
-    assert "not open to pairing any more" in await refused(guest)
+    assert "no longer open" in await refused(guest)
     assert (await desk.nearby()).state == "closed"
     with pytest.raises(UsageError, match="cut off"):
         await desk.nearby_open()
@@ -180,7 +180,7 @@ async def test_only_who_may_let_others_in_can_be_opened(desk: Node, tmp_path: Pa
     await desk.nearby_answer((await asked(desk)).code, yes=True)
     await guest
     async with Node(tmp_path / "lap", config=loopback(name="lap")) as lap:
-        with pytest.raises(UsageError, match="no authority"):
+        with pytest.raises(UsageError, match="not an authority"):
             await lap.nearby_open()
 
 
@@ -207,7 +207,7 @@ async def test_authority_that_was_lost_meanwhile(desk: Node, tmp_path: Path) -> 
             lambda tx: issue_role(engine.context, tx, engine.context.site, "member", signer=recovery)
         )
     )
-    assert "may not let this one in" in await refused(pairing(tmp_path / "lap", opened))
+    assert "not allowed to add" in await refused(pairing(tmp_path / "lap", opened))
 
 
 async def bare(identity: EndpointIdentity) -> Endpoint:

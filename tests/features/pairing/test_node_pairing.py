@@ -103,7 +103,7 @@ async def test_no_at_the_inviter_keeps_it_out(desk: Process, tmp_path: Path) -> 
     ended, refused = await asking.end("n\n"), await lap
     assert (ended.code, refused.code) == (1, 1)
     assert ended.err.strip().endswith("not let in; the invite is of no use any more")
-    assert refused.err.splitlines()[-1].startswith("meshnode: the inviter refused: somebody said no there")
+    assert refused.err.splitlines()[-1].startswith("meshnode: the inviter refused: the request was denied")
     assert await desk.client.peers() == []
     assert not (tmp_path / "lap" / "incarnation").exists()
 
@@ -148,7 +148,7 @@ async def test_where_the_question_was_interrupted_another_verb_answers(
         f"'lap' (site {who.short}) has an invite and wants to join: `meshnode invite approve {who.short}`" in shown.out
     )
     nobody = await meshnode("invite", answer, "somebody", home=desk.home)
-    assert (nobody.code, nobody.err.count("\n"), "nobody called 'somebody' waits" in nobody.err) == (1, 1, True)
+    assert (nobody.code, nobody.err.count("\n"), "no device named 'somebody'" in nobody.err) == (1, 1, True)
     said = await meshnode("invite", answer, who.short, home=desk.home)
     assert said.code == 0, said.err
     assert (await lap).code == (0 if answer == "approve" else 1)
@@ -246,7 +246,7 @@ async def test_a_retired_device_that_comes_back_with_its_key_is_told(tmp_path: P
 
         await desk.storage.write(retire)
         again = (await desk.invite()).invite
-        await complains(lap, again, "was retired from the mesh and cannot come back with its old key")
+        await complains(lap, again, "was retired from the mesh and cannot rejoin with its old key")
         await join(tmp_path / "new", again)  # nothing was used up, and a new key is welcome
 
 
@@ -301,7 +301,7 @@ async def test_a_person_may_take_longer_than_looking_for_the_inviter(
             await desk.decide(name, approve=True)
             joined = await lap
             assert told == [
-                f"waiting for the other device, which may ask its owner: this one is {name!r}, site {joined.short}"
+                f"waiting for the other device, which may require approval: this device is {name!r}, site {joined.short}"
             ]
 
 
@@ -311,7 +311,7 @@ async def test_a_question_that_nobody_answered_ends_with_the_invite(
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.1)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         view = await desk.invite(1_000, confirm=True)
-        either = r"nobody confirmed at the inviter while the invite lived|is used, expired"  # whose clock says so first
+        either = r"expired before the inviter approved|is used, expired"  # whose clock says so first
         with pytest.raises(PairingError, match=either):
             await join(tmp_path / "lap", view.invite, name="lap")
         assert (await desk.invited(view.id)).state == "expired"

@@ -209,7 +209,7 @@ async def test_a_link_that_is_lost_at_any_step_leaves_the_invite_good(
 
     _, lost = await ceremony(said)
     assert isinstance(lost, PairingError)
-    assert "the invite is still good" in str(lost)
+    assert "with the same invite" in str(lost)
     _, joined = await ceremony(4)
     assert isinstance(joined, Joined)
     assert_one_vouch(inviter)

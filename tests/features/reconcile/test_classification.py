@@ -111,23 +111,23 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "the bytes of an event": (
         lambda b: b.sql("UPDATE meshnode_log SET event = x'00' WHERE position = 4"),
         "?",
-        "the bytes of an event cannot be read {1}",
+        "an event is unreadable {1}",
     ),
     "a value": (
         lambda b: b.sql("UPDATE t SET b = 'y' WHERE id = 'r3'"),
         "r3",
-        "the rows hold other values, though events and clocks are the same",
+        "the rows have different values although their events and clocks match",
     ),
     "the type of a value": (
         lambda b: b.sql("UPDATE t SET a = 3.0 WHERE id = 'r3'"),
         "r3",
-        "the rows hold other values, though events and clocks are the same",
+        "the rows have different values although their events and clocks match",
     ),
     "a row in SQL": (lambda b: b.sql("DELETE FROM t WHERE id = 'r3'"), "r3", "the row is missing from its table {1}"),
     "a row's clocks": (
         lambda b: b.sql("DELETE FROM meshnode_rows WHERE key = ?", cbor.encode({"id": "r3"})),
         "r3",
-        "the row is only {0}, and nothing says why",
+        "the row is only {0}, for no known reason",
     ),
     "other clocks": (
         lambda b: b.sql(
@@ -136,7 +136,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
             cbor.encode({"id": "r3"}),
         ),
         "r3",
-        "the rows have other clocks, though the events are the same",
+        "the rows have different clocks although their events match",
     ),
 }
 
@@ -174,8 +174,8 @@ def test_what_the_holder_has_not_delivered_is_on_its_way(pair: Pair) -> None:
     other.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
     settle(other, own)
     own.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
-    assert said(compared(own, other)) == [("new", "pending", "an event is only here, still on its way")]
-    assert said(compared(other, own)) == [("new", "pending", "an event is only there, still on its way")]
+    assert said(compared(own, other)) == [("new", "pending", "an event is only here, not delivered yet")]
+    assert said(compared(other, own)) == [("new", "pending", "an event is only there, not delivered yet")]
 
 
 def test_what_is_later_than_both_clocks_is_left_out_with_its_row(pair: Pair) -> None:
@@ -185,7 +185,7 @@ def test_what_is_later_than_both_clocks_is_left_out_with_its_row(pair: Pair) -> 
     settle(own, other)
     comparison = Compared(own, other).begin()
     # The row that it wrote again is older on the other side, and the same is said of it there.
-    assert said(comparison.run()) == [("r3", "pending", "the rows differ, by what is on its way")]
+    assert said(comparison.run()) == [("r3", "pending", "the rows differ because of undelivered events")]
     assert [each.above for each in comparison.narrowing.own_totals] == [2]
 
 
@@ -194,7 +194,7 @@ def test_what_this_side_asked_for_is_on_its_way(pair: Pair) -> None:
     lose(own, "r5")
     with own.engine.context.transaction() as tx:
         request_site(own.engine.context, tx, own.engine.context.sites.number(tx, other.key.site), site_key(2).site)
-    assert said(compared(own, other)) == [("r5", "pending", "an event is only there: it is waited for here")]
+    assert said(compared(own, other)) == [("r5", "pending", "an event is only there: it is still expected here")]
 
 
 def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
@@ -216,8 +216,8 @@ def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart
     other.sql("UPDATE t SET b = 'y' WHERE id = 'r3'")
     other.sql("UPDATE t SET b = 'y' WHERE id = 'r30'")
     assert said(compared(own, other)) == [
-        ("r30", "fault", "the rows hold other values, though events and clocks are the same"),
-        ("r3", "horizon", "the rows differ, and reach below a horizon"),
+        ("r30", "fault", "the rows have different values although their events and clocks match"),
+        ("r3", "horizon", "the rows differ and depend on events below a horizon"),
     ]
 
 
@@ -230,7 +230,7 @@ def test_what_was_compacted_is_not_kept_and_what_rows_need_is_missed_all_the_sam
     lose(other, "r5")
     assert said(compared(own, other)) == [
         ("r5", "fault", "an event is only here"),
-        ("r9", "horizon", "an event is only here: it is not kept there"),
+        ("r9", "horizon", "an event is only here: it is no longer retained there"),
     ]
 
 
@@ -238,7 +238,7 @@ def test_what_was_compacted_is_not_kept_and_what_rows_need_is_missed_all_the_sam
 def test_a_forgotten_row_is_not_kept(pair: Pair, here: bool) -> None:
     forget(pair[0 if here else 1].engine.context, "main", "t", {"id": "r5"})
     where, side = ("there", "here") if here else ("here", "there")
-    assert said(compared(*pair)) == [("r5", "horizon", f"an event is only {where}: it is not kept {side}")]
+    assert said(compared(*pair)) == [("r5", "horizon", f"an event is only {where}: it is no longer retained {side}")]
 
 
 def test_what_a_retired_author_wrote_is_not_taken(pair: Pair) -> None:
@@ -248,7 +248,7 @@ def test_what_a_retired_author_wrote_is_not_taken(pair: Pair) -> None:
     settle(own, other)
     keys = [site_key(number).public_key for number in (1, 2, 3, OTHER)]
     other.membership = members(keys, cutoffs={site_key(2).site: Hlc(NOW + 150, 0)})
-    assert said(compared(own, other)) == [("late", "policy", "an event is only here: it is not taken there")]
+    assert said(compared(own, other)) == [("late", "policy", "an event is only here: it is excluded by policy there")]
 
 
 def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_path: Path, pair: Pair) -> None:
@@ -272,7 +272,7 @@ def test_an_event_that_names_no_row_there_is_a_matter_of_the_schema(pair: Pair) 
     assert (own.deliver([event]), other.deliver([event])) == (["held"], ["dropped:unresolved-key"])
     settle(own, other)
     found = said(compared(own, other))
-    assert found == [("u", "schema", "an event is only here: it names no row of the table there")]
+    assert found == [("u", "schema", "an event is only here: its key does not fit the table there")]
 
 
 def test_columns_that_only_one_side_has_are_left_out_of_its_rows(pair: Pair) -> None:
@@ -345,7 +345,7 @@ def test_what_came_while_the_two_were_read_is_on_its_way(pair: Pair) -> None:
     settle(other, own)
     comparison = Compared(own, other).begin()
     own.deliver([event])
-    assert said(comparison.run()) == [("new", "pending", "an event is only there: it is waited for here")]
+    assert said(comparison.run()) == [("new", "pending", "an event is only there: it is still expected here")]
 
 
 def test_places_that_are_not_remembered_are_looked_for_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -378,9 +378,9 @@ def test_one_table_has_to_be_known_and_to_cross(pair: Pair) -> None:
     assert [each.name for each in own.read(lambda tx: advertise_tables(tx, Scope(), only=("main", "t"))).tables] == [
         "t"
     ]
-    with pytest.raises(NotFoundError, match="nothing is known of a table 'u'"):
+    with pytest.raises(NotFoundError, match="unknown table 'u'"):
         own.read(lambda tx: advertise_tables(tx, Scope(), only=("main", "u")))
-    with pytest.raises(UsageError, match="does not cross whole"):
+    with pytest.raises(UsageError, match="not fully replicated"):
         own.read(lambda tx: advertise_tables(tx, Scope(("main.u",)), only=("main", "t")))
     assert other is not own
 

@@ -112,18 +112,18 @@ async def test_writes_that_come_meanwhile_are_no_differences(tmp_path: Path) -> 
 async def test_a_member_that_cannot_be_compared_with_says_why(tmp_path: Path) -> None:
     async with two(tmp_path) as (a, b):
         await a.add_table("other", {"id": "TEXT"}, {"x": "TEXT"}, table_class="private")
-        with pytest.raises(UsageError, match="does not cross whole"):
+        with pytest.raises(UsageError, match="not fully replicated"):
             await a.verify("b", table="other")
         assert [each.table for each in (await a.verify("b", table=TABLE)).tables] == [TABLE]
         _, refused = await asyncio.gather(a.verify("b"), a.verify("b"), return_exceptions=True)
-        assert "under way already" in str(refused)
+        assert "already running" in str(refused)
         end = driver(a, b)
         end.session._features = end.session._features - {"verify"}
-        with pytest.raises(UsageError, match="does not know `verify`"):
+        with pytest.raises(UsageError, match="does not support `verify`"):
             await a.verify("b")
         await b.set_online(False)
         await until(a, lambda: _unlinked(a))
-        with pytest.raises(UsageError, match="is not linked"):
+        with pytest.raises(UsageError, match="is not connected"):
             await a.verify("b")
 
 
@@ -161,7 +161,7 @@ async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
 
 async def _served(node: Node) -> bool:
     assert node._network is not None
-    return not node._network.comparisons._serving
+    return not node._network.comparisons._responders
 
 
 # --- A member that is hostile: it says what it likes, over its honest link.
@@ -262,7 +262,7 @@ async def test_a_peer_that_is_slow_each_time_is_not_waited_for_all_day(
 ) -> None:
     monkeypatch.setattr(initiator, "COMPARE_WAIT_S", 0.0)
     async with two(tmp_path) as (a, _):
-        with pytest.raises(TransportError, match="for all questions"):
+        with pytest.raises(TransportError, match="for all requests"):
             await a.verify("b")
 
 
