@@ -58,7 +58,7 @@ def test_a_recovery_key_that_others_can_read_is_refused_as_well(home: Home) -> N
     home.write_site_key(SEED)
     home.write_recovery_key(bytes(32))
     home.recovery_key_path.chmod(0o604)
-    with pytest.raises(IdentityError, match=r"recovery\.key can be read by others: `chmod 600"):
+    with pytest.raises(IdentityError, match=r"recovery\.key can be read by others.*`chmod 600"):
         home.site_key()
 
 

@@ -24,20 +24,20 @@ def pipe(tmp_path: Path) -> Path:
 
 def test_a_pipe_is_no_file(pipe: Path) -> None:
     """A node that waits for a writer in a thread cannot even be stopped."""
-    with pytest.raises(UsageError, match="no file"):
+    with pytest.raises(UsageError, match="not a regular file"):
         BundleReader(pipe)
-    with pytest.raises(ConfigError, match="no file"):
+    with pytest.raises(ConfigError, match="not a regular file"):
         load_config(pipe)
-    with pytest.raises(IdentityError, match="no file"):
+    with pytest.raises(IdentityError, match="not a regular file"):
         read_private(pipe, 9)
     with pytest.raises(StoreError, match="no file"):
         is_encrypted(pipe)
-    assert "no file" in str(stamp_of(pipe))
+    assert "not a regular file" in str(stamp_of(pipe))
 
 
 def test_neither_is_a_device_or_a_folder(tmp_path: Path) -> None:
     before = os.listdir("/dev/fd")
     for path in (Path("/dev/null"), Path("/dev/zero"), tmp_path):
-        with pytest.raises(OSError, match=r"no file|directory"):
+        with pytest.raises(OSError, match=r"not a regular file|directory"):
             open_file(path)
     assert len(os.listdir("/dev/fd")) == len(before)

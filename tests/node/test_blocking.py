@@ -214,7 +214,7 @@ def test_a_call_that_would_wait_for_itself_is_told(tmp_path: Path) -> None:
 
         notes.on_changes(changed, since=0)
         notes.upsert(Note("a"))
-        assert "would wait for itself" in told.get(timeout=PATIENCE_S)
+        assert "deadlock" in told.get(timeout=PATIENCE_S)
 
 
 def test_after_closing_from_any_thread_every_call_says_so(tmp_path: Path) -> None:
@@ -235,7 +235,7 @@ def test_after_closing_from_any_thread_every_call_says_so(tmp_path: Path) -> Non
         thread.start()
     for thread in (*closing, waiting):
         thread.join(PATIENCE_S)
-    assert outcome.get(timeout=PATIENCE_S) in (None, "this node was closed while it was being asked")
+    assert outcome.get(timeout=PATIENCE_S) in (None, "this node was closed during the call")
     for misused in (node.status, lambda: node.on_changes(print), lambda: node.table("t").upsert({"id": "a"})):
         with pytest.raises(ClosedError, match="was closed: open its home again"):
             misused()

@@ -63,8 +63,8 @@ def sealed(fields: object) -> str:
 @pytest.mark.parametrize(
     ("invite", "says"),
     [
-        ("", "begins with"),
-        ("meshnode", "begins with"),
+        ("", "meshnode-invite:"),
+        ("meshnode", "meshnode-invite:"),
         (PREFIX, "mistyped"),
         (PREFIX + "!!!!", "mistyped"),
         (INVITE.text()[:-1] + ("a" if INVITE.text()[-1] != "a" else "b"), "mistyped"),

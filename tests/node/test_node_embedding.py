@@ -116,10 +116,10 @@ async def test_errors_of_writing_and_reading_name_what_is_wrong(tmp_path: Path) 
 async def test_only_an_authority_invites(tmp_path: Path) -> None:
     async with Node(tmp_path / "a", config=loopback(name="a")) as a:
         await join(tmp_path / "b", (await a.invite()).invite, name="b")
-        with pytest.raises(UsageError, match="live for some time"):
+        with pytest.raises(UsageError, match="TTL must be positive"):
             await a.invite(0)
         async with Node(tmp_path / "b", config=loopback()) as b:
-            with pytest.raises(UsageError, match="no authority"):
+            with pytest.raises(UsageError, match="not an authority"):
                 await b.invite(60_000)
             with pytest.raises(UsageError, match="already"):
                 await join(tmp_path / "b", (await a.invite()).invite, name="b")

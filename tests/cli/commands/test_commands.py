@@ -294,7 +294,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
         (["table", "add", "t", "--column", "a:TEXT"], 2, "which columns are the key"),
         (["table"], 2, "add|list"),
         (["join", "meshnode-invite:zzzz"], 1, "mistyped"),
-        (["join", "hello", "--yes"], 1, "begins with"),
+        (["join", "hello", "--yes"], 1, "meshnode-invite:"),
         (["conform", "/nowhere"], 1, "/nowhere"),
         (["init"], 2, "already"),
     ],

@@ -87,7 +87,7 @@ def test_verify_names_what_is_wrong(home: Path) -> None:
     faults = [json.loads(line)["fault"] for line in found.out.splitlines()]
     assert [fault.split(":")[0] for fault in faults] == [
         "malformed",
-        "its columns are not those of the event",
+        "its columns do not match the event",
         "bad-signature",
     ]
     assert found.err.splitlines()[-1] == "3 events checked: something is wrong with 3 of them"

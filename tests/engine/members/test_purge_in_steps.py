@@ -147,7 +147,7 @@ def test_it_is_told_while_it_lasts_and_surfaced_once_with_the_whole_count(bench:
             bench.reopen()
         assert bench.notices()[TAKING_BACK].site == site_key(2).site
         assert "taken-back" not in bench.notices()
-        assert sound(bench) == ["what is no longer acceptable is not all taken back yet: run the node"]
+        assert sound(bench) == ["revoked events are not fully purged yet: run the node"]
     assert TAKING_BACK not in bench.notices()
     notice = bench.notices()["taken-back"]
     assert (notice.count, notice.site) == (1, site_key(2).site)

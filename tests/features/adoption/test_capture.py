@@ -418,9 +418,7 @@ def test_check_says_what_is_not_signed_yet(tmp_path: Path) -> None:
     bench = adopted(tmp_path)
     bench.sql("INSERT INTO t VALUES ('x', 1, 2)")
     found: Findings = bench.read(check_store, sqlite3, bench.membership.key_of)
-    assert [each.what for each in found.differences] == [
-        "what was written to it by SQL is not all signed yet: run the node"
-    ]
+    assert [each.what for each in found.differences] == ["some SQL writes are not signed yet: run the node"]
     sign(bench)
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
     assert found.differences == []

@@ -112,8 +112,8 @@ def test_check_names_a_conflict_whose_event_was_lost(bench: Bench) -> None:
     bench.sql("UPDATE meshnode_conflicts SET theirs = ?", conflict.theirs.rank[:32] + bytes(32))
     found = bench.read(check_store, sqlite3, bench.membership.key_of)
     assert [each.what for each in found.differences] == [
-        "its id is not that of its two events",
-        "the event that is theirs is not in the log, and was not removed",
+        "its id does not match its two events",
+        "their event is not in the log, and its removal was not recorded",
     ]
 
 
