@@ -15,6 +15,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 from meshnode.errors import BusyError, ConfigError, UsageError
+from meshnode.features.integrity.database_rebuild import pending_replacements
 from meshnode.home.config_file import change_settings
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import Home
@@ -28,8 +29,9 @@ from meshnode.util.private_files import sync_folder
 def files_in_the_way(home: Home, database: Path) -> list[Path]:
     """Return the existing files that a restore with its database at this path would replace."""
     folder = home.path.resolve()
-    state = [folder / path.name for path in state_files(home)]
-    paths = [*state, *database_files((folder / DATABASE).resolve()), *database_files(database.resolve())]
+    paths = [folder / path.name for path in state_files(home)]
+    for each in ((folder / DATABASE).resolve(), database.resolve()):
+        paths += [*database_files(each), *pending_replacements(each)]
     return [path for path in dict.fromkeys(paths) if os.path.lexists(path)]
 
 

@@ -93,6 +93,11 @@ def relink(path: Path) -> None:
     sync_folder(path.parent)
 
 
+def pending_replacements(path: Path) -> list[Path]:
+    """Return the paths where an interrupted repair leaves a database that the next repair may install."""
+    return [_sibling(path, ".rebuilt"), _sibling(path, ".rescued")]
+
+
 def _sibling(path: Path, suffix: str) -> Path:
     return path.with_name(path.name + suffix)
 

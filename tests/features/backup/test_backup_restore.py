@@ -357,3 +357,13 @@ def test_a_partial_bundle_says_that_it_is_no_backup(tmp_path, file):
         done(sender, "export-events", str(file), "--force")
         done(receiver, "import-events", str(file))
     assert "use `meshnode backup`" in done(a, "export-events", str(file), "--all", "--force").out
+
+
+@pytest.mark.parametrize("name", ["meshnode.db.rebuilt", "meshnode.db.rescued"])
+def test_restore_moves_the_result_of_an_interrupted_repair_aside(home, file, name):
+    content = (home / "meshnode.db").rename(home / name).read_bytes()
+    restore(file, home, force=True)
+    (home / "meshnode.db").unlink()
+    done(home, "check", "--repair")
+    assert "later" not in ids(home)
+    assert [each.read_bytes() for each in home.glob(f"before-restore-*/{name}")] == [content]
