@@ -68,6 +68,10 @@ class Pages:
         candidates = [*(cls(file, wal, size, None) for size in _PAGE_SIZES), cls(file, wal, _PAGE_SIZES[0], key)]
         return max(candidates, key=lambda pages: sum(pages.tree_page(no) is not None for no in pages._sample()))
 
+    def is_readable(self) -> bool:
+        """Return whether any page parses. If none does, the page size and encryption are unknown."""
+        return any(map(self.tree_page, self._sample()))
+
     def pragmas(self) -> dict[str, int | str]:
         """Return the settings in the file header, or none if it is unreadable."""
         if not self._header:

@@ -144,6 +144,11 @@ class Rebuilder:
             self._lose("the list of forgotten rows: peers may resend them; erase them again with `meshnode forget`")
         if SCHEMA in self._source.damaged and not self._manifest.schema:
             self._lose("table definitions may be missing: add them again with `meshnode table add`")
+        if not (self._manifest.schema or self._manifest.encrypted or self._source.pages.is_readable()):
+            self._lose(
+                "the encryption setting, so the new database is not encrypted: to encrypt it, run "
+                "`meshnode identity export FILE` and `meshnode identity import FILE --encrypt` before syncing"
+            )
         if self._is_lost("meshnode_adopted"):
             self._lose("the list of adopted tables: if there were any, run `meshnode adopt` again")
 

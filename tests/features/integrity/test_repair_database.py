@@ -14,7 +14,8 @@ from support.damage import PAGE, execute, make_pair, notes, overwrite, pages_of,
 from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
 
-from meshnode import DamagedError, Node
+from meshnode import DamagedError, Home, Node, join
+from meshnode.home.database_file import is_encrypted
 from meshnode.home.lock import try_lock
 from meshnode.runtime import storage
 
@@ -115,6 +116,7 @@ def test_a_lost_database_is_refilled_by_a_peer(home, db, peer, size):
     assert "meshnode check --repair" in call(home, "put", TABLE, "id=x", "title=t").err
     said = done(home, "check", "--repair").err
     assert "not salvaged: events" in said
+    assert "not encrypted" not in said
     assert "not salvaged: table 'diary'" in said
     assert query(home, CLASSES) == classes
     sync(home, peer, expected)
@@ -275,3 +277,17 @@ async def test_an_embedded_node_asks_to_be_stopped(home, db):
     async with Node(home, config=loopback()) as node:
         with pytest.raises(DamagedError, match="stop the program"):
             await node.check(repair=True)
+
+
+async def test_a_rebuild_warns_if_it_cannot_tell_that_the_database_was_encrypted(home, tmp_path, monkeypatch):
+    lost, export = tmp_path / "lost", str(tmp_path / "export")
+    async with Node(home, config=loopback()) as node:
+        await join(Home(lost, encrypt=True), (await node.invite()).invite)
+        (lost / "meshnode.db").write_bytes(bytes(4 * PAGE))
+        (lost / "manifest").unlink()
+        monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
+        assert "not encrypted" in (await asyncio.to_thread(done, lost, "check", "--repair", "--rejoin")).err
+    monkeypatch.setenv("MESHNODE_PASSPHRASE", "correct horse battery")
+    await asyncio.to_thread(done, lost, "identity", "export", export, "--yes")
+    await asyncio.to_thread(done, tmp_path / "new", "identity", "import", export, "--encrypt")
+    assert is_encrypted(tmp_path / "new" / "meshnode.db")
