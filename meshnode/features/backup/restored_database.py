@@ -6,15 +6,10 @@ from dataclasses import replace
 
 from meshnode.engine.core.environment import Environment
 from meshnode.engine.delivery.incarnation import resume
-from meshnode.limits import SKEW_MS
-from meshnode.model.hlc import Stride
+from meshnode.features.integrity.clock_stride import start_stride
 from meshnode.model.site import SiteKey
 from meshnode.runtime.engine import Engine
-from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database
-
-_MIN_STEP = 2**24  # beyond any counter that counted up from zero
-_RANDOM_STEP_BYTES = 3  # separates two restores of one backup
 
 
 def resume_from_backup(database: Database, env: Environment, key: SiteKey, incarnation: bytes, created_ms: int) -> None:
@@ -24,8 +19,7 @@ def resume_from_backup(database: Database, env: Environment, key: SiteKey, incar
     """
     now_ms = env.wall_ms()
     with database.transaction() as tx:
-        step = _MIN_STEP + int.from_bytes(env.random_bytes(_RANDOM_STEP_BYTES))
-        meta.write_stride(tx, Stride(step, until_ms=max(meta.read_clock(tx).physical, now_ms) + SKEW_MS))
+        start_stride(tx, env)
         tx.execute("DELETE FROM meshnode_invites")  # they may have been used or withdrawn since
     # SQL writes that the backup caught unsigned get its date. With today's they would beat every edit made since.
     engine = Engine.open(database, replace(env, wall_ms=lambda: min(created_ms or now_ms, now_ms)), key)

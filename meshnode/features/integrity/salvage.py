@@ -21,6 +21,7 @@ from meshnode.errors import StoreError
 from meshnode.features.adoption import table_transfer
 from meshnode.features.integrity.check_conflicts import is_intact
 from meshnode.features.integrity.check_state import UNREADABLE, mistyped
+from meshnode.features.integrity.clock_stride import start_stride
 from meshnode.features.integrity.repair import MENDED
 from meshnode.features.integrity.salvage_log import LogSalvage, LogTally
 from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage, insert
@@ -116,6 +117,8 @@ class Rebuilder:
                 meta.write(tx, name, stored[name])
                 validate(tx)
         meta.write_clock(tx, max(meta.read_clock(tx), Hlc(self._manifest.clock_limit_ms, 0)))
+        if not self._manifest.clock_limit_ms:  # even a readable clock may predate lost commits
+            start_stride(tx, self._env)
         # Skip past every position that a subscriber may hold, so that it reloads instead of missing changes.
         meta.write(tx, meta.NEXT_CHANGE, self._env.wall_ms() * 1000 + 1)
 

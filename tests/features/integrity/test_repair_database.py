@@ -291,3 +291,16 @@ async def test_a_rebuild_warns_if_it_cannot_tell_that_the_database_was_encrypted
     await asyncio.to_thread(done, lost, "identity", "export", export, "--yes")
     await asyncio.to_thread(done, tmp_path / "new", "identity", "import", export, "--encrypt")
     assert is_encrypted(tmp_path / "new" / "meshnode.db")
+
+
+def test_no_hlc_is_reused_after_a_rebuild_without_a_manifest(home, db, monkeypatch):
+    now, before, clocks = storage.wall_ms(), db.read_bytes(), set()
+    monkeypatch.setattr(storage, "wall_ms", lambda: now)
+    for _ in range(3):
+        done(home, "put", TABLE, "id=x", "title=t")
+        clocks.update(query(home, "SELECT physical, logical FROM meshnode_log ORDER BY position DESC LIMIT 1"))
+        db.write_bytes(before)  # as if the commit was lost with its WAL
+        overwrite(db, pages_of(db, "meshnode_invites", "leaf")[0])
+        (home / "manifest").unlink()
+        done(home, "check", "--repair")
+    assert len(clocks) == 3
