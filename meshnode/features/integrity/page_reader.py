@@ -64,9 +64,9 @@ class Pages:
 
     @classmethod
     def detect(cls, file: BinaryIO, wal: BinaryIO, key: bytes) -> Pages:
-        """Choose the page size and encryption under which most pages parse, since the header may be lost."""
+        """Choose the page size and encryption that fit the pages best, since the header may be lost."""
         candidates = [*(cls(file, wal, size, None) for size in _PAGE_SIZES), cls(file, wal, _PAGE_SIZES[0], key)]
-        return max(candidates, key=lambda pages: sum(pages.tree_page(no) is not None for no in pages._sample()))
+        return max(candidates, key=cls._evidence)
 
     def is_readable(self) -> bool:
         """Return whether any page parses. If none does, the page size and encryption are unknown."""
@@ -149,6 +149,18 @@ class Pages:
         least = (self._usable - 12) * 32 // 255 - 23
         local = least + (size - least) % (self._usable - 4)
         return local if local <= most else least
+
+    def _evidence(self) -> tuple[int, int]:
+        """Count the sampled pages that confirm this page size, and those that merely parse.
+
+        Pages also parse under any multiple of their size. But SQLite fills a page from its end, so only the true size
+        finds intact cells in the second half.
+        """
+        pages, confirmed = list(filter(None, map(self.tree_page, self._sample()))), 0
+        for page in pages:
+            last = max(page.cells, default=0)
+            confirmed += last >= self._size // 2 and any(self.cells(page._replace(cells=(last,))))
+        return confirmed, len(pages)
 
     def _sample(self) -> set[int]:
         spread = range(1, self.count + 1, max(self.count // _SAMPLE_PAGES, 1))

@@ -109,3 +109,17 @@ def test_an_encrypted_database_stays_encrypted(tmp_path, page, monkeypatch):
     if page:
         assert query(home, "SELECT x FROM own") == [(1,)]
     assert [each for each in home.rglob("*") if each.is_file() and b"confidential" in each.read_bytes()] == []
+
+
+@pytest.mark.parametrize("size", [1024, 4096, 16384])
+@pytest.mark.parametrize("name", ["sqlite_schema", "by_label"])
+def test_the_page_size_of_a_large_database_is_detected(tmp_path, size, name):
+    home, db = adopted(tmp_path, f"PRAGMA page_size = {size};")
+    execute(
+        db,
+        "CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n WHERE i < 1700)"
+        f" SELECT zeroblob({size * 3 // 4}) FROM n",
+    )
+    overwrite(db, 1 if name == "sqlite_schema" else pages_of(db, name, "leaf")[0], bytes(size))
+    done(home, "check", "--repair")
+    assert query(home, "SELECT (SELECT count(*) FROM big), count(*) FROM meshnode_log") == [(1700, 150)]
