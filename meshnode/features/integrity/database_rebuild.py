@@ -21,7 +21,7 @@ from typing import BinaryIO, Final
 from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import Rebuilder, SalvageReport
-from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage
 from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import INCARNATION_BYTES, Home
@@ -158,7 +158,7 @@ def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: C
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _reading(copy) as old, _reading(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
-        if ready.exists() and not (path.exists() and ("table", "meshnode_meta") in Salvage(pages, ()).schema):
+        if ready.exists() and _was_removed(path, pages):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
         pragmas = pages.pragmas() or manifest.pragmas
         pages.encoding = str(pragmas.get("encoding", pages.encoding))
@@ -173,6 +173,14 @@ def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: C
         finally:
             _remove(draft)
     return report
+
+
+def _was_removed(path: Path, pages: Pages) -> bool:
+    """Return whether the node's database is gone. Otherwise it may be newer than an earlier rebuild's result."""
+    if not (path.exists() and path.stat().st_size and pages.is_readable()):
+        return True
+    found = Salvage(pages, ())  # an application may have created a new file at this path
+    return SCHEMA not in found.damaged and ("table", "meshnode_meta") not in found.schema
 
 
 def _create(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:

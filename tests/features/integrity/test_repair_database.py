@@ -304,3 +304,12 @@ def test_no_hlc_is_reused_after_a_rebuild_without_a_manifest(home, db, monkeypat
         (home / "manifest").unlink()
         done(home, "check", "--repair")
     assert len(clocks) == 3
+
+
+def test_an_abandoned_rebuild_does_not_replace_later_writes(home, db):
+    shutil.copy(db, f"{db}.rebuilt")
+    done(home, "put", TABLE, "id=later", "title=t")
+    before = precious(home)
+    overwrite(db, pages_of(db, "sqlite_schema", "leaf")[0])
+    done(home, "check", "--repair")
+    assert precious(home) == before
