@@ -48,6 +48,9 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     if not path.exists() and (home.path / DATABASE).exists():
         raise StoreError(f"{path} is missing, but the home has a database: remove `database` from config.toml")
     try:
+        if not path.exists() and _sibling(home.database_path, ".rescued").exists():  # killed before `relink`
+            relink(home.database_path)
+            path = home.database_path.resolve()
         with ExitStack() as stack:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
             if old is not None:
@@ -73,7 +76,7 @@ def rescue_unlinked(database: Database) -> bool:
     """Copy a database that was deleted while open, and stop writing; return whether there is a copy to `relink`."""
     if database.path.exists():
         return False
-    copy = _sibling(database.path, ".rescued")
+    copy = _sibling(database.path, ".rebuilding")
     _remove(copy)
     create_private(copy)
     try:
@@ -83,6 +86,8 @@ def rescue_unlinked(database: Database) -> bool:
         return False
     with database.snapshot() as tx:
         tx.execute("PRAGMA query_only = ON")  # the copy would not have a later write
+    copy.replace(_sibling(database.path, ".rescued"))
+    sync_folder(copy.parent)
     return True
 
 

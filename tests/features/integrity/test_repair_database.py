@@ -15,7 +15,8 @@ from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
 
 from meshnode import DamagedError, Home, Node, join
-from meshnode.home.database_file import is_encrypted
+from meshnode.features.integrity.database_rebuild import rescue_unlinked
+from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.lock import try_lock
 from meshnode.runtime import storage
 
@@ -311,5 +312,14 @@ def test_an_abandoned_rebuild_does_not_replace_later_writes(home, db):
     done(home, "put", TABLE, "id=later", "title=t")
     before = precious(home)
     overwrite(db, pages_of(db, "sqlite_schema", "leaf")[0])
+    done(home, "check", "--repair")
+    assert precious(home) == before
+
+
+def test_a_rescued_database_survives_a_kill_before_it_is_relinked(home, db):
+    before = precious(home)
+    with closing(database_of(Home(home)).writer()) as database:
+        db.unlink()
+        assert rescue_unlinked(database)
     done(home, "check", "--repair")
     assert precious(home) == before
