@@ -1,6 +1,6 @@
-"""Back-pressure: a peer that sends on and on, or never acknowledges, costs its window and no more (profile §8, §13).
+"""A peer that floods the node or never acknowledges costs at most one window (profile §8.11).
 
-`MESHNODE_CASES=16` offers a whole gigabyte to the node whose writer stands still.
+`MESHNODE_CASES=16` sends a gigabyte to a node whose writer is blocked.
 """
 
 from __future__ import annotations
@@ -116,7 +116,7 @@ async def pour(link: Link, events: list[bytes]) -> tuple[int, int]:
     return offered, offered - unsent(link)
 
 
-async def test_what_is_sent_at_a_writer_that_stands_still_costs_little_memory(tmp_path: Path) -> None:
+async def test_flooding_a_blocked_writer_uses_bounded_memory(tmp_path: Path) -> None:
     async with standing_node(tmp_path) as node:
         event = node.peer.event({"id": "large"}, {"title": TITLE})
         async with node.peer.greeted(node.port):
@@ -188,7 +188,7 @@ async def standing_writer(here: Here) -> AsyncIterator[None]:
         await standing
 
 
-async def test_what_is_not_on_disk_keeps_the_window_of_its_link_shut(tmp_path: Path) -> None:
+async def test_uncommitted_frames_keep_the_receive_window_closed(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         event = peer.event({"id": "large"}, {"title": TITLE})

@@ -1,4 +1,4 @@
-"""The node is killed, and an independent peer looks at what it kept (NEOTH commit contract, profile §8)."""
+"""Durability after a kill, checked by an independent peer (NEOTH commit contract, profile §8)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ async def prepared(home: Path) -> Foreigner:
         return await here.member()
 
 
-async def test_what_was_acknowledged_survives_a_kill(tmp_path: Path) -> None:
+async def test_acknowledged_events_survive_a_kill(tmp_path: Path) -> None:
     peer = await prepared(tmp_path)
     acks: list[bytes] = []
     sent: list[Sent] = []
@@ -67,7 +67,7 @@ async def test_what_was_acknowledged_survives_a_kill(tmp_path: Path) -> None:
         assert len([row for row in await here.node.rows("notes") if row.columns.get("title") == "kept"]) == len(sent)
 
 
-async def test_what_was_sent_was_staged(tmp_path: Path) -> None:
+async def test_frames_are_staged_before_they_are_sent(tmp_path: Path) -> None:
     peer = await prepared(tmp_path)
     async with process(tmp_path) as (up, port), peer.greeted(port) as link:
         first = [await link.got() for _ in range(3)]
@@ -82,7 +82,7 @@ async def test_what_was_sent_was_staged(tmp_path: Path) -> None:
         assert (await link.opening())["next"] > first[-1].no, "what was settled is not sent again"
 
 
-async def test_the_tls_key_is_made_afresh(tmp_path: Path) -> None:
+async def test_the_tls_key_is_regenerated(tmp_path: Path) -> None:
     peer = await prepared(tmp_path)
     keys = []
     for _ in range(2):

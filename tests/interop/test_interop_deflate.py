@@ -1,4 +1,4 @@
-"""The feature `deflate`, seen by an independent peer on the wire (profile §8)."""
+"""The feature `deflate`, checked by an independent peer (profile §19)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Corners of delivery and membership that an independent peer can see (profile §3, §4, §6, §8, §9)."""
+"""Edge cases of delivery and membership, checked by an independent peer (profile §3, §4, §6, §8, §9)."""
 
 from __future__ import annotations
 
@@ -26,7 +26,7 @@ async def silent(link: Link) -> None:
     assert link.wire.frame(link._in) is None
 
 
-async def test_nothing_but_hello_is_said_before_hello_was_heard(tmp_path: Path) -> None:
+async def test_only_hello_is_sent_before_the_peers_hello(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -57,7 +57,7 @@ async def test_events_that_overtook_the_hello_wait_for_it(tmp_path: Path) -> Non
             await link.acked(sent)
 
 
-async def test_a_clock_offset_is_named(tmp_path: Path) -> None:
+async def test_a_clock_offset_is_reported(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()
         async with other.greeted(here.port, wall=now_ms() + 50_000) as link:
@@ -107,7 +107,7 @@ async def test_the_clock_observes_what_it_applied(tmp_path: Path) -> None:
             assert ack["hlc"] == [ahead + 5, 1], "what is held is observed"
 
 
-async def test_of_two_events_with_one_clock_the_larger_id_wins(tmp_path: Path) -> None:
+async def test_the_larger_id_wins_between_events_with_equal_clocks(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         hlc = peer.hlc()
@@ -161,7 +161,7 @@ async def test_a_reader_receives(tmp_path: Path) -> None:
             assert len(link.events_in(await link.took_until("batch"))) == 1
 
 
-async def test_a_site_told_of_its_twin_stops_publishing(tmp_path: Path) -> None:
+async def test_a_site_warned_of_a_duplicate_stops_publishing(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()
         async with peer.greeted(here.port) as link:
@@ -174,7 +174,7 @@ async def test_a_site_told_of_its_twin_stops_publishing(tmp_path: Path) -> None:
                 assert not (await here.node.status()).publishing
 
 
-async def test_a_database_that_is_not_that_of_the_home_publishes_nothing(tmp_path: Path) -> None:
+async def test_a_database_from_another_home_does_not_publish(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
     (tmp_path / "incarnation").write_text(random_bytes(16).hex() + "\n")
@@ -186,7 +186,7 @@ async def test_a_database_that_is_not_that_of_the_home_publishes_nothing(tmp_pat
             assert await here.noticed("incarnation") == 1
 
 
-async def test_a_nak_that_knows_no_epoch_gets_a_new_one(tmp_path: Path) -> None:
+async def test_a_nak_for_an_unknown_epoch_starts_a_new_one(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -211,7 +211,7 @@ async def test_control_frames_may_come_with_the_hello(tmp_path: Path) -> None:
             assert len(link.events_in(frames)) >= 1
 
 
-async def test_a_request_asked_twice_is_answered(tmp_path: Path) -> None:
+async def test_a_repeated_request_is_answered(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -240,7 +240,7 @@ async def test_a_lost_answer_to_a_joiner_is_given_again(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("change", ["finish the control stream", "finish the event stream", "a second event stream"])
-async def test_streams_beyond_the_three_cost_the_peer_alone(tmp_path: Path, change: str) -> None:
+async def test_extra_streams_affect_only_their_peer(tmp_path: Path, change: str) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()
         async with peer.greeted(here.port) as link:
@@ -252,7 +252,7 @@ async def test_streams_beyond_the_three_cost_the_peer_alone(tmp_path: Path, chan
                 await good.offered(other.event({"id": "a"}, {}))
 
 
-async def test_own_events_are_not_told_as_if_they_were_new_after_a_genesis_rewind(tmp_path: Path) -> None:
+async def test_own_events_are_not_resent_as_new_after_a_genesis_rewind(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
@@ -279,7 +279,7 @@ async def test_the_node_refuses_to_speak_for_another_recipient(tmp_path: Path) -
             assert (await link.wire.end())[0] == 1
 
 
-async def test_what_an_unknown_column_type_refuses_is_still_accepted(tmp_path: Path) -> None:
+async def test_unusual_keys_and_values_are_accepted_unless_the_key_type_is_wrong(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:

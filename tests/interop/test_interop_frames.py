@@ -1,4 +1,4 @@
-"""Frames that are not as the profile spells them, sent by an independent peer (profile §7, §8, §12)."""
+"""Malformed frames from an independent peer (profile §7, §8, §12)."""
 
 from __future__ import annotations
 
@@ -121,7 +121,7 @@ async def ended(link: Link, case: str) -> int:
         pytest.fail(f"{case}: the link goes on")
 
 
-async def test_what_is_no_frame_of_the_profile_is_a_protocol_error(tmp_path: Path) -> None:
+async def test_a_malformed_frame_is_a_protocol_error(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         for case, misbehave in PROTOCOL_ERRORS.items():
@@ -144,7 +144,7 @@ async def test_hello_is_first(tmp_path: Path) -> None:
                 assert await ended(link, case) == 1, case
 
 
-async def test_a_hello_that_is_not_as_spelled_ends_the_link(tmp_path: Path) -> None:
+async def test_a_malformed_hello_closes_the_connection(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         for case, (code, changes) in HELLOS.items():
@@ -153,7 +153,7 @@ async def test_a_hello_that_is_not_as_spelled_ends_the_link(tmp_path: Path) -> N
                 assert await ended(link, case) == code, case
 
 
-async def test_a_hello_may_say_more_up_to_its_bound(tmp_path: Path) -> None:
+async def test_a_hello_may_have_extra_keys_up_to_its_size_limit(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         scope = ["*.*", "!main.a.b", "main.*", "*.notes"]
@@ -169,7 +169,7 @@ async def test_a_hello_may_say_more_up_to_its_bound(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("stream", [0, 2])
-async def test_a_frame_longer_than_2_mib_is_a_limit(tmp_path: Path, stream: int) -> None:
+async def test_a_frame_over_2_mib_exceeds_the_limit(tmp_path: Path, stream: int) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
@@ -177,7 +177,7 @@ async def test_a_frame_longer_than_2_mib_is_a_limit(tmp_path: Path, stream: int)
             assert (await link.wire.end())[0] == 8
 
 
-async def test_a_frame_of_2_mib_stands(tmp_path: Path) -> None:
+async def test_a_frame_of_2_mib_is_accepted(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
@@ -206,7 +206,7 @@ async def test_frames_may_come_in_any_pieces(tmp_path: Path) -> None:
             await link.offered(peer.event({"id": "a"}, {}))
 
 
-async def test_numbers_of_64_bits_cost_a_peer_its_link_at_most_by_code_1(tmp_path: Path) -> None:
+async def test_extreme_64_bit_numbers_cause_at_most_a_protocol_error(tmp_path: Path) -> None:
     """Never code 9: what a peer sends is no failure of the node."""
     largest: dict[str, Say] = {
         "wall": lambda link: None,

@@ -1,4 +1,4 @@
-"""The node's doors, seen by an independent peer: handshake, links and pairing (profile §7, §10)."""
+"""Admission, duplicate connections and pairing, checked by an independent peer (profile §7, §10)."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def _certificates(peer: Foreigner, member: Foreigner) -> dict[str, list[Certific
     }
 
 
-async def test_who_does_not_authenticate_gets_code_2(tmp_path: Path) -> None:
+async def test_an_unauthenticated_peer_gets_code_2(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, member = await here.member(), await here.member()
         for case, certificates in _certificates(peer, member).items():
@@ -95,7 +95,7 @@ async def test_the_nodes_side_of_the_handshake(tmp_path: Path) -> None:
         assert link.wire.peer_certificate != first
 
 
-async def test_a_site_that_nobody_knows_is_not_a_member(tmp_path: Path) -> None:
+async def test_an_unknown_site_is_refused_as_a_non_member(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         stranger = Foreigner(Site(random_bytes(32)), mesh=peer.mesh, node=peer.node)
@@ -220,7 +220,7 @@ async def crossed(tmp_path: Path, *, node_is_smaller: bool) -> AsyncIterator[tup
         yield here, peer, ours, theirs
 
 
-async def test_the_node_dials_and_serves_the_same(tmp_path: Path) -> None:
+async def test_outgoing_connections_behave_like_incoming_ones(tmp_path: Path) -> None:
     async with crossed(tmp_path, node_is_smaller=True) as (here, peer, _, link):
         await here.put("a")
         assert [event["row_key"] for event in link.events_in(await link.took_until("batch"))] == [{"id": "a"}]
@@ -229,7 +229,7 @@ async def test_the_node_dials_and_serves_the_same(tmp_path: Path) -> None:
         assert await here.title("b") == "mine"
 
 
-async def test_of_crossed_links_that_of_the_smaller_site_stays(tmp_path: Path) -> None:
+async def test_simultaneous_dials_keep_the_smaller_sites_connection(tmp_path: Path) -> None:
     for node_is_smaller in (True, False):
         home = tmp_path / str(node_is_smaller)
         async with crossed(home, node_is_smaller=node_is_smaller) as (_, peer, ours, theirs):
@@ -242,7 +242,7 @@ async def test_of_crossed_links_that_of_the_smaller_site_stays(tmp_path: Path) -
             await stays.offered(peer.event({"id": "a"}, {}))
 
 
-async def test_of_crossed_links_the_other_stays_where_one_is_dead(tmp_path: Path) -> None:
+async def test_simultaneous_dials_keep_the_live_connection(tmp_path: Path) -> None:
     async with AsyncExitStack() as stack:
         here_at = await stack.enter_async_context(running(tmp_path))
         peer = await here_at.member()
@@ -261,7 +261,7 @@ async def test_of_crossed_links_the_other_stays_where_one_is_dead(tmp_path: Path
         assert await here.title("a") == "heard"
 
 
-async def test_of_two_links_by_one_dialer_the_newer_stays(tmp_path: Path) -> None:
+async def test_a_dialers_newer_connection_replaces_its_older_one(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as older, peer.greeted(here.port) as newer:
@@ -281,7 +281,7 @@ async def test_a_restarted_peer_takes_the_place_of_its_dead_link(tmp_path: Path)
                 await newer.offered(peer.event({"id": "a"}, {}))
 
 
-async def test_twins_are_told(tmp_path: Path) -> None:
+async def test_duplicate_identities_are_notified(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as older:
@@ -307,7 +307,7 @@ async def test_pairing_is_refused_while_no_invite_is_open(tmp_path: Path) -> Non
             assert refused or (wire.ended.frame_type is None and wire.ended.error_code == 2), wire.ended
 
 
-async def test_an_invite_says_what_it_must(tmp_path: Path) -> None:
+async def test_an_invite_has_the_required_fields(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = Foreigner.create("laptop")
@@ -442,7 +442,7 @@ async def test_a_proof_cannot_be_replayed(tmp_path: Path) -> None:
         assert await here.node.peers() == []
 
 
-async def test_the_ceremony_keeps_its_order(tmp_path: Path) -> None:
+async def test_the_pairing_handshake_enforces_frame_order(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = Foreigner.create()
         invite = peer.take_invite((await here.node.invite(60_000)).invite)
@@ -462,7 +462,7 @@ async def test_the_ceremony_keeps_its_order(tmp_path: Path) -> None:
             await here.node.invite(60_000)
 
 
-async def test_a_paired_peer_needs_no_more_to_be_let_in(tmp_path: Path) -> None:
+async def test_a_paired_peer_is_admitted_at_once(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.dial(here.port) as link:

@@ -1,4 +1,4 @@
-"""What a member that means harm, or is only broken, may cost the others: little, and never for long."""
+"""A hostile or faulty member causes only limited, temporary harm."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ async def test_a_flood_of_requests_is_a_few_writes_and_one_notice(tmp_path: Path
         assert await here.noticed("request-limit") > 100
 
 
-async def test_a_lie_about_our_past_stops_authoring_no_longer_than_the_liar_stays(tmp_path: Path) -> None:
+async def test_a_false_claim_about_our_history_blocks_writes_only_while_connected(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         liar, honest = await here.member(), await here.member()
         async with honest.greeted(here.port):
@@ -50,7 +50,7 @@ async def test_a_lie_about_our_past_stops_authoring_no_longer_than_the_liar_stay
                 await here.put("b")
 
 
-async def test_an_observer_of_twins_goes_on_publishing(tmp_path: Path) -> None:
+async def test_a_node_that_sees_duplicate_peers_keeps_publishing(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         twin, other = await here.member(), await here.member()
         async with twin.greeted(here.port) as first, other.greeted(here.port) as link:

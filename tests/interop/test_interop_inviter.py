@@ -88,7 +88,7 @@ async def test_an_inviter_that_cannot_prove_itself_is_not_joined(tmp_path: Path,
     assert not (tmp_path / "meshnode.db").exists(), "nothing was founded"
 
 
-async def test_an_inviter_other_than_the_invite_names_hears_nothing(tmp_path: Path) -> None:
+async def test_nothing_is_sent_to_the_wrong_inviter(tmp_path: Path) -> None:
     peer, secret = found(), random_bytes(16)
     for certificate in (
         certificate_for(Site(random_bytes(32)), peer.mesh),
@@ -140,7 +140,7 @@ SERVERS: dict[str, tuple[int, Callable[[Foreigner], list[Certificate]]]] = {
 
 
 @pytest.mark.parametrize("server", SERVERS)
-async def test_the_node_says_nothing_to_a_server_that_is_no_member(tmp_path: Path, server: str) -> None:
+async def test_nothing_is_sent_to_a_non_member_server(tmp_path: Path, server: str) -> None:
     code, certificates = SERVERS[server]
     async with dialed(tmp_path, certificates) as (_, _, wire):
         assert (await wire.end())[0] == code

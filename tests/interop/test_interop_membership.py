@@ -1,4 +1,4 @@
-"""Attacks on who is in, by an independent peer over real QUIC: nothing a junior or a thief signs has effect (§9)."""
+"""Records signed by a junior or stolen authority cannot take over the mesh (profile §9)."""
 
 from __future__ import annotations
 
@@ -79,7 +79,7 @@ async def test_a_backdated_vouch_of_a_stolen_authority_lets_nobody_in(tmp_path: 
         assert standing[honest.site.hex()] == ("member", False)
 
 
-async def test_nothing_that_a_junior_signs_touches_a_senior(tmp_path: Path) -> None:
+async def test_a_junior_authority_cannot_affect_a_senior_one(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         junior, other = await here.member("junior"), await here.member("other")
         mesh, node, founder = junior.mesh, Site(random_bytes(32)), here.recovery()
@@ -144,7 +144,7 @@ async def kept_of(here: Here, signer: Site) -> int:
     return await here.node.storage.read(lambda tx: int(tx.execute(query, (signer.site,)).fetchone()[0]))
 
 
-async def test_a_member_that_ends_itself_without_end_is_bounded(tmp_path: Path) -> None:
+async def test_repeated_self_retirements_are_bounded(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         flooder, other = await here.member("flooder"), await here.member("other")
         now = now_ms()
@@ -162,10 +162,10 @@ async def test_a_member_that_ends_itself_without_end_is_bounded(tmp_path: Path) 
         assert (await members(here))[flooder.site.site.hex()] == ("member", True)
 
 
-# --- telling the retired (profile §13)
+# --- notifying retired devices (profile §9.5)
 
 
-async def test_a_retired_site_is_shown_the_records_that_ended_it(tmp_path: Path) -> None:
+async def test_a_retired_site_receives_its_retirement_records(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member("peer")
         async with peer.greeted(here.port) as link:
@@ -187,7 +187,7 @@ async def test_a_retired_site_is_shown_the_records_that_ended_it(tmp_path: Path)
             assert (await link.wire.end())[0] == 4, "one that says nothing is closed all the same"
 
 
-async def test_a_node_believes_its_retirement_where_a_peer_proves_it(tmp_path: Path) -> None:
+async def test_a_node_accepts_its_proven_retirement(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member("peer")
         await here.put("a", "kept")
@@ -221,7 +221,7 @@ async def test_a_node_believes_its_retirement_where_a_peer_proves_it(tmp_path: P
         assert await here.title("a") == "kept"
 
 
-async def test_a_node_that_is_turned_away_dials_once_more_to_be_told_why(tmp_path: Path) -> None:
+async def test_a_refused_node_redials_once_to_learn_why(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member("peer")
     async with (

@@ -73,7 +73,7 @@ async def test_the_nodes_own_events_are_sent_at_once(tmp_path: Path) -> None:
             await nothing_is_offered(link)
 
 
-async def test_links_are_told_after_the_hello_and_when_they_change(tmp_path: Path) -> None:
+async def test_links_are_reported_after_the_hello_and_on_change(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member("other")
         async with peer.greeted(here.port, **OFFER) as link:
@@ -98,7 +98,7 @@ async def test_an_event_waits_while_its_author_is_linked_and_is_offered_once_tha
             assert short_ids(got.frame) == names(events)
 
 
-async def test_the_node_wants_what_it_has_not_committed_and_says_the_same_again(tmp_path: Path) -> None:
+async def test_the_node_wants_uncommitted_events_and_repeats_its_ack(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         known = await brought(here, author, "known")
@@ -185,7 +185,7 @@ BAD_OFFERS: dict[str, tuple[int, Callable[[Link], Any]]] = {
 }
 
 
-async def test_frames_that_are_not_as_the_feature_spells_them_end_the_link(tmp_path: Path) -> None:
+async def test_malformed_offer_frames_close_the_connection(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         for case, (code, say) in BAD_OFFERS.items():

@@ -1,4 +1,4 @@
-"""Pairing that a person confirms, and pairing without a string, with an independent peer over QUIC (profile §10)."""
+"""Invite approval and nearby pairing with an independent peer over QUIC (profile §10)."""
 
 from __future__ import annotations
 
@@ -51,9 +51,7 @@ async def test_a_peer_of_the_plain_profile_is_confirmed_too(tmp_path: Path) -> N
             pass
 
 
-async def test_who_is_not_confirmed_in_time_is_told_with_code_2(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_unapproved_joiner_is_closed_with_code_2(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.05)
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
@@ -66,7 +64,7 @@ async def test_who_is_not_confirmed_in_time_is_told_with_code_2(
         assert await here.node.peers() == []
 
 
-async def test_what_a_stranger_does_burns_no_invite(tmp_path: Path) -> None:
+async def test_a_non_member_cannot_use_up_an_invite(tmp_path: Path) -> None:
     """Nobody without the secret knows the id, and whoever does not prove anything costs the invite nothing."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
@@ -156,7 +154,7 @@ async def test_a_foreign_guest_is_let_in(tmp_path: Path) -> None:
             pass
 
 
-async def test_silent_strangers_keep_no_guest_out(tmp_path: Path) -> None:
+async def test_silent_connections_do_not_block_a_guest(tmp_path: Path) -> None:
     async with running(tmp_path) as here, AsyncExitStack() as strangers:
         port = await opened(here)
         for _ in range(2 * MAX_HANDSHAKES):  # each is there, and says nothing
@@ -168,7 +166,7 @@ async def test_silent_strangers_keep_no_guest_out(tmp_path: Path) -> None:
             assert (view.state, view.code) == ("asks", code)
 
 
-async def test_one_guests_digits_are_compared_and_no_other_learns_any(tmp_path: Path) -> None:
+async def test_only_one_guest_gets_a_code(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
         async with visiting(port, Site(random_bytes(32))) as slow, visiting(port, Site(random_bytes(32))) as guest:
@@ -181,7 +179,7 @@ async def test_one_guests_digits_are_compared_and_no_other_learns_any(tmp_path: 
             assert (view.state, view.code) == ("asks", code)
 
 
-async def test_strangers_do_not_push_out_the_guest_that_is_compared(tmp_path: Path) -> None:
+async def test_other_connections_do_not_evict_the_comparing_guest(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
         async with visiting(port, Site(random_bytes(32))) as guest:
@@ -228,7 +226,7 @@ async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:
     assert (joined.site, joined.inviter) == (site.site.hex(), peer.site.site.hex())
 
 
-async def test_a_welcome_without_both_words_is_not_to_be_had(tmp_path: Path) -> None:
+async def test_a_welcome_requires_both_confirmations(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
         async with visiting(port, Site(random_bytes(32))) as guest:
@@ -240,7 +238,7 @@ async def test_a_welcome_without_both_words_is_not_to_be_had(tmp_path: Path) -> 
         assert await here.node.peers() == []
 
 
-async def test_a_ceremony_relayed_between_two_links_shows_no_digits(tmp_path: Path) -> None:
+async def test_a_relayed_handshake_shows_no_code(tmp_path: Path) -> None:
     """The middle hands every frame on as it is: commitments are of the ends that TLS proved, so the first one fails."""
     middle, asked = Site(random_bytes(32)), []
 

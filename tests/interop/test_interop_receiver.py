@@ -38,7 +38,7 @@ def said(ack: dict[str, Any]) -> dict[str, Any]:
     return {name: ack[name] for name in ("rejected", "held", "dropped")}
 
 
-async def test_events_are_applied_and_duplicates_are_no_news(tmp_path: Path) -> None:
+async def test_events_are_applied_and_duplicates_ignored(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
@@ -119,7 +119,7 @@ def _variants(peer: Foreigner) -> list[tuple[str, bytes]]:
     ]
 
 
-async def test_one_bad_event_never_costs_the_frame(tmp_path: Path) -> None:
+async def test_one_bad_event_does_not_fail_the_frame(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:
@@ -225,7 +225,7 @@ async def test_a_gap_gets_one_nak(tmp_path: Path) -> None:
             assert await here.node.get("notes", {"id": "5"}) is None
 
 
-async def test_after_open_the_same_gap_is_a_new_one(tmp_path: Path) -> None:
+async def test_open_resets_the_nak_for_a_gap(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         for _ in range(2):
@@ -261,7 +261,7 @@ async def test_a_frame_before_any_open_gets_a_nak(tmp_path: Path) -> None:
             await link.offered(peer.event({"id": "b"}, {}))
 
 
-async def test_a_new_epoch_begins_anew_and_open_for_the_current_one_changes_nothing(tmp_path: Path) -> None:
+async def test_only_a_new_epoch_resets_the_stream(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         async with peer.greeted(here.port) as link:

@@ -1,4 +1,4 @@
-"""Clauses that an independent peer misses on the wire (profile §6, §9)."""
+"""Relayed watermarks and purging, checked by an independent peer (profile §6, §9)."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from pathlib import Path
 from support.foreign_node import running
 
 
-async def test_a_relays_watermark_counts_once_what_it_sent_before_has_settled(tmp_path: Path) -> None:
+async def test_a_relays_watermark_applies_after_its_preceding_frames(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         relay, author = await here.member("relay"), await here.member("author")
         hlcs = [author.hlc(), author.hlc()]
@@ -26,7 +26,7 @@ async def test_a_relays_watermark_counts_once_what_it_sent_before_has_settled(tm
             assert mark in told
 
 
-async def test_what_is_no_longer_acceptable_is_taken_back(tmp_path: Path) -> None:
+async def test_revoked_events_are_purged(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer, author = await here.member(), await here.member("author")
         cutoff, late = author.hlc(), author.hlc()

@@ -179,7 +179,7 @@ async def test_a_forged_ack_is_a_protocol_error_and_changes_nothing(tmp_path: Pa
             assert [(await link.got()).data for _ in first] == [got.data for got in first]
 
 
-async def test_a_late_duplicate_ack_is_no_news(tmp_path: Path) -> None:
+async def test_a_late_duplicate_ack_is_ignored(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -287,7 +287,7 @@ async def test_a_nak_for_what_was_never_staged_gets_a_new_epoch_at_the_settled_c
             assert keys_of(link, [await link.took()]) == ["b"]
 
 
-async def test_a_nak_of_an_earlier_epoch_is_no_news(tmp_path: Path) -> None:
+async def test_a_nak_of_an_earlier_epoch_is_ignored(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -392,7 +392,7 @@ async def test_only_what_is_in_the_peers_scope_is_sent(tmp_path: Path) -> None:
             assert sorted(keys_of(link, answer)) == ["b", "d"]
 
 
-async def test_what_is_staged_and_left_the_scope_is_not_sent(tmp_path: Path) -> None:
+async def test_staged_events_outside_a_new_scope_are_not_sent(tmp_path: Path) -> None:
     async with running(tmp_path, "secret") as here:
         await here.put("a")
         await here.put("b", table="secret")
@@ -471,7 +471,7 @@ async def test_a_max_hlc_beyond_the_skew_bound_is_treated_as_absent(tmp_path: Pa
             assert not [frame for frame in link.log if frame["t"] == "request"]
 
 
-async def test_a_node_that_ends_says_so(tmp_path: Path) -> None:
+async def test_a_stopping_node_notifies_its_peer(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer: Foreigner = await here.member()
         context = peer.greeted(here.port)

@@ -1,4 +1,4 @@
-"""What an independent peer tells of its watermarks: shown, kept while nobody runs, bounded, never believed too much."""
+"""An independent peer's watermarks are shown, stored and bounded, but not blindly trusted."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def applied(here: Here, peer: Foreigner, table: str = "notes") -> tuple[in
     return group.applied
 
 
-async def test_how_far_a_peer_is_behind_is_shown_and_outlives_link_and_node(tmp_path: Path) -> None:
+async def test_peer_lag_is_shown_and_survives_a_restart(tmp_path: Path) -> None:
     async with running(tmp_path, "other") as here:
         await here.put("a")
         peer = await here.member("lap")
@@ -76,7 +76,7 @@ async def test_how_far_a_peer_is_behind_is_shown_and_outlives_link_and_node(tmp_
         assert group.told == (ours[0] - 4_000, 3)
 
 
-async def test_what_a_peer_does_not_want_it_is_not_behind_in_even_when_nobody_runs(tmp_path: Path) -> None:
+async def test_offline_lag_ignores_tables_outside_the_peers_scope(tmp_path: Path) -> None:
     async with running(tmp_path, "other") as here:
         await here.put("a")
         await here.put("a", table="other")
@@ -88,7 +88,7 @@ async def test_what_a_peer_does_not_want_it_is_not_behind_in_even_when_nobody_ru
     assert ([each.table for each in view.groups], view.groups_behind) == (["other"], 1)
 
 
-async def test_a_peer_that_tells_less_on_a_new_link_is_no_further_than_that(tmp_path: Path) -> None:
+async def test_lower_watermarks_on_a_new_connection_replace_older_ones(tmp_path: Path) -> None:
     async with running(tmp_path, "other") as here:
         for table in ("notes", "other"):
             await here.put("a", table=table)
@@ -133,7 +133,7 @@ async def test_invented_groups_fill_neither_the_status_nor_the_disk(tmp_path: Pa
         assert connection.execute("SELECT count(*) FROM meshnode_sites").fetchone()[0] <= 2
 
 
-async def test_a_watermark_beyond_the_skew_bound_counts_as_not_told(tmp_path: Path) -> None:
+async def test_a_watermark_beyond_the_skew_bound_is_ignored(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -151,7 +151,7 @@ async def test_a_watermark_beyond_the_skew_bound_counts_as_not_told(tmp_path: Pa
     assert (view.groups_behind, view.groups_ahead, view.told_ms) == (1, 0, None)
 
 
-async def test_an_epoch_opened_in_the_middle_is_a_hole_that_the_status_names(tmp_path: Path) -> None:
+async def test_status_reports_the_gap_of_an_epoch_opened_midway(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member("lap")
         async with peer.greeted(here.port) as link:

@@ -1,4 +1,4 @@
-"""The resume decision as a table, and how long a peer that keeps forgetting waits (profile §8, "Resuming")."""
+"""The resume decision and the rate limit on rewinds (profile §8, "Resuming")."""
 
 from __future__ import annotations
 
@@ -29,19 +29,17 @@ STAGED = (Staged(5, ONE, 1), Staged(6, TWO, 1))
         (Inbound(EPOCH, 1, b""), False),  # nothing, though frames are settled
     ],
 )
-def test_goes_on_only_where_the_peer_holds_the_last_settled_or_a_staged_frame(
-    inbound: Inbound | None, resumes: bool
-) -> None:
+def test_resumes_only_from_the_last_settled_or_a_staged_frame(inbound: Inbound | None, resumes: bool) -> None:
     assert same_stream(inbound, EPOCH, 4, SETTLED, STAGED) is resumes
 
 
-def test_an_epoch_of_which_nothing_is_settled_goes_on_with_nothing_received() -> None:
+def test_an_unsettled_epoch_resumes_from_its_start() -> None:
     assert same_stream(Inbound(EPOCH, 1, b""), EPOCH, 0, b"", (Staged(1, ONE, 1),))
     assert same_stream(Inbound(EPOCH, 2, ONE), EPOCH, 0, b"", (Staged(1, ONE, 1),))
     assert not same_stream(Inbound(EPOCH, 1, ONE), EPOCH, 0, b"", (Staged(1, ONE, 1),))
 
 
-def test_an_epoch_begun_at_the_settled_cursor_goes_on_wherever_the_one_before_stood() -> None:
+def test_an_epoch_begun_at_the_settled_cursor_resumes_from_its_predecessor() -> None:
     replaces = (ReplacedEpoch(OTHER, 4, SETTLED), ReplacedEpoch(OTHER, 5, ONE))
     for inbound, resumes in (
         (Inbound(OTHER, 5, SETTLED), True),  # what was settled

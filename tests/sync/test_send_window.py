@@ -1,4 +1,4 @@
-"""A window of a tenth of a second: what is in flight to a peer follows how fast it is, and costs it no idle time."""
+"""The send window follows the peer's speed without leaving it idle (profile §8.11)."""
 
 from __future__ import annotations
 
@@ -62,7 +62,7 @@ class Peer:
 
 @pytest.mark.parametrize("way_ms", [1, 50])
 @pytest.mark.parametrize("rate", [3.0, 5.5, 12.0, 30.0])
-def test_a_peer_is_kept_busy_and_nothing_waits_there_for_long(rate: float, way_ms: int) -> None:
+def test_a_peer_stays_busy_with_a_short_queue(rate: float, way_ms: int) -> None:
     peer = Peer(rate, way_ms)
     peer.run(3_000)
     peer.waits.clear()
@@ -83,7 +83,7 @@ def test_whole_frames_fill_a_transaction_of_the_peer(rate: float) -> None:
     assert (peer.settled - settled) / (peer.transactions - transactions) >= 0.9 * COMMIT_EVENTS
 
 
-def test_a_slow_peer_gets_the_least_and_never_nothing() -> None:
+def test_a_slow_peer_gets_the_minimum_window() -> None:
     peer = Peer(0.1, 1)
     peer.run(60_000)
     assert peer.pace.events == LEAST_EVENTS
@@ -91,7 +91,7 @@ def test_a_slow_peer_gets_the_least_and_never_nothing() -> None:
     assert peer.settled > 0.08 * 60_000
 
 
-def test_a_peer_that_stood_still_is_soon_as_fast_as_before() -> None:
+def test_the_window_recovers_after_a_stall() -> None:
     peer = Peer(12.0, 1)
     peer.run(3_000)
     peer.rate = 0.2
@@ -103,12 +103,12 @@ def test_a_peer_that_stood_still_is_soon_as_fast_as_before() -> None:
     assert peer.worked_ms - before >= 0.9 * 2_000
 
 
-def test_before_anything_is_known_the_window_is_one_of_frames() -> None:
+def test_the_initial_window_is_the_frame_limit() -> None:
     pace = SendWindow()
     assert (pace.events, pace.room) == (FIRST_EVENTS, WINDOW_FRAMES)
 
 
-def test_single_events_say_nothing_of_how_many_a_peer_could_take() -> None:
+def test_single_events_do_not_affect_the_rate_estimate() -> None:
     pace = SendWindow()
     for no in range(1, 100):
         pace.sent(no, 1, 10 * SAMPLE_MS * no)

@@ -1,4 +1,4 @@
-"""One session alone against a scripted peer: what goes out, in what order, and what ends the link (profile §8)."""
+"""One session against a scripted peer: frames sent, their order, and protocol errors (profile §8)."""
 
 from __future__ import annotations
 
@@ -205,7 +205,7 @@ def test_introduce_goes_before_the_hello() -> None:
         (hello() + wire(Introduce(records=())), CloseCode.PROTOCOL_ERROR),
     ],
 )
-def test_bad_greetings_end_the_link(data: bytes, code: CloseCode) -> None:
+def test_invalid_hellos_close_the_connection(data: bytes, code: CloseCode) -> None:
     session = Session(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     assert closes(session.control_untrusted(data, NOW)) == code
@@ -222,7 +222,7 @@ def test_unknown_keys_of_a_hello_are_ignored() -> None:
     assert only(PeerHello, effects).hello.name == "peer"
 
 
-def test_clock_offset_is_named_from_a_minute_on() -> None:
+def test_a_clock_offset_of_a_minute_is_reported() -> None:
     for offset, noticed in ((59_999, False), (60_000, True), (-60_000, True)):
         session = Session(GREETING, PEER)
         session.start(LinkState(None, None), NOW)
@@ -231,7 +231,7 @@ def test_clock_offset_is_named_from_a_minute_on() -> None:
         assert any(isinstance(each, Notice) and each.kind == "clock-offset" for each in effects) is noticed
 
 
-def test_clock_readings_beyond_the_skew_bound_are_absent_and_surfaced() -> None:
+def test_skewed_hlcs_are_ignored_with_a_notice() -> None:
     session = Session(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     limit, beyond = Hlc(NOW + SKEW_MS, 0), Hlc(NOW + SKEW_MS + 1, 0)
@@ -252,7 +252,7 @@ def test_a_later_event_of_our_own_shows_that_we_were_restored() -> None:
         assert [each.claimed for each in effects if isinstance(each, RolledBack)] == [later] * restored
 
 
-def test_a_restored_node_whose_clock_is_behind_hears_of_it_once_its_clock_is_right() -> None:
+def test_a_restore_is_detected_once_a_slow_clock_is_corrected() -> None:
     for known, restored in ((Hlc(NOW, 4), True), (Hlc(NOW + SKEW_MS + 5, 1), False)):
         session = Session(GREETING, PEER)
         session.start(LinkState(None, None, max_hlc=((OWN, known),)), NOW)
@@ -263,7 +263,7 @@ def test_a_restored_node_whose_clock_is_behind_hears_of_it_once_its_clock_is_rig
         assert [each.claimed for each in effects if isinstance(each, RolledBack)] == [beyond] * restored
 
 
-def test_a_stranger_may_introduce_itself_once_and_say_nothing_else() -> None:
+def test_a_non_member_may_send_only_one_introduce() -> None:
     session = Session(GREETING, PEER, admitted=False)
     effects = session.control_untrusted(wire(Introduce(records=(b"r",))) + hello(), NOW)
     assert effects == [Introduced((b"r",))]
@@ -361,7 +361,7 @@ def test_a_nak_sends_again_from_what_is_expected() -> None:
     assert len(sent_events(session.resent(tuple(frames[1:]), NOW))) == 2
 
 
-def test_a_nak_for_what_was_settled_goes_back_to_genesis_and_for_what_is_unknown_to_the_settled_cursor() -> None:
+def test_a_nak_outside_the_staged_frames_starts_a_new_epoch() -> None:
     first, second = staged(1), staged(2)
     for expected, at in ((1, "genesis"), (0, "genesis"), (3, "settled"), (2, None)):
         session = resumed(first, second)
@@ -390,7 +390,7 @@ def test_a_nak_of_another_epoch_changes_nothing() -> None:
     assert session.control_untrusted(wire(Nak(epoch=PEER_EPOCH, expected=0, reason="")), NOW) == []
 
 
-def test_forgetting_twice_a_minute_silences_the_event_stream_and_the_link_stays() -> None:
+def test_a_second_rewind_within_a_minute_pauses_the_event_stream() -> None:
     state = LinkState(OutboundStream(EPOCH, 7, b"d" * 32, (), NOW - 10_000), None)
     session = Session(GREETING, PEER)
     session.start(state, NOW)
@@ -455,7 +455,7 @@ def test_a_node_that_may_not_publish_sends_no_event_frame_until_it_may() -> None
     assert only(NewEpoch, session.publish(True, NOW)) == NewEpoch(None, "genesis")
 
 
-def test_publishing_that_stops_in_mid_stream_goes_on_in_the_same_epoch() -> None:
+def test_paused_publishing_resumes_in_the_same_epoch() -> None:
     first, second = staged(1), staged(2)
     session = resumed(first, second)
     session.publish(False, NOW)
@@ -466,7 +466,7 @@ def test_publishing_that_stops_in_mid_stream_goes_on_in_the_same_epoch() -> None
     assert only(Resend, session.publish(True, NOW)) == Resend(EPOCH, 2)
 
 
-def test_a_stream_of_ours_that_cannot_be_read_stops_and_the_peers_goes_on() -> None:
+def test_unreadable_outbound_state_stops_sending_but_not_receiving() -> None:
     session = Session(GREETING, PEER)
     effects = session.start(LinkState(None, None, outbound_fault="cursor unreadable"), NOW)
     assert only(Notice, effects) == Notice("unreadable-state", "cursor unreadable")
@@ -475,7 +475,7 @@ def test_a_stream_of_ours_that_cannot_be_read_stops_and_the_peers_goes_on() -> N
     assert only(Commit, effects).adopt == AdoptEpoch(PEER_EPOCH, 1)
 
 
-def test_a_cycle_comes_every_thirty_seconds_and_offers_again_what_was_rejected() -> None:
+def test_rejected_events_are_retried_every_thirty_seconds() -> None:
     session = resumed()
     due = session.next_timer()
     assert due == NOW + CYCLE_MS
@@ -483,7 +483,7 @@ def test_a_cycle_comes_every_thirty_seconds_and_offers_again_what_was_rejected()
     assert only(Advance, session.timer(due)).retry
 
 
-def test_something_new_starts_a_cycle_that_begins_with_what_was_rejected() -> None:
+def test_a_new_event_triggers_a_retry_of_rejected_ones() -> None:
     frames = [staged(1)]
     session = resumed(*frames)
     session.control_untrusted(ack(frames[0], rejected=(0,)), NOW)
@@ -496,7 +496,7 @@ def test_something_new_starts_a_cycle_that_begins_with_what_was_rejected() -> No
     assert not only(Advance, session.log_grew(NOW + 1)).retry
 
 
-def test_jobs_of_another_link_end_this_one() -> None:
+def test_a_stream_taken_over_by_another_connection_closes_this_one() -> None:
     session = resumed(staged(1))
     session.log_grew(NOW)
     assert closes(session.advanced(None, NOW)) == CloseCode.DUPLICATE
@@ -508,7 +508,7 @@ def test_jobs_of_another_link_end_this_one() -> None:
 # --- Requests, watermarks, bye.
 
 
-def test_requests_go_out_once_a_link_and_the_peers_are_answered_one_after_the_other() -> None:
+def test_requests_are_sent_once_and_answered_in_order() -> None:
     ours = encode_frame(Request(id=b"request1", what="site", site=THIRD))
     session = Session(GREETING, PEER)
     session.start(LinkState(None, None, requests=(ours,)), NOW)
@@ -532,7 +532,7 @@ def test_a_flood_of_requests_is_bounded() -> None:
     assert only(Notice, session.control_untrusted(flood[-1], NOW)).kind == "request-limit"
 
 
-def test_watermarks_are_told_once_they_changed_and_everything_is_staged() -> None:
+def test_changed_watermarks_are_sent_once_everything_is_staged() -> None:
     session = resumed()
     entry = WatermarkEntry(OWN, "main", "notes", NOW, 1)
     job = only(Advance, session.log_grew(NOW + 1_000))
@@ -555,7 +555,7 @@ def test_watermarks_of_the_peer_are_kept_as_evidence() -> None:
     assert session.peer_watermarks == {(PEER, "main", "notes"): PeerWatermark(Hlc(NOW, 1), NOW)}
 
 
-def test_a_watermark_told_while_our_clock_was_behind_counts_once_it_is_right() -> None:
+def test_a_skewed_watermark_applies_once_our_clock_is_corrected() -> None:
     session = resumed()
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)), NOW)
     session.committed(CommitResult(PEER_EPOCH, 1, ()), NOW)
@@ -575,7 +575,7 @@ def test_nothing_goes_to_a_peer_that_said_bye() -> None:
     assert session.next_timer() is None
 
 
-def test_goodbye_says_why() -> None:
+def test_bye_carries_the_reason() -> None:
     session = resumed()
     effects = session.send_bye(CloseCode.SHUTTING_DOWN, "off")
     assert controls(effects) == [Bye(code=10, reason="off")]
@@ -612,7 +612,7 @@ def test_frames_are_committed_in_order_and_acknowledged_only_then() -> None:
     assert [each.no for each in job.frames] == [2, 3]
 
 
-def test_a_transaction_takes_no_more_than_others_can_wait_for() -> None:
+def test_commit_size_is_limited() -> None:
     session = receiving()
     third, whole = COMMIT_EVENTS // 3, COMMIT_EVENTS + 1
     sizes = (third, third, third, third, whole, 1, 1, 1)
@@ -633,7 +633,7 @@ def test_a_transaction_takes_no_more_than_others_can_wait_for() -> None:
     assert claimed == [4], "a claim counts once every frame before it is committed, and no sooner"
 
 
-def test_what_is_not_on_disk_is_counted_and_a_session_that_ended_keeps_none_of_it() -> None:
+def test_uncommitted_bytes_are_counted_and_freed_on_close() -> None:
     session = Session(GREETING, PEER)
     session.start(LinkState(None, None), NOW)
     frames = [batch(no, events=(b"x" * 1_000,)) for no in (1, 2, 3)]
@@ -745,7 +745,7 @@ def test_a_repeat_with_another_digest_of_a_frame_that_is_not_on_disk_yet_gets_a_
     assert [each.expected for each in again] == [2]  # type: ignore[union-attr]
 
 
-def test_nothing_is_waited_for_while_a_job_runs_or_nothing_may_go_out() -> None:
+def test_no_timer_is_set_while_busy_or_paused() -> None:
     session = resumed()
     session.log_grew(NOW)
     assert session.next_timer() is None
@@ -756,7 +756,7 @@ def test_nothing_is_waited_for_while_a_job_runs_or_nothing_may_go_out() -> None:
     assert session.next_timer() is None
 
 
-def test_what_the_peer_brought_is_looked_at_again_a_little_later() -> None:
+def test_events_from_the_peer_are_scanned_after_a_delay() -> None:
     session = receiving()
     session.epoch_opened(OutboundStream(EPOCH, 0, b"", (), 0), NOW)
     session.advanced(AdvanceResult(0, (), False, ()), NOW)
@@ -781,7 +781,7 @@ def live_session(*frames: StagedFrame) -> Session:
     return session
 
 
-def test_a_full_window_leaves_room_for_what_goes_ahead_of_it() -> None:
+def test_a_full_window_leaves_room_for_live_frames() -> None:
     frames = [staged(no) for no in range(1, WINDOW_FRAMES - LIVE_FRAMES + 1)]
     session = live_session(*frames)
     job = only(Advance, session.log_grew(NOW))
@@ -793,7 +793,7 @@ def test_a_full_window_leaves_room_for_what_goes_ahead_of_it() -> None:
     assert (job.room, job.live_room, job.live_after) == (1, 0, 9), "neither takes the other's part of the window"
 
 
-def test_what_went_ahead_and_was_rejected_is_not_offered_again_by_a_cycle() -> None:
+def test_rejected_live_events_are_not_retried_by_a_cycle() -> None:
     first = staged(1)
     ahead = replace(first, staged=replace(first.staged, live=True))
     session = live_session(ahead)
@@ -802,7 +802,7 @@ def test_what_went_ahead_and_was_rejected_is_not_offered_again_by_a_cycle() -> N
     assert not only(Advance, session.log_grew(NOW)).retry
 
 
-def test_a_new_epoch_looks_for_what_goes_ahead_from_the_beginning() -> None:
+def test_a_new_epoch_resets_the_live_cursor() -> None:
     session = live_session(staged(1))
     session.policy_changed(NOW, widened=True)
     job = only(Advance, session.epoch_opened(OutboundStream(NEXT_EPOCH, 0, b"", (), 0), NOW))

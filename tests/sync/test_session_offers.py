@@ -100,7 +100,7 @@ def in_flight(each: Staged, data: bytes) -> Session:
 # --- Links.
 
 
-def test_links_are_told_after_the_hello_even_if_there_are_none() -> None:
+def test_links_are_reported_after_the_hello_even_if_empty() -> None:
     session = Session(GREETING, PEER)
     session.linked([THIRD, PEER, FOURTH], NOW)
     effects = session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
@@ -113,7 +113,7 @@ def test_links_are_told_after_the_hello_even_if_there_are_none() -> None:
     assert told(alone.control_untrusted(wire(HELLO), NOW)) == [()]
 
 
-def test_links_are_told_when_they_change_and_at_most_once_a_second() -> None:
+def test_link_changes_are_reported_at_most_once_a_second() -> None:
     session = rested()
     assert told(session.linked([THIRD], NOW + LINKS_MS)) == [(THIRD,)]
     assert told(session.linked([THIRD], NOW + 2 * LINKS_MS)) == []
@@ -126,13 +126,13 @@ def test_links_are_told_when_they_change_and_at_most_once_a_second() -> None:
     assert told(session.timer(later + LINKS_MS)) == []
 
 
-def test_more_links_than_a_frame_may_name_are_cut() -> None:
+def test_the_list_of_links_is_truncated_to_the_limit() -> None:
     session = rested()
     sites = [number.to_bytes(16, "big") for number in range(LINKED_SITES + 1)]
     assert told(session.linked(sites, NOW + LINKS_MS)) == [tuple(sites[:LINKED_SITES])]
 
 
-def test_where_the_feature_is_not_agreed_nothing_of_it_is_said_or_understood() -> None:
+def test_offer_frames_require_the_negotiated_feature() -> None:
     session = rested(features=("deflate",))
     assert told(session.linked([THIRD], NOW + LINKS_MS)) == []
     job = advance(session.log_grew(NOW + LINKS_MS))
@@ -145,7 +145,7 @@ def test_where_the_feature_is_not_agreed_nothing_of_it_is_said_or_understood() -
 # --- When what waits is due.
 
 
-def test_what_waits_is_due_when_its_time_is_over_and_what_came_late_in_it_waits_on() -> None:
+def test_late_events_wait_for_the_next_offer_round() -> None:
     session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     half, due = NOW + OFFER_WAIT_MS // 2, NOW + OFFER_WAIT_MS
     for at, seen_to in ((half, 7), (half + 1, 9)):
@@ -156,7 +156,7 @@ def test_what_waits_is_due_when_its_time_is_over_and_what_came_late_in_it_waits_
     assert advance(session.timer(due + OFFER_WAIT_MS)).offer_to == 9
 
 
-def test_of_two_neighbours_one_offers_first_and_the_other_waits_until_it_must_have_done_so() -> None:
+def test_one_side_offers_first_and_the_other_waits_longer() -> None:
     second = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True), site=b"z" * 16)
     for times in (1, 2, 3):  # cycles
         assert advance(second.timer(NOW + times * OFFER_WAIT_MS)).offer_to == 0
@@ -164,21 +164,21 @@ def test_of_two_neighbours_one_offers_first_and_the_other_waits_until_it_must_ha
     assert advance(second.timer(NOW + 4 * OFFER_WAIT_MS)).offer_to == 5
 
 
-def test_nothing_is_due_any_more_once_nothing_waits() -> None:
+def test_the_offer_timer_stops_when_no_events_wait() -> None:
     session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     session.log_grew(NOW)
     session.advanced(AdvanceResult(0, (), False, (), seen_to=9), NOW)
     assert advance(session.timer(NOW + OFFER_WAIT_MS)).offer_to == 0  # a cycle
 
 
-def test_a_job_that_did_not_look_changes_nothing_about_what_waits() -> None:
+def test_a_job_without_a_scan_leaves_the_offer_delay_unchanged() -> None:
     session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     session.log_grew(NOW)
     session.advanced(AdvanceResult(0, (), False, ()), NOW)
     assert advance(session.timer(NOW + OFFER_WAIT_MS)).offer_to == 5
 
 
-def test_whom_the_peer_is_linked_to_goes_into_every_job_and_a_lost_link_starts_one() -> None:
+def test_jobs_carry_the_peers_links_and_a_lost_link_starts_one() -> None:
     session = rested()
     assert session.peer_links is None
     job = advance(session.control_untrusted(wire(Links((THIRD, FOURTH))), NOW))
@@ -190,7 +190,7 @@ def test_whom_the_peer_is_linked_to_goes_into_every_job_and_a_lost_link_starts_o
     assert session.peer_links == {THIRD, FOURTH}
 
 
-def test_somebody_who_waits_makes_everything_due_at_once() -> None:
+def test_hurry_makes_all_offers_due() -> None:
     session = rested(AdvanceResult(0, (), False, (), seen_to=5, waiting=True))
     assert advance(session.hurry(NOW)).offer_to == EVERYTHING
     assert advance(session.advanced(AdvanceResult(0, (), True, (), seen_to=7), NOW)).offer_to == EVERYTHING
@@ -228,7 +228,7 @@ def test_an_ack_that_does_not_fit_its_frame_ends_the_link_and_settles_nothing(
 # --- Watermarks.
 
 
-def test_watermarks_that_wait_for_an_ack_are_asked_for_again_with_it() -> None:
+def test_blocked_watermarks_are_retried_after_an_ack() -> None:
     session = in_flight(AN_OFFER, OFFERED)
     at = NOW + 1_000
     assert advance(session.log_grew(at)).watermarks
@@ -257,7 +257,7 @@ def told_by_timer(session: Session, at: int, marks: int) -> set[bytes]:
     return told_of(session.advanced(AdvanceResult(0, (), False, entries(marks), seen_to=5), at))
 
 
-def test_watermarks_of_sites_that_the_peer_hears_itself_are_told_when_nothing_is_written_any_more() -> None:
+def test_watermarks_of_direct_sites_wait_for_a_pause_in_writes() -> None:
     session = rested()
     session.control_untrusted(wire(Links((THIRD,))), NOW)
     session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
@@ -266,7 +266,7 @@ def test_watermarks_of_sites_that_the_peer_hears_itself_are_told_when_nothing_is
     assert told_by_timer(session, NOW + 2_000 + IDLE_WATERMARKS_MS, NOW + 2_000) == {OWN, PEER, THIRD}
 
 
-def test_they_are_told_in_the_end_however_much_is_written() -> None:
+def test_deferred_watermarks_are_sent_despite_continuous_writes() -> None:
     session = rested()
     session.control_untrusted(wire(Links((THIRD,))), NOW)
     session.advanced(AdvanceResult(0, (), False, (), seen_to=5), NOW)
@@ -279,7 +279,7 @@ def test_they_are_told_in_the_end_however_much_is_written() -> None:
     assert told_when_it_grew(session, last + 1_000) == {THIRD, FOURTH}, "the peer lost its link to the third"
 
 
-def test_what_is_told_rarely_is_told_without_further_news() -> None:
+def test_deferred_watermarks_are_sent_without_further_input() -> None:
     session = rested()
     at = NOW + 1_000
     entry = WatermarkEntry(OWN, "main", "notes", at, 0)
@@ -296,7 +296,7 @@ def test_what_is_told_rarely_is_told_without_further_news() -> None:
 
 
 @pytest.mark.parametrize("features", [FEATURES, ("deflate",)])
-def test_a_node_whose_stream_the_peer_holds_more_of_asks_for_everything(features: tuple[str, ...]) -> None:
+def test_a_node_that_lost_part_of_its_stream_requests_everything(features: tuple[str, ...]) -> None:
     session = Session(GREETING, PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     more = msgspec.structs.replace(HELLO, features=features, inbound=Inbound(EPOCH, 3, b"d" * 32))
@@ -305,7 +305,7 @@ def test_a_node_whose_stream_the_peer_holds_more_of_asks_for_everything(features
 
 
 @pytest.mark.parametrize(("last_no", "lost"), [(1, True), (2, False)])
-def test_what_it_knew_of_an_earlier_epoch_tells_whether_it_lost_any(last_no: int, lost: bool) -> None:
+def test_lost_frames_are_detected_in_earlier_epochs(last_no: int, lost: bool) -> None:
     session = Session(GREETING, PEER)
     stream = OutboundStream(b"another.", 0, b"", (), 0)
     session.start(LinkState(stream, None, past_epochs={EPOCH: last_no}), NOW)

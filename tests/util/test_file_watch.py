@@ -1,4 +1,4 @@
-"""A file that is written is noticed, by the kernel's word or by looking at it."""
+"""File writes are detected with inotify and by polling."""
 
 from __future__ import annotations
 
@@ -28,7 +28,7 @@ async def test_a_write_is_noticed_once(way: str, tmp_path: Path, monkeypatch: py
     assert len(os.listdir("/proc/self/fd")) == before
 
 
-async def test_a_file_that_is_not_there_yet_is_looked_for(tmp_path: Path) -> None:
+async def test_a_missing_file_is_polled(tmp_path: Path) -> None:
     with FileWatch(tmp_path / "wal") as watch:
         while await watch.written(0.001):
             pass

@@ -1,4 +1,4 @@
-"""Frames of a comparison, feature `verify`: what is written is read back, and nothing else is read (profile §15)."""
+"""Round trips and validation of the frames of feature `verify` (profile §15)."""
 
 from __future__ import annotations
 
@@ -47,7 +47,7 @@ FRAMES: dict[str, CompareFrame] = {
 
 
 @pytest.mark.parametrize("name", FRAMES)
-def test_what_is_written_is_read_back_where_the_feature_was_agreed(name: str) -> None:
+def test_frames_round_trip_if_the_feature_is_negotiated(name: str) -> None:
     data = encode_frame(FRAMES[name])
     assert decode_control_untrusted(data, FEATURE) == FRAMES[name]
     with pytest.raises(ProtocolError):
@@ -112,14 +112,14 @@ TOO_MANY: dict[str, dict[str, Any]] = {
 
 
 @pytest.mark.parametrize("name", REFUSED)
-def test_anything_else_breaks_the_protocol(name: str) -> None:
+def test_malformed_frames_are_protocol_errors(name: str) -> None:
     with pytest.raises(ProtocolError) as refused:
         decode_control_untrusted(cbor.encode(REFUSED[name]), FEATURE)
     assert refused.value.code is CloseCode.PROTOCOL_ERROR
 
 
 @pytest.mark.parametrize("name", TOO_MANY)
-def test_too_many_of_anything_are_a_limit(name: str) -> None:
+def test_oversized_lists_exceed_the_limit(name: str) -> None:
     with pytest.raises(ProtocolError) as refused:
         decode_control_untrusted(cbor.encode(TOO_MANY[name]), FEATURE)
     assert refused.value.code is CloseCode.LIMIT

@@ -1,4 +1,4 @@
-"""Events as raw DEFLATE: from which size on, only where it helps, and back to the same bytes (profile §8, §13)."""
+"""Events are compressed only if that helps, and decompress to the same bytes (profile §19)."""
 
 from __future__ import annotations
 
@@ -12,13 +12,13 @@ from meshnode.limits import DEFLATE_FROM_BYTES
 from meshnode.wire.deflate import deflated_events, inflate_untrusted
 
 
-def test_it_is_tried_from_a_number_of_bytes_on() -> None:
+def test_compression_starts_at_the_size_threshold() -> None:
     half = b"x" * (DEFLATE_FROM_BYTES // 2)
     assert deflated_events([half, half[:-1]]) is None
     assert deflated_events([half, half]) is not None
 
 
-def test_what_would_not_shrink_is_left_alone() -> None:
+def test_incompressible_events_are_not_compressed() -> None:
     noise = derive_key("meshnode tests", b"noise", 4 * DEFLATE_FROM_BYTES)
     assert deflated_events([noise]) is None
     assert deflated_events([noise, noise]) is not None
@@ -26,7 +26,7 @@ def test_what_would_not_shrink_is_left_alone() -> None:
 
 @law
 @given(st.lists(st.binary(max_size=3_000), max_size=20))
-def test_it_comes_back_as_it_was_and_smaller(events: list[bytes]) -> None:
+def test_compression_round_trips_and_saves_space(events: list[bytes]) -> None:
     packed = deflated_events(events)
     if packed is not None:
         plain = cbor.encode(list(events))

@@ -190,7 +190,7 @@ def test_any_bytes_are_a_frame_or_a_protocol_error(data: bytes) -> None:
             decode(data)
 
 
-def test_another_version_says_so() -> None:
+def test_another_version_is_a_version_error() -> None:
     with pytest.raises(ProtocolError) as raised:
         decode_control_untrusted(cbor.encode({"t": "hello", "v": 2}))
     assert raised.value.code is CloseCode.VERSION
@@ -243,7 +243,7 @@ def pack(data: bytes) -> bytes:
     return deflater.compress(data) + deflater.flush()
 
 
-def test_deflate_only_where_it_was_agreed() -> None:
+def test_deflate_requires_the_negotiated_feature() -> None:
     data = deflated(pack(cbor.encode([b"one", b"two"])))
     assert decode_events_untrusted(data, DEFLATE).events == [b"one", b"two"]  # type: ignore[union-attr]
     with pytest.raises(ProtocolError):
@@ -279,7 +279,7 @@ def test_deflate_in_place_of_events_not_beside_them() -> None:
         decode_events_untrusted(deflated(pack(b"\x80"), events=[]), DEFLATE)
 
 
-def test_a_deflate_bomb_costs_its_bound() -> None:
+def test_a_deflate_bomb_uses_bounded_memory() -> None:
     bomb = deflated(pack(b"\x00" * (4 * DEFLATED_BYTES)))
     with pytest.raises(ProtocolError) as raised:
         decode_events_untrusted(bomb, DEFLATE)
@@ -308,7 +308,7 @@ def test_items_of_a_frame_are_bounded(frame: frames.Frame, decode: Any, limit: i
 
 @pytest.mark.parametrize("decode", [decode for _, decode in DECODERS])
 @pytest.mark.parametrize("nested", [b"\x80", b"\xa0", b"\x81\x01"])
-def test_a_crowded_frame_costs_little(nested: bytes, decode: Any) -> None:
+def test_a_frame_with_too_many_items_is_rejected_cheaply(nested: bytes, decode: Any) -> None:
     count = FRAME_BYTES // len(nested) - 1024
     data = b"\x9a" + count.to_bytes(4, "big") + nested * count
     tracemalloc.start()
@@ -320,7 +320,7 @@ def test_a_crowded_frame_costs_little(nested: bytes, decode: Any) -> None:
         tracemalloc.stop()
 
 
-def test_crowded_deflate() -> None:
+def test_deflated_item_count_is_limited() -> None:
     for count, why in ((EVENT_FRAME_ITEMS - 1, "events"), (EVENT_FRAME_ITEMS, "items")):
         with pytest.raises(ProtocolError, match=why):
             decode_events_untrusted(deflated(pack(cbor.head(0x80, count) + b"\x80" * count)), DEFLATE)
@@ -345,7 +345,7 @@ def test_items_are_counted_as_they_nest(value: Any) -> None:
 COVERING = frozenset({frames.FEATURE_COVERING})
 
 
-def test_covering_is_a_key_of_its_feature_alone() -> None:
+def test_covering_requires_the_negotiated_feature() -> None:
     asked = frames.Request(E8, "table", schema="*", table="t", covering=True)
     data = frames.encode_frame(asked)
     assert decode_control_untrusted(data, COVERING) == asked

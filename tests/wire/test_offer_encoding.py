@@ -1,4 +1,4 @@
-"""Frames of the feature `offer`: exact shapes and bounds where it is agreed, unknown where it is not (profile §14)."""
+"""Round trips and validation of the frames of feature `offer` (profile §14)."""
 
 from __future__ import annotations
 
@@ -41,12 +41,12 @@ def changed(frame: frames.Frame, **fields: Any) -> bytes:
 
 
 @pytest.mark.parametrize("frame", [OFFER, LINKS, ACK, frames.Links(()), frames.Ack(E8, 1, D32, Hlc(1, 2), (), 0, 0)])
-def test_round_trip_where_it_is_agreed(frame: frames.Frame) -> None:
+def test_frames_round_trip_if_the_feature_is_negotiated(frame: frames.Frame) -> None:
     assert decode(frames.encode_frame(frame)) == frame
 
 
 @pytest.mark.parametrize("frame", [OFFER, LINKS, ACK])
-def test_unknown_where_it_is_not(frame: frames.Frame) -> None:
+def test_frames_are_rejected_without_the_feature(frame: frames.Frame) -> None:
     for features in (NO_FEATURES, frozenset({frames.FEATURE_DEFLATE})):
         with pytest.raises(ProtocolError) as raised:
             decode(frames.encode_frame(frame), features)
@@ -143,6 +143,6 @@ _names = st.builds(
 
 @law
 @given(st.sets(_names, min_size=1, max_size=20))
-def test_names_are_read_back_in_the_order_in_which_they_are_counted(named: set[OfferedEvent]) -> None:
+def test_offered_events_are_decoded_in_index_order(named: set[OfferedEvent]) -> None:
     read = decode(frames.encode_frame(frames.Offer(E8, 1, pack(named))))
     assert list(unpack(read.events)) == sorted(named)

@@ -1,4 +1,4 @@
-"""Copies of one device: they stop publishing, say how to choose, and end as one device or two (profile §8)."""
+"""Copies of a device stop publishing until the user keeps one or gives it a new identity (profile §8)."""
 
 from __future__ import annotations
 
@@ -43,7 +43,7 @@ async def notice(node: Node, kind: str) -> str:
     return next((each.sample for each in (await node.status()).notices if each.kind == kind), "")
 
 
-async def test_a_database_that_was_copied_alone_waits_for_its_owner(tmp_path: Path) -> None:
+async def test_a_copied_database_waits_for_the_user_to_choose(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     await pair_of_nodes(tmp_path, ports)
     (tmp_path / "a" / "incarnation").write_text("ab" * 16)
@@ -70,7 +70,7 @@ async def test_a_database_that_was_copied_alone_waits_for_its_owner(tmp_path: Pa
 
 
 @pytest.mark.usefixtures("soon_again")
-async def test_two_copies_that_run_stop_and_end_as_two_devices(tmp_path: Path) -> None:
+async def test_two_running_copies_stop_publishing_until_one_is_renewed(tmp_path: Path) -> None:
     ports = free_port(), free_port(), free_port()
     await pair_of_nodes(tmp_path, ports[:2])
     shutil.copytree(tmp_path / "a", tmp_path / "copy")
@@ -122,7 +122,7 @@ async def test_two_copies_that_run_stop_and_end_as_two_devices(tmp_path: Path) -
             assert len({(await node.digest())[0].digest for node in (a, b, copy)}) == 1
 
 
-async def test_a_renewal_that_is_cut_short_is_finished_by_the_next_start(
+async def test_an_interrupted_renewal_finishes_at_the_next_start(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     port = free_port()
@@ -148,7 +148,7 @@ async def test_a_renewal_that_is_cut_short_is_finished_by_the_next_start(
         assert not home.renewed_key_path.exists()
 
 
-async def test_a_renewal_that_fails_before_changes_nothing(tmp_path: Path) -> None:
+async def test_a_failed_renewal_changes_nothing(tmp_path: Path) -> None:
     async with Node(tmp_path / "other", config=loopback(name="other")) as other:
         await pair_of_nodes(tmp_path, (free_port(), free_port()))
         home = Home.load(tmp_path / "b")

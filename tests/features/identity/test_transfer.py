@@ -1,4 +1,4 @@
-"""A device moves in one file: at no moment does it live in two homes, or in none (profile §3, §8)."""
+"""Export and import leave a device active in exactly one place at every step (profile §3, §8)."""
 
 from __future__ import annotations
 
@@ -48,7 +48,7 @@ def taken(home: Path, file: Path, passphrase: str = WORD) -> None:
     import_device(new, file)
 
 
-async def test_a_device_with_no_other_in_its_mesh_takes_its_rows_along(tmp_path: Path) -> None:
+async def test_a_lone_device_keeps_its_rows(tmp_path: Path) -> None:
     old, new, file = tmp_path / "old", tmp_path / "new", tmp_path / "usb" / "device"
     file.parent.mkdir()
     await device(old)
@@ -76,7 +76,7 @@ async def test_a_device_with_no_other_in_its_mesh_takes_its_rows_along(tmp_path:
     assert (again.code, "already" in again.err) == (2, True)
 
 
-async def test_the_mesh_goes_on_with_the_device_in_its_new_home(tmp_path: Path) -> None:
+async def test_an_imported_device_keeps_syncing(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     async with Node(tmp_path / "b", config=loopback(port=ports[1], name="b")) as b:
         await add_notes(b)
@@ -118,7 +118,7 @@ async def test_a_protected_device_stays_protected(tmp_path: Path) -> None:
     assert await titles(tmp_path / "new", WORD) == ["kept", "new"]
 
 
-async def test_before_the_new_home_ran_the_old_one_takes_the_device_back(tmp_path: Path) -> None:
+async def test_the_old_home_can_resume_before_the_new_one_runs(tmp_path: Path) -> None:
     await device(tmp_path / "old")
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
     with pytest.raises(IdentityError, match="identity resume"):
@@ -128,7 +128,7 @@ async def test_before_the_new_home_ran_the_old_one_takes_the_device_back(tmp_pat
     assert await titles(tmp_path / "old") == ["kept", "new"]
 
 
-async def test_what_was_left_behind_can_become_another_device(tmp_path: Path) -> None:
+async def test_the_old_home_can_be_renewed_as_another_device(tmp_path: Path) -> None:
     port = free_port()
     await device(tmp_path / "old")
     site = Home(tmp_path / "old").site_key().site
@@ -161,7 +161,7 @@ async def test_an_applications_database_moves_into_the_home(tmp_path: Path) -> N
     assert await titles(tmp_path / "new") == ["kept", "new"]
 
 
-async def test_a_file_that_is_none_or_damaged_leaves_no_node(tmp_path: Path) -> None:
+async def test_importing_an_invalid_file_leaves_no_node(tmp_path: Path) -> None:
     await device(tmp_path / "old")
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
     data = (tmp_path / "file").read_bytes()
@@ -195,7 +195,7 @@ async def test_a_file_that_cannot_be_written_moves_nothing(tmp_path: Path, targe
     assert await titles(tmp_path / "old") == ["kept", "new"]
 
 
-async def test_a_name_that_may_not_be_on_disk_yet_is_no_error(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_failed_folder_sync_does_not_fail_the_export(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await device(tmp_path / "old")
     calls = iter([None, OSError(5, "Input/output error")])
 
@@ -227,7 +227,7 @@ async def test_a_full_disk_names_the_file_that_does_not_fit(tmp_path: Path) -> N
     assert await titles(tmp_path / "new") == ["kept", "new"]
 
 
-async def test_a_copy_that_has_not_chosen_does_not_move(tmp_path: Path) -> None:
+async def test_a_possible_copy_cannot_be_exported(tmp_path: Path) -> None:
     await device(tmp_path / "old")
     (tmp_path / "old" / "incarnation").write_text("ab" * 16)
     with pytest.raises(IdentityError, match="identity resume"):
@@ -277,7 +277,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
         ("moving.sync_folder", 2, True),
     ],
 )
-async def test_killed_while_it_leaves_the_device_lives_in_one_place(
+async def test_a_killed_export_leaves_the_device_in_one_place(
     tmp_path: Path, place: str, count: int, there: bool
 ) -> None:
     old, file = tmp_path / "old", tmp_path / "usb" / "file"
@@ -300,7 +300,9 @@ async def test_killed_while_it_leaves_the_device_lives_in_one_place(
         assert await titles(tmp_path / "new") == ["kept", "new"]
 
 
-async def test_and_killed_again_while_it_cleans_up(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_kill_during_export_cleanup_leaves_the_device_in_one_place(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     old, file = tmp_path / "old", tmp_path / "file"
     await device(old)
     await dies("Path.rename", 1, "export", old, file)
@@ -328,9 +330,7 @@ async def test_and_killed_again_while_it_cleans_up(tmp_path: Path, monkeypatch: 
         ("Home.finish", 1, "import"),
     ],
 )
-async def test_killed_while_it_arrives_the_import_is_done_again(
-    tmp_path: Path, place: str, count: int, what: str
-) -> None:
+async def test_a_killed_import_can_be_repeated(tmp_path: Path, place: str, count: int, what: str) -> None:
     await device(tmp_path / "old")
     site = Home(tmp_path / "old").site_key().site
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
@@ -343,7 +343,7 @@ async def test_killed_while_it_arrives_the_import_is_done_again(
     assert not [*(tmp_path / "new").glob(".*"), *(tmp_path / "other").glob(".*")]
 
 
-async def test_a_mark_that_cannot_be_read_stops_the_home_all_the_same(tmp_path: Path) -> None:
+async def test_an_unreadable_move_marker_still_blocks_the_home(tmp_path: Path) -> None:
     await device(tmp_path / "old")
     (tmp_path / "old" / "moved").write_bytes(b"\xff")
     with pytest.raises(MeshError, match="an unknown day"):
@@ -352,9 +352,7 @@ async def test_a_mark_that_cannot_be_read_stops_the_home_all_the_same(tmp_path: 
     assert await titles(tmp_path / "old") == ["kept", "new"]
 
 
-async def test_a_device_that_an_earlier_program_exported_is_taken(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_an_export_from_an_earlier_release_is_imported(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     await device(tmp_path / "old")
     export_device(Home(tmp_path / "old"), tmp_path / "file", WORD)
     monkeypatch.setattr(

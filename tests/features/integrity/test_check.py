@@ -1,4 +1,4 @@
-"""`check`: a store that was only ever written through the door is clean; every way of falsifying it is named."""
+"""`check` passes a store written by the ingest pipeline, and reports every kind of tampering."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def bench(tmp_path: Path) -> Bench:
     return bench
 
 
-def test_what_came_through_the_door_is_clean(bench: Bench) -> None:
+def test_an_untampered_store_is_clean(bench: Bench) -> None:
     found = checked(bench)
     assert (found.count, found.differences) == (0, [])
     assert found.given == 1  # a watermark: the event at which it ends was dropped
@@ -115,7 +115,7 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
 
 
 @pytest.mark.parametrize("kind", FALSIFIED)
-def test_every_falsification_is_named(bench: Bench, kind: str) -> None:
+def test_every_kind_of_tampering_is_reported(bench: Bench, kind: str) -> None:
     falsify, where, what = FALSIFIED[kind]
     falsify(bench)
     found = checked(bench)
@@ -124,7 +124,7 @@ def test_every_falsification_is_named(bench: Bench, kind: str) -> None:
     assert found.count == len(found.differences)
 
 
-def test_differences_are_named_up_to_a_bound_and_all_counted(tmp_path: Path) -> None:
+def test_all_differences_are_counted_and_the_first_are_listed(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.deliver([bench.event(2, at, {"id": at}, {"a": at}) for at in range(DIFFERENCES_NAMED + 5)])
@@ -140,7 +140,7 @@ def test_a_log_larger_than_memory_is_read_in_passes(bench: Bench, monkeypatch: p
     assert checked(bench).count == 1
 
 
-def test_what_lies_below_the_horizon_is_taken_as_given_and_counted(bench: Bench) -> None:
+def test_state_below_the_horizon_is_counted_as_given(bench: Bench) -> None:
     bench.engine.set_horizon("main", "t", Hlc(START_MS + 6, 0))
     found = checked(bench)
     # Clocks: 2 columns and 1 upsert, 2 tombstones; values: 2; the watermark that was given before.
@@ -149,7 +149,7 @@ def test_what_lies_below_the_horizon_is_taken_as_given_and_counted(bench: Bench)
     assert [each.where for each in checked(bench).differences] == ["row id=3"]
 
 
-def test_a_schema_that_the_node_has_not_followed_yet_is_said(bench: Bench) -> None:
+def test_a_pending_schema_change_is_reported(bench: Bench) -> None:
     bench.sql("ALTER TABLE t ADD COLUMN z")
     (difference,) = checked(bench).differences
     assert "schema change" in difference.what
@@ -159,7 +159,7 @@ def test_a_schema_that_the_node_has_not_followed_yet_is_said(bench: Bench) -> No
     assert bench.sql("SELECT z FROM t WHERE id = 1") == [(1,)]
 
 
-def test_withheld_rows_are_not_missed_in_sql(tmp_path: Path) -> None:
+def test_withheld_rows_are_not_reported_as_missing(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.sql("CREATE TABLE t (id PRIMARY KEY, a NOT NULL)")
     bench.engine.register_table(TableSpec("main", "t"))
@@ -167,6 +167,6 @@ def test_withheld_rows_are_not_missed_in_sql(tmp_path: Path) -> None:
     assert (checked(bench).differences, checked(bench).rows) == ([], 2)
 
 
-def test_an_event_of_a_site_that_is_no_member_any_more_is_still_read(bench: Bench) -> None:
+def test_an_event_of_a_former_member_is_still_read(bench: Bench) -> None:
     found: Findings = bench.read(check_store, sqlite3, lambda _site: None)
     assert found.differences == []

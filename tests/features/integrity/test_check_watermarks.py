@@ -1,4 +1,4 @@
-"""`check` and watermarks: one that claims more than the log can show is named, one that it cannot tell is counted."""
+"""`check` reports watermarks that exceed the log, and counts those that it cannot verify."""
 
 from __future__ import annotations
 
@@ -65,7 +65,7 @@ def told(ms: int) -> str:
     return clock_text((START_MS + ms, 0))
 
 
-def test_what_the_door_claimed_is_recomputed(bench: Bench) -> None:
+def test_valid_watermarks_are_verified(bench: Bench) -> None:
     found = checked(bench)
     assert (found.differences, found.given) == ([], 0)
     marks = bench.read(watermarks.all_watermarks)
@@ -109,7 +109,7 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, int, str]] = {
 
 
 @pytest.mark.parametrize("kind", FALSIFIED)
-def test_one_that_claims_more_than_can_be_shown_is_named(bench: Bench, kind: str) -> None:
+def test_a_watermark_that_exceeds_the_log_is_reported(bench: Bench, kind: str) -> None:
     falsify, table, site, what = FALSIFIED[kind]
     falsify(bench)
     where = f"watermark of {short_text(site_key(site).site)}"
@@ -126,18 +126,18 @@ UNREADABLE: dict[str, Callable[[Bench], object]] = {
 
 
 @pytest.mark.parametrize("kind", UNREADABLE)
-def test_one_that_cannot_be_read_is_named(bench: Bench, kind: str) -> None:
+def test_an_unreadable_watermark_is_reported(bench: Bench, kind: str) -> None:
     UNREADABLE[kind](bench)
     assert [each.where.split()[0].rstrip("s") for each in checked(bench).differences] == ["watermark"]
 
 
-def test_one_that_ends_at_no_event_of_the_log_is_taken_as_given(bench: Bench) -> None:
+def test_a_watermark_without_a_logged_event_is_counted_as_given(bench: Bench) -> None:
     claim(bench, "t", 8)
     claim(bench, "t", 8, site=3)
     assert (checked(bench).differences, checked(bench).given) == ([], 2)
 
 
-def test_what_was_taken_out_on_purpose_is_taken_as_given(bench: Bench) -> None:
+def test_a_watermark_over_removed_events_is_counted_as_given(bench: Bench) -> None:
     bench.time.now_ms += 1000
     sweep = eviction.evict(bench.engine.context, "main", "t", Hlc(START_MS + 500, 0), everything=True)
     while sweep.step():
@@ -149,14 +149,14 @@ def test_what_was_taken_out_on_purpose_is_taken_as_given(bench: Bench) -> None:
     assert found.given >= given
 
 
-def test_what_is_in_the_log_was_not_missed_whatever_the_wall_clock_made_of_it_later(bench: Bench) -> None:
+def test_a_logged_event_is_not_missing_after_a_clock_change(bench: Bench) -> None:
     bench.time.now_ms -= 2 * SKEW_MS
     assert bench.deliver([bench.event(2, 3, {"id": 3}, {"a": 3})]) == ["rejected:skew"]
     found = checked(bench)
     assert (found.differences, found.given) == ([], 0)
 
 
-def test_an_event_that_came_late_by_its_authors_fault_is_no_difference(bench: Bench) -> None:
+def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
     """The watermark stood above it before it came, and watermarks are monotonic."""
     bench.sql("DROP TABLE t")
     assert bench.deliver([bench.event(2, 2, {"id": 2}, {"a": 2})]) == ["held"]

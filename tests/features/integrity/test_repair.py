@@ -1,4 +1,4 @@
-"""`check --repair`: what a hand changed is as the log says again, and nothing else is touched."""
+"""`check --repair` restores tampered state from the log and changes nothing else."""
 
 from __future__ import annotations
 
@@ -80,7 +80,7 @@ BY_HAND: dict[str, Callable[[Bench], object]] = {
 
 
 @pytest.mark.parametrize("kind", BY_HAND)
-def test_what_a_hand_changed_is_as_the_log_says_again(bench: Bench, kind: str) -> None:
+def test_tampered_state_is_restored_from_the_log(bench: Bench, kind: str) -> None:
     before = contents(bench)
     BY_HAND[kind](bench)
     assert (checked(bench).count > 0) == (kind != "nothing")
@@ -89,7 +89,7 @@ def test_what_a_hand_changed_is_as_the_log_says_again(bench: Bench, kind: str) -
     assert ("mended" in bench.notices()) == (kind != "nothing")
 
 
-def test_a_reader_is_told_of_what_was_mended(bench: Bench) -> None:
+def test_subscribers_see_repaired_rows(bench: Bench) -> None:
     seen = bench.changes()[-1].seq
     bench.sql("UPDATE t SET a = 2, b = 'z' WHERE id = 1")
     mend(bench)
@@ -105,12 +105,12 @@ def test_rows_below_a_horizon_stay_as_they_are(bench: Bench) -> None:
     assert bench.sql("SELECT * FROM t WHERE id = 1") == [(1, 2, "new", None)]  # nothing tells what `a` was
 
 
-def test_a_table_that_went_away_is_left_to_whoever_makes_it_again(bench: Bench) -> None:
+def test_a_dropped_table_is_not_recreated(bench: Bench) -> None:
     bench.sql("DROP TABLE t")
     assert [each.where for each in mend(bench).differences] == ["table"]
 
 
-def test_it_begins_again_where_a_trigger_undid_a_step(bench: Bench) -> None:
+def test_repair_restarts_after_a_trigger_rolls_back_a_step(bench: Bench) -> None:
     bench.sql("UPDATE t SET a = 2 WHERE id = 1")
     bench.sql("DELETE FROM t WHERE id = 3")
     bench.sql("CREATE TRIGGER no BEFORE UPDATE ON t WHEN new.b = 'y' BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
@@ -154,7 +154,7 @@ LOST: dict[str, str] = {
 
 @pytest.mark.parametrize("how", LOST)
 @pytest.mark.parametrize("whose", ["its own", "another's"])
-def test_a_lost_event_stops_no_stream_for_good_and_comes_again(tmp_path: Path, how: str, whose: str) -> None:
+def test_a_lost_event_is_refetched_and_its_stream_resumes(tmp_path: Path, how: str, whose: str) -> None:
     first, second, third = devices(tmp_path, 3)
     wire = Wire(first, second)
     written = [(first if whose == "another's" else second).write("row", title) for title in ("old", "new")]
@@ -177,7 +177,7 @@ def test_a_lost_event_stops_no_stream_for_good_and_comes_again(tmp_path: Path, h
     assert look(second).differences == []
 
 
-def test_what_nobody_else_has_stays_named_and_the_stream_goes_on(tmp_path: Path) -> None:
+def test_an_unrecoverable_event_stays_reported_and_the_stream_resumes(tmp_path: Path) -> None:
     first, second = devices(tmp_path, 2)
     first.write("a", "lost")
     first.write("b", "kept")

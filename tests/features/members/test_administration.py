@@ -1,4 +1,4 @@
-"""Who is in, at running nodes: roles, vouches, retirement and leaving, by id or name (profile §9)."""
+"""Roles, vouches, retirement and leaving on running nodes (profile §9)."""
 
 from __future__ import annotations
 
@@ -58,7 +58,7 @@ async def agree(*nodes: Node) -> None:
         await until(node, same)
 
 
-async def test_members_say_who_role_by_whom_and_since_when(tmp_path: Path) -> None:
+async def test_members_lists_role_voucher_and_join_time(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         made = await a.set_role("b", "authority")
         assert (made.kind, made.role, made.by) == ("role", "authority", "a")
@@ -107,7 +107,7 @@ async def test_a_member_was_last_seen_when_its_link_ended(tmp_path: Path) -> Non
         await until(a, noted)
 
 
-async def test_a_reader_writes_nothing_and_a_member_again_does(tmp_path: Path) -> None:
+async def test_a_reader_cannot_write_until_promoted(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         for role, allowed in (("reader", False), ("member", True)):
             await a.set_role("b", role)
@@ -121,7 +121,7 @@ async def test_a_reader_writes_nothing_and_a_member_again_does(tmp_path: Path) -
         assert await a.get(TABLE, {"id": "1"}) is not None
 
 
-async def test_two_devices_of_one_name_are_named_by_id(tmp_path: Path) -> None:
+async def test_devices_with_the_same_name_need_an_id(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "twice", "twice") as (a, b, _c):
         with pytest.raises(UsageError, match="several members are called 'twice'"):
             await a.retire("twice")
@@ -132,7 +132,7 @@ async def test_two_devices_of_one_name_are_named_by_id(tmp_path: Path) -> None:
             await a.retire(b_site[:8])
 
 
-async def test_who_leaves_gives_away_what_it_wrote_and_is_gone(tmp_path: Path) -> None:
+async def test_a_leaving_device_delivers_its_writes_first(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         await c.put(TABLE, {"id": "1"}, {"title": "the last word"})
         left = await c.leave(timeout_s=PATIENCE_S)
@@ -153,7 +153,7 @@ async def test_who_leaves_gives_away_what_it_wrote_and_is_gone(tmp_path: Path) -
         assert await c.get(TABLE, {"id": "1"}) is not None
 
 
-async def test_one_that_let_others_in_once_cannot_end_itself_any_more(tmp_path: Path) -> None:
+async def test_a_former_authority_cannot_retire_itself(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         await a.set_role("b", "authority")
         await a.set_role("b", "member")
@@ -169,7 +169,7 @@ async def test_one_that_let_others_in_once_cannot_end_itself_any_more(tmp_path: 
         await until(b, gone)
 
 
-async def test_who_leaves_while_nobody_is_there_is_told_who_does_not_know(tmp_path: Path) -> None:
+async def test_leaving_offline_lists_the_uninformed_members(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         await a.set_online(False)
         assert (await b.leave(timeout_s=0)).untold == ("a",)
@@ -181,7 +181,7 @@ async def test_who_leaves_while_nobody_is_there_is_told_who_does_not_know(tmp_pa
         await until(a, heard)
 
 
-async def test_where_no_node_runs_a_record_is_kept_for_the_next_start(tmp_path: Path) -> None:
+async def test_a_record_issued_offline_is_sent_at_the_next_start(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     async with Node(tmp_path / "a", config=loopback(port=ports[0], name="a")) as a:
         await join(tmp_path / "b", (await a.invite()).invite, name="b")
@@ -202,7 +202,7 @@ async def test_where_no_node_runs_a_record_is_kept_for_the_next_start(tmp_path: 
         assert (await of(b, "b")).role == "authority"
 
 
-async def test_the_rows_of_whom_a_stolen_device_let_in_survive_its_retirement(tmp_path: Path) -> None:
+async def test_rows_of_devices_added_by_a_stolen_device_survive_its_retirement(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         recovery = str(tmp_path / "recovery")
         await b.put(TABLE, {"id": "b"}, {"title": "by b"})
@@ -215,7 +215,7 @@ async def test_the_rows_of_whom_a_stolen_device_let_in_survive_its_retirement(tm
         assert (await b.get(TABLE, {"id": "b"})) is not None
 
 
-async def test_what_has_been_shown_is_no_mere_claim(tmp_path: Path) -> None:
+async def test_a_proven_retirement_is_not_reported_as_a_claim(tmp_path: Path) -> None:
     """The link that ends with code 4 is told of while the records that it brought are still being stored."""
     async with mesh(tmp_path, "a", "b") as (a, b):
         peer = a.storage.engine.context.site
@@ -229,7 +229,7 @@ async def test_what_has_been_shown_is_no_mere_claim(tmp_path: Path) -> None:
             assert (after == before) == shown
 
 
-async def test_a_device_that_nobody_lets_in_any_more_is_told_so(tmp_path: Path) -> None:
+async def test_a_device_without_a_valid_vouch_is_warned(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (_, b):
         recovery = str(tmp_path / "recovery")
         await b.retire("a", at_ms=1, alone=False, recovery=recovery)
@@ -244,7 +244,7 @@ async def test_a_device_that_nobody_lets_in_any_more_is_told_so(tmp_path: Path) 
             await b.put(TABLE, {"id": "b"}, {"title": "by b"})
 
 
-async def test_a_retired_device_signs_nothing_with_the_recovery_key_that_nobody_hears(tmp_path: Path) -> None:
+async def test_a_retired_device_cannot_sign_with_the_recovery_key(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b") as (a, b):
         await b.leave()
         with pytest.raises(MembershipError, match="nobody would hear of it"):
@@ -252,7 +252,7 @@ async def test_a_retired_device_signs_nothing_with_the_recovery_key_that_nobody_
         assert next(view.role for view in await a.members()) == "authority"
 
 
-async def test_who_was_let_in_after_the_theft_is_out_until_somebody_else_vouches(tmp_path: Path) -> None:
+async def test_a_device_added_after_the_cutoff_needs_a_new_vouch(tmp_path: Path) -> None:
     async with mesh(tmp_path, "a", "b", "c") as (a, b, c):
         recovery = str(tmp_path / "recovery")
         await a.set_role("b", "authority")
@@ -282,7 +282,7 @@ async def test_who_was_let_in_after_the_theft_is_out_until_somebody_else_vouches
             await a.vouch("b", recovery=recovery)
 
 
-async def test_the_recovery_key_is_taken_from_a_file_of_this_mesh_alone(tmp_path: Path) -> None:
+async def test_only_the_recovery_key_of_this_mesh_is_accepted(tmp_path: Path) -> None:
     async with Node(tmp_path / "other", config=loopback()):
         pass
     async with mesh(tmp_path, "a", "b") as (a, b):

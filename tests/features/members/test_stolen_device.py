@@ -1,7 +1,6 @@
-"""The first device is stolen: another one retires it with the recovery key, in real processes (profile §9).
+"""Retiring a stolen first device with the recovery key, in real processes (profile §9).
 
-What the thief writes then is taken back everywhere, on a node that was cut off at the time too; what the owner wrote
-before stays. The device that is found again comes back as another site, with its rows.
+Every node purges the thief's writes and keeps earlier ones. The recovered device rejoins as a new site with its rows.
 """
 
 from __future__ import annotations

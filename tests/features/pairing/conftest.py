@@ -1,4 +1,4 @@
-"""The first device of a mesh, by a clock that the test sets: it lets others in."""
+"""An inviting device with a controllable clock."""
 
 from __future__ import annotations
 

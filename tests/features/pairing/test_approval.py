@@ -1,4 +1,4 @@
-"""Invites about which a person is asked: who gets to ask, what yes and no do, who may come again (profile §10, §13)."""
+"""Invites that require approval (profile §10.3)."""
 
 from __future__ import annotations
 
@@ -74,7 +74,7 @@ def waiting(device: Device) -> list[approval.Candidate]:
     return device.run(lambda tx: approval.candidates(tx, device.time.now_ms))
 
 
-async def test_nobody_is_a_member_before_yes(inviter: Device, time: TestTime) -> None:
+async def test_a_candidate_is_not_a_member_until_approved(inviter: Device, time: TestTime) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     (candidate,) = waiting(inviter)
@@ -90,7 +90,7 @@ async def test_nobody_is_a_member_before_yes(inviter: Device, time: TestTime) ->
     assert inviter.notices() == {"joined": 1}
 
 
-async def test_no_ends_the_invite_for_everybody(inviter: Device) -> None:
+async def test_denial_invalidates_the_invite(inviter: Device) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     desk.decide("phone", approve=False)
@@ -106,9 +106,7 @@ async def test_no_ends_the_invite_for_everybody(inviter: Device) -> None:
         desk.decide("phone", approve=True)
 
 
-async def test_the_link_is_let_go_and_the_same_key_comes_again(
-    inviter: Device, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_candidate_can_reconnect_after_the_hold_time(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.01)
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     for _ in range(2):
@@ -125,7 +123,7 @@ async def test_the_link_is_let_go_and_the_same_key_comes_again(
     assert inviter.notices() == {"joined": 1}
 
 
-async def test_the_first_to_prove_it_is_the_only_one_that_asks(inviter: Device) -> None:
+async def test_only_the_first_proven_joiner_becomes_the_candidate(inviter: Device) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     _, second = await Ceremony(desk, invite, LAPTOP).both
@@ -135,7 +133,7 @@ async def test_the_first_to_prove_it_is_the_only_one_that_asks(inviter: Device) 
     assert isinstance((await paired.both)[1], Joined)
 
 
-async def test_without_the_secret_nobody_is_asked_about(inviter: Device) -> None:
+async def test_a_joiner_without_the_secret_is_not_a_candidate(inviter: Device) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     for _ in range(limits.INVITE_TRIES + 1):
         await Ceremony(desk, replace(invite, secret=bytes(16)), LAPTOP).both
@@ -148,7 +146,7 @@ async def test_without_the_secret_nobody_is_asked_about(inviter: Device) -> None
     assert isinstance((await paired.both)[1], Joined)
 
 
-async def test_who_asks_and_who_decides_outlive_a_restart(inviter: Device) -> None:
+async def test_candidates_and_decisions_survive_a_restart(inviter: Device) -> None:
     invite = make_invite(inviter)
     paired = await asked(StoreDesk(inviter), invite, PHONE)
     paired.link.lose()
@@ -165,7 +163,7 @@ async def test_who_asks_and_who_decides_outlive_a_restart(inviter: Device) -> No
     again.context.db.close()
 
 
-async def test_a_joiner_that_talks_while_a_person_is_asked_is_out(inviter: Device) -> None:
+async def test_a_frame_sent_while_awaiting_approval_closes_the_connection(inviter: Device) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     paired.link.send_control(b"\0\0\0\1\xa0")
@@ -185,7 +183,7 @@ async def test_a_joiner_that_gives_up_frees_the_link_at_once(inviter: Device) ->
     assert admitted is None
 
 
-async def test_the_invites_time_bounds_the_question(inviter: Device, time: TestTime) -> None:
+async def test_approval_expires_with_the_invite(inviter: Device, time: TestTime) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)
     paired = await asked(desk, invite, PHONE)
     time.now_ms = invite.expires_ms + 1
@@ -197,7 +195,7 @@ async def test_the_invites_time_bounds_the_question(inviter: Device, time: TestT
     assert PHONE.site not in inviter.context.membership.by_site
 
 
-async def test_a_name_like_anothers_id_does_not_stand_in_its_way(inviter: Device) -> None:
+async def test_a_name_cannot_shadow_another_candidates_id(inviter: Device) -> None:
     desk, one, two = StoreDesk(inviter), make_invite(inviter), make_invite(inviter)
     honest = await asked(desk, one, PHONE)
     posing = await asked(desk, two, LAPTOP, name=short_text(PHONE.site))
@@ -208,7 +206,7 @@ async def test_a_name_like_anothers_id_does_not_stand_in_its_way(inviter: Device
     await posing.both
 
 
-async def test_two_of_one_name_are_told_apart_by_their_ids(inviter: Device) -> None:
+async def test_candidates_with_the_same_name_need_an_id(inviter: Device) -> None:
     desk, one, two = StoreDesk(inviter), make_invite(inviter), make_invite(inviter)
     both = [await asked(desk, one, PHONE), await asked(desk, two, LAPTOP)]
     with pytest.raises(UsageError, match="several"):
@@ -231,7 +229,7 @@ def demote(device: Device) -> None:
 
 
 @pytest.mark.parametrize(("meanwhile", "why"), [(retire, "retired"), (demote, "not allowed to add")])
-async def test_yes_that_cannot_count_changes_nothing(
+async def test_an_invalid_approval_changes_nothing(
     inviter: Device, meanwhile: Callable[[Device], None], why: str
 ) -> None:
     desk, invite = StoreDesk(inviter), make_invite(inviter)

@@ -1,4 +1,4 @@
-"""The pairing ceremony over a link in memory, honest and attacked (profile §10)."""
+"""The invite handshake over an in-memory connection, with honest and hostile peers (profile §10)."""
 
 from __future__ import annotations
 
@@ -133,7 +133,9 @@ async def test_an_invite_makes_a_member(inviter: Device) -> None:
     assert link.ending == CloseInfo(CloseCode.DONE, "", True)
 
 
-async def test_what_the_joiner_got_is_a_mesh_on_its_own_disk(inviter: Device, tmp_path: Path, time: TestTime) -> None:
+async def test_the_joiner_can_initialize_a_store_from_the_reply(
+    inviter: Device, tmp_path: Path, time: TestTime
+) -> None:
     _, joined, _ = await pair(inviter, make_invite(inviter), PHONE)
     device = Device(tmp_path / "joiner.db", PHONE, time)
     device.add(*joined.records, peer=FIRST.site)
@@ -153,7 +155,7 @@ async def test_the_same_key_gets_the_answer_again_until_it_expires(inviter: Devi
     assert link.ending == REFUSAL
 
 
-async def test_another_key_cannot_use_it_again(inviter: Device) -> None:
+async def test_another_key_cannot_reuse_an_invite(inviter: Device) -> None:
     invite = make_invite(inviter)
     await pair(inviter, invite, PHONE)
     admitted, refused, link = await pair(inviter, invite, LAPTOP)
@@ -163,7 +165,7 @@ async def test_another_key_cannot_use_it_again(inviter: Device) -> None:
     assert LAPTOP.site not in inviter.context.membership.by_site
 
 
-async def test_of_two_at_once_one_is_admitted(inviter: Device) -> None:
+async def test_one_of_two_concurrent_joiners_is_admitted(inviter: Device) -> None:
     invite = make_invite(inviter)
     results = await asyncio.gather(pair(inviter, invite, PHONE), pair(inviter, invite, LAPTOP))
     admitted = [each[0] for each in results if each[0] is not None]
@@ -172,7 +174,7 @@ async def test_of_two_at_once_one_is_admitted(inviter: Device) -> None:
     assert tries(inviter, invite) == 0  # the later one was right, only late
 
 
-async def test_a_lost_answer_can_be_had_again(inviter: Device) -> None:
+async def test_a_lost_reply_is_repeated(inviter: Device) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     deliver = ours._receive
@@ -192,7 +194,7 @@ async def test_a_lost_answer_can_be_had_again(inviter: Device) -> None:
     assert len(joined.records) == 3
 
 
-async def test_expired_used_burnt_withdrawn_and_unknown_look_alike(inviter: Device, time: TestTime) -> None:
+async def test_all_unusable_invites_get_the_same_refusal(inviter: Device, time: TestTime) -> None:
     expired = make_invite(inviter, 1)
     used, burnt, withdrawn = make_invite(inviter), make_invite(inviter), make_invite(inviter)
     unknown = replace(used, secret=bytes(16))
@@ -234,7 +236,7 @@ async def test_wrong_proofs_burn_the_invite(inviter: Device) -> None:
     assert isinstance(refused, PairingError)
 
 
-async def test_four_wrong_proofs_leave_one(inviter: Device) -> None:
+async def test_four_wrong_proofs_leave_one_attempt(inviter: Device) -> None:
     invite = make_invite(inviter)
     for _ in range(limits.INVITE_TRIES - 1):
         inviter.run(lambda tx: invite_store.record_failed_attempt(tx, invite.invite_id))
@@ -272,7 +274,7 @@ def bad_pair(
     ],
     ids=["swapped nonces", "inviter spki", "joiner spki", "inviter", "joiner key", "mesh", "old nonce"],
 )
-async def test_a_proof_of_another_link_is_wrong(
+async def test_a_proof_from_another_connection_is_rejected(
     inviter: Device, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
 ) -> None:
     invite = make_invite(inviter)
@@ -281,7 +283,7 @@ async def test_a_proof_of_another_link_is_wrong(
     assert tries(inviter, invite) == 1
 
 
-async def test_a_replayed_pair_is_wrong(inviter: Device) -> None:
+async def test_a_replayed_pair_frame_is_rejected(inviter: Device) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     await both(inviter, theirs, ours, invite, PHONE)
@@ -305,7 +307,7 @@ async def test_a_replayed_pair_is_wrong(inviter: Device) -> None:
     await attack(inviter, LAPTOP, replay_all)
 
 
-async def test_a_pair_frame_with_another_key_than_the_binding_is_wrong(inviter: Device) -> None:
+async def test_a_key_that_differs_from_the_binding_is_rejected(inviter: Device) -> None:
     invite = make_invite(inviter)
 
     async def hostile(raw: RawJoiner) -> None:
@@ -322,7 +324,7 @@ async def test_a_pair_frame_with_another_key_than_the_binding_is_wrong(inviter: 
     assert PHONE.site not in inviter.context.membership.by_site
 
 
-async def test_a_false_inviter_is_not_believed(inviter: Device) -> None:
+async def test_a_false_inviter_is_rejected(inviter: Device) -> None:
     """Somebody between the two, with a link of its own to each, cannot pass the frames on."""
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
@@ -332,7 +334,7 @@ async def test_a_false_inviter_is_not_believed(inviter: Device) -> None:
     assert isinstance(refused, PairingError)
 
 
-async def test_another_site_than_the_inviter_is_told_nothing(inviter: Device) -> None:
+async def test_nothing_is_sent_to_a_site_other_than_the_inviter(inviter: Device) -> None:
     invite = make_invite(inviter)
     _, ours = memory_links(LAPTOP, PHONE)
     with pytest.raises(PairingError, match="other than the inviter"):
@@ -340,7 +342,7 @@ async def test_another_site_than_the_inviter_is_told_nothing(inviter: Device) ->
     assert ours.sent == []
 
 
-async def test_a_link_that_ended_before_is_noticed(inviter: Device) -> None:
+async def test_an_already_closed_connection_is_detected(inviter: Device) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     ours.lose()
@@ -349,7 +351,7 @@ async def test_a_link_that_ended_before_is_noticed(inviter: Device) -> None:
     assert isinstance(lost, PairingError)
 
 
-async def test_paired_without_the_secret_is_not_believed(inviter: Device) -> None:
+async def test_paired_without_the_secret_is_rejected(inviter: Device) -> None:
     invite = make_invite(inviter)
     forger = replace(invite, secret=bytes(16))
     theirs, ours = memory_links(FIRST, PHONE)
@@ -370,7 +372,7 @@ async def test_paired_without_the_secret_is_not_believed(inviter: Device) -> Non
 
 
 @pytest.mark.parametrize("frames", [[b"\xff"], [encode_frame(PairOpen(nonce=bytes(16)))], [b"\xa0"] * 9], ids=len)
-async def test_frames_that_are_not_due_are_protocol_errors(inviter: Device, frames: list[bytes]) -> None:
+async def test_out_of_order_frames_are_protocol_errors(inviter: Device, frames: list[bytes]) -> None:
     make_invite(inviter)
 
     async def hostile(raw: RawJoiner) -> None:
@@ -395,7 +397,7 @@ async def test_a_frame_that_is_too_large_is_refused_by_its_length(inviter: Devic
     assert link.ending.code == CloseCode.LIMIT
 
 
-async def test_a_silent_joiner_is_let_go(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_joiner_times_out(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "HANDSHAKE_S", 0.01)
     make_invite(inviter)
 
@@ -406,7 +408,7 @@ async def test_a_silent_joiner_is_let_go(inviter: Device, monkeypatch: pytest.Mo
     assert link.ending == REFUSAL
 
 
-async def test_a_silent_inviter_is_given_up(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_inviter_times_out(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(invite_handshake, "PAIRING_S", 0.01)
     _, ours = memory_links(FIRST, PHONE)
     with pytest.raises(PairingError, match="in time"):
@@ -414,7 +416,7 @@ async def test_a_silent_inviter_is_given_up(inviter: Device, monkeypatch: pytest
     assert ours.ending is not None
 
 
-async def test_unknown_invites_are_answered_so_often_in_a_minute(inviter: Device, time: TestTime) -> None:
+async def test_replies_to_unknown_invites_are_rate_limited(inviter: Device, time: TestTime) -> None:
     unknown = UnknownInvites(time.wall_ms, per_minute=2)
     invite = make_invite(inviter)
     guess = replace(invite, secret=bytes(16))
@@ -485,7 +487,7 @@ async def test_an_inviter_that_lost_its_authority_refuses(inviter: Device) -> No
         make_invite(inviter)
 
 
-async def test_a_joiner_with_a_slow_clock_is_told(inviter: Device, time: TestTime) -> None:
+async def test_a_joiner_with_a_slow_clock_gets_an_error(inviter: Device, time: TestTime) -> None:
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     slow = run_joiner(
@@ -528,7 +530,7 @@ def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) ->
     with pytest.raises(UsageError, match="open invites"):
         make_invite(inviter)
     time.now_ms = made[0].expires_ms
-    with pytest.raises(UsageError, match="open invites.*withdraw one"):
+    with pytest.raises(UsageError, match=r"open invites.*withdraw one"):
         make_invite(inviter)
     inviter.run(lambda tx: invite_validation.withdraw(inviter.context, tx, made[1].invite_id))
     again = make_invite(inviter, 1)
@@ -538,7 +540,7 @@ def test_open_invites_are_bounded_and_expire(inviter: Device, time: TestTime) ->
     assert inviter.run(answered_until) == time.now_ms + limits.INVITE_TTL_MS
 
 
-async def test_what_is_over_cannot_be_withdrawn_and_says_why(inviter: Device, time: TestTime) -> None:
+async def test_withdrawing_a_closed_invite_reports_why_it_failed(inviter: Device, time: TestTime) -> None:
     used, withdrawn, expired = (make_invite(inviter) for _ in range(3))
     await pair(inviter, used, LAPTOP)
 
@@ -569,7 +571,7 @@ def test_an_invite_survives_a_restart(inviter: Device) -> None:
     again.context.db.close()
 
 
-def test_paired_carries_what_fits_and_what_counts_first(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_paired_is_truncated_with_the_joiners_records_first(inviter: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     context = inviter.context
     invite = make_invite(inviter)
     t = transcript(ends_for(PHONE), bytes(16), bytes(16))

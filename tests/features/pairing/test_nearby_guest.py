@@ -1,4 +1,4 @@
-"""Finding a device that was opened by what people call it: names are claims, ids tell them apart (profile §10, §11)."""
+"""Finding an open device by name or id (profile §10.4, §11)."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_guest, "SETTLE_S", 0.05)
 
 
-async def test_a_name_in_any_case_a_short_id_or_a_site_id(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_device_is_found_by_name_short_id_or_site_id(monkeypatch: pytest.MonkeyPatch) -> None:
     nearby = Nearby()
     nearby._saw(seen(ONE, "Desk"))
     nearby._saw(seen(TWO, "lap"))
@@ -36,7 +36,7 @@ async def test_a_name_in_any_case_a_short_id_or_a_site_id(monkeypatch: pytest.Mo
     ]
 
 
-async def test_two_of_one_name_are_told_apart_by_their_ids() -> None:
+async def test_devices_with_the_same_name_need_an_id() -> None:
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
     nearby._saw(seen(TWO, "Desk"))
@@ -45,7 +45,7 @@ async def test_two_of_one_name_are_told_apart_by_their_ids() -> None:
     assert (await nearby.find("02020202", 5.0)).site == TWO
 
 
-async def test_a_second_one_that_shows_just_after_is_noticed(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_late_duplicate_name_is_detected(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_guest, "SETTLE_S", 5.0)
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
@@ -64,7 +64,7 @@ async def test_a_name_that_poses_as_an_id_does_not_win() -> None:
     assert (await nearby.find("02020202", 5.0)).site == TWO
 
 
-async def test_one_that_comes_while_it_is_looked_for() -> None:
+async def test_a_device_that_appears_during_the_search_is_found() -> None:
     nearby = Nearby()
     finding = asyncio.create_task(nearby.find("desk", 5.0))
     await asyncio.sleep(0)
@@ -75,7 +75,7 @@ async def test_one_that_comes_while_it_is_looked_for() -> None:
     assert (await finding).site == ONE
 
 
-async def test_nobody_is_one_line_with_who_is_there() -> None:
+async def test_the_not_found_error_lists_open_devices() -> None:
     nearby = Nearby()
     nearby._saw(seen(ONE, "desk"))
     with pytest.raises(PairingError, match=r"no device named 'nas' is open .*\(open: 'desk'\).*`meshnode nearby"):
@@ -85,7 +85,7 @@ async def test_nobody_is_one_line_with_who_is_there() -> None:
         await nearby.find("desk", 0.05)
 
 
-async def test_where_the_settings_turn_mdns_off_that_is_why_nobody_is_found() -> None:
+async def test_the_not_found_error_mentions_disabled_mdns() -> None:
     async with Nearby.looking(Config(mdns_enabled=False)) as nearby:
         with pytest.raises(PairingError, match="mdns_enabled is false"):
             await nearby.find("desk", 0.0)

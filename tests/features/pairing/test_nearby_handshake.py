@@ -1,4 +1,4 @@
-"""Pairing without a string over a link in memory, honest and attacked (profile §10, §13)."""
+"""Nearby pairing over an in-memory connection, with honest and hostile peers (profile §10.4)."""
 
 from __future__ import annotations
 
@@ -120,7 +120,7 @@ def members(device: Device) -> set[bytes]:
     return set(device.context.membership.by_site)
 
 
-async def test_two_yes_make_a_member(host: Device) -> None:
+async def test_two_confirmations_make_a_member(host: Device) -> None:
     at_host, at_guest = Person(), Person()
     visit, (welcome, name) = await both(host, memory_links(FIRST, PHONE), at_host, at_guest)
     assert visit == HostResult("phone", True, joined=True)
@@ -137,7 +137,7 @@ async def test_two_yes_make_a_member(host: Device) -> None:
 
 
 @pytest.mark.parametrize("first", ["host", "guest"])
-async def test_nothing_of_the_mesh_travels_before_both_said_yes(host: Device, first: str) -> None:
+async def test_the_mesh_is_not_disclosed_before_both_confirm(host: Device, first: str) -> None:
     at_host, at_guest = Person(None), Person(None)
     theirs, ours = memory_links(FIRST, PHONE)
     running = asyncio.gather(hosting(host, theirs, at_host), visiting(host, ours, at_guest))
@@ -154,7 +154,7 @@ async def test_nothing_of_the_mesh_travels_before_both_said_yes(host: Device, fi
     assert visit.joined
 
 
-async def test_no_at_the_host(host: Device) -> None:
+async def test_the_host_declines(host: Device) -> None:
     at_guest = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), Person(False), at_guest)
     assert visit == HostResult("phone", True, reason="declined here")
@@ -164,7 +164,7 @@ async def test_no_at_the_host(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_no_at_the_guest(host: Device) -> None:
+async def test_the_guest_declines(host: Device) -> None:
     at_host = Person(None)
     visit, refused = await both(host, memory_links(FIRST, PHONE), at_host, Person(False))
     assert visit == HostResult("phone", True, reason="declined at the other device")
@@ -173,7 +173,7 @@ async def test_no_at_the_guest(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_yes_and_then_the_other_says_no(host: Device) -> None:
+async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
     """The host's person had agreed already: without the guest's word it counts for nothing."""
     at_host, at_guest = Person(True), Person(None)
     running = asyncio.ensure_future(both(host, memory_links(FIRST, PHONE), at_host, at_guest))
@@ -184,7 +184,7 @@ async def test_yes_and_then_the_other_says_no(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_people_have_a_bounded_time(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_confirmation_times_out(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
     assert visit == HostResult("phone", True, reason="nobody confirmed in time")
@@ -193,7 +193,9 @@ async def test_people_have_a_bounded_time(host: Device, monkeypatch: pytest.Monk
     assert members(host) == {FIRST.site}
 
 
-async def test_a_silent_guest_is_let_go_and_leaves_the_opening(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_silent_guest_times_out_without_using_the_comparison(
+    host: Device, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(nearby_handshake, "HANDSHAKE_S", 0.01)
     theirs, _ = memory_links(FIRST, PHONE)
     visit = await hosting(host, theirs, Person())
@@ -201,7 +203,7 @@ async def test_a_silent_guest_is_let_go_and_leaves_the_opening(host: Device, mon
     assert theirs.ending is not None
 
 
-async def test_a_device_starts_again_where_the_welcome_was_lost(host: Device) -> None:
+async def test_a_guest_can_retry_after_a_lost_welcome(host: Device) -> None:
     links = memory_links(FIRST, PHONE)
     deliver = links[1]._receive
 
@@ -268,7 +270,7 @@ def demote(device: Device) -> None:
 
 
 @pytest.mark.parametrize(("before", "code", "says"), [(retire, 4, "was retired"), (demote, 2, "not allowed to add")])
-async def test_who_cannot_be_let_in_is_told_before_anybody_is_asked(
+async def test_an_inadmissible_guest_is_refused_before_any_prompt(
     host: Device, before: Callable[[Device], None], code: int, says: str
 ) -> None:
     before(host)
@@ -300,7 +302,7 @@ def between() -> tuple[MemoryLink, MemoryLink, MemoryLink, MemoryLink]:
     return at_host, near_host, near_guest, at_guest
 
 
-async def test_a_relayed_ceremony_shows_no_digits(host: Device) -> None:
+async def test_a_relayed_handshake_shows_no_code(host: Device) -> None:
     """Commitments are bound to the ends that TLS proved, and those are not the two that are relayed."""
     at_host, near_host, near_guest, at_guest = between()
     forwards(near_host, near_guest)
@@ -313,7 +315,7 @@ async def test_a_relayed_ceremony_shows_no_digits(host: Device) -> None:
     assert members(host) == {FIRST.site}
 
 
-async def test_one_that_pairs_with_both_cannot_make_the_digits_equal(host: Device) -> None:
+async def test_a_man_in_the_middle_cannot_make_the_codes_match(host: Device) -> None:
     """Two honest ceremonies, one each way: only chance, one in a million, gives both screens the same digits."""
     at_host, near_host, near_guest, at_guest = between()
     host_person, guest_person = Person(None), Person(None)
@@ -395,7 +397,7 @@ async def test_a_guest_that_breaks_the_protocol_gets_nothing(
 
 
 @pytest.mark.parametrize("case", ["other nonce", "reflected", "welcome before yes", "welcome instead of digits"])
-async def test_a_host_that_breaks_the_protocol_is_not_believed(host: Device, case: str) -> None:
+async def test_a_host_that_breaks_the_protocol_is_rejected(host: Device, case: str) -> None:
     theirs, ours = memory_links(FIRST, PHONE)
     person, raw, nonce = Person(None), Raw(theirs), b"h" * 32
     running = asyncio.ensure_future(visiting(host, ours, person))
@@ -430,9 +432,7 @@ async def test_a_host_that_breaks_the_protocol_is_not_believed(host: Device, cas
         ({}, "do not make it a member of its mesh"),
     ],
 )
-async def test_a_welcome_whose_records_do_not_hold_is_not_believed(
-    host: Device, change: dict[str, Any], says: str
-) -> None:
+async def test_a_welcome_with_invalid_records_is_rejected(host: Device, change: dict[str, Any], says: str) -> None:
     """The last one: a device that is no member hands on the records of a mesh that vouched for this one."""
     near_guest, at_guest = memory_links(MALLORY, PHONE)
     raw, nonce = Raw(near_guest), b"h" * 32
@@ -455,7 +455,7 @@ async def test_a_welcome_whose_records_do_not_hold_is_not_believed(
 ENDS = NearbyParties(Party(b"H" * 32, b"h" * 32), Party(b"G" * 32, b"g" * 32))
 
 
-def test_the_digits_depend_on_everything() -> None:
+def test_the_code_depends_on_every_input() -> None:
     """Each of the six inputs, and which side each belongs to."""
     one, two = b"1" * 32, b"2" * 32
     variants = [
@@ -474,7 +474,7 @@ def test_the_digits_depend_on_everything() -> None:
     assert codes[0] == f"{int.from_bytes(digest[:8], 'big') % 1_000_000:06}"
 
 
-def test_a_commitment_is_of_one_side_of_one_link() -> None:
+def test_a_commitment_is_bound_to_its_role_and_connection() -> None:
     nonce = b"n" * 32
     committed = commitment(ENDS, Role.HOST, nonce)
     t = ["meshnode nearby commitment v1", "host", b"H" * 32, b"h" * 32, nonce]

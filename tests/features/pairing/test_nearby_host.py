@@ -1,4 +1,4 @@
-"""Nodes that let nearby devices in: what is open, for how long, for whom, and what each side is told (profile §10)."""
+"""Opening and closing nearby pairing on a running node (profile §10.4)."""
 
 from __future__ import annotations
 
@@ -124,7 +124,7 @@ async def test_another_guest_is_told_to_wait(desk: Node, tmp_path: Path) -> None
     assert [peer.name for peer in await desk.peers()] == ["lap"]
 
 
-async def test_an_answer_about_other_digits_counts_for_nothing(desk: Node, tmp_path: Path) -> None:
+async def test_confirming_a_different_code_has_no_effect(desk: Node, tmp_path: Path) -> None:
     guest = pairing(tmp_path / "lap", await desk.nearby_open())
     view = await asked(desk)
     other = f"{(int(view.code) + 1) % 10**6:06}"
@@ -136,7 +136,7 @@ async def test_an_answer_about_other_digits_counts_for_nothing(desk: Node, tmp_p
     assert await desk.peers() == []
 
 
-async def test_it_closes_by_itself(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_pairing_mode_expires(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_guest, "DIAL_S", 0.2)  # nobody listens there any more
     opened = await desk.nearby_open(50)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
@@ -144,7 +144,7 @@ async def test_it_closes_by_itself(desk: Node, tmp_path: Path, monkeypatch: pyte
     assert "cannot be reached" in await refused(pairing(tmp_path / "lap", opened))
 
 
-async def test_opening_again_ends_what_was_under_way(desk: Node, tmp_path: Path) -> None:
+async def test_reopening_aborts_the_current_handshake(desk: Node, tmp_path: Path) -> None:
     guest = pairing(tmp_path / "lap", await desk.nearby_open())
     await asked(desk)
     await desk.nearby_open()
@@ -152,7 +152,7 @@ async def test_opening_again_ends_what_was_under_way(desk: Node, tmp_path: Path)
     assert (await desk.nearby()).state == "open"
 
 
-async def test_a_guest_that_says_no_is_told_of(desk: Node, tmp_path: Path) -> None:
+async def test_the_host_reports_that_the_guest_declined(desk: Node, tmp_path: Path) -> None:
     guest = pairing(tmp_path / "lap", await desk.nearby_open(), no)
     assert "declined here" in await refused(guest)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
@@ -162,7 +162,7 @@ async def test_a_guest_that_says_no_is_told_of(desk: Node, tmp_path: Path) -> No
     assert not (tmp_path / "lap" / "incarnation").exists()
 
 
-async def test_a_node_that_is_left_or_cut_off_is_open_no_more(desk: Node, tmp_path: Path) -> None:
+async def test_closing_or_going_offline_ends_pairing_mode(desk: Node, tmp_path: Path) -> None:
     guest = pairing(tmp_path / "lap", await desk.nearby_open())
     await asked(desk)
     await desk.set_online(False)
@@ -172,7 +172,7 @@ async def test_a_node_that_is_left_or_cut_off_is_open_no_more(desk: Node, tmp_pa
         await desk.nearby_open()
 
 
-async def test_only_who_may_let_others_in_can_be_opened(desk: Node, tmp_path: Path) -> None:
+async def test_only_an_authority_can_open_pairing(desk: Node, tmp_path: Path) -> None:
     for ttl_ms in (0, 16 * 60_000):
         with pytest.raises(UsageError, match="at most 15 minutes"):
             await desk.nearby_open(ttl_ms)
@@ -184,7 +184,7 @@ async def test_only_who_may_let_others_in_can_be_opened(desk: Node, tmp_path: Pa
             await lap.nearby_open()
 
 
-async def test_a_retired_device_is_told_so(desk: Node, tmp_path: Path) -> None:
+async def test_a_retired_guest_is_refused(desk: Node, tmp_path: Path) -> None:
     await _pairs(desk, tmp_path / "lap")
     (tmp_path / "lap" / "unfinished").touch()  # it lost everything but its key
     site = bytes.fromhex((await desk.peers())[0].site)
@@ -198,7 +198,7 @@ async def test_a_retired_device_is_told_so(desk: Node, tmp_path: Path) -> None:
     await desk.nearby_close()
 
 
-async def test_authority_that_was_lost_meanwhile(desk: Node, tmp_path: Path) -> None:
+async def test_a_host_demoted_after_opening_refuses_guests(desk: Node, tmp_path: Path) -> None:
     opened = await desk.nearby_open()
     recovery = Home.load(tmp_path / "desk").recovery_key()
 
@@ -231,7 +231,7 @@ async def dialing(key: SiteKey, mesh: bytes, port: int, alpn: str) -> Link:
         await endpoint.close()
 
 
-async def test_doors_are_apart(desk: Node) -> None:
+async def test_pairing_and_sync_endpoints_are_separate(desk: Node) -> None:
     """No other ALPN and no binding of a mesh at the one; neither that ALPN nor such a binding at the other."""
     status, opened = await desk.status(), await desk.nearby_open()
     assert status.port is not None
@@ -251,7 +251,7 @@ async def test_doors_are_apart(desk: Node) -> None:
     assert await desk.peers() == []
 
 
-async def test_another_sites_binding_is_of_no_use_to_a_guest(desk: Node) -> None:
+async def test_a_guest_cannot_use_another_sites_binding(desk: Node) -> None:
     """An unknown-key share: the binding of a third device, taken from its own certificate, under another TLS key."""
     opened = await desk.nearby_open()
     near = int(opened.addresses[0].rpartition(":")[2])
@@ -279,7 +279,7 @@ def _with_binding_of(victim: EndpointIdentity, thief: EndpointIdentity) -> Certi
     return self_signed(thief.tls_key, extension.value)
 
 
-async def test_a_home_with_a_node_pairs_with_nobody(desk: Node, tmp_path: Path) -> None:
+async def test_a_home_with_a_node_cannot_pair(desk: Node, tmp_path: Path) -> None:
     opened = await desk.nearby_open()
     await _founded(tmp_path / "other")
     with pytest.raises(UsageError, match="there is a node"):
@@ -317,7 +317,7 @@ def test_both_endpoints_wait_for_people_to_compare() -> None:
 
 
 @pytest.mark.parametrize("side", [nearby_guest, nearby_host], ids=["guest", "host"])
-async def test_each_endpoint_ends_what_takes_longer_than_that(
+async def test_each_endpoint_enforces_the_pairing_timeout(
     desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, side: ModuleType
 ) -> None:
     short = replace(nearby_handshake.endpoint_config(), pairing_s=0.2)

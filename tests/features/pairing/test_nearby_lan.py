@@ -1,4 +1,4 @@
-"""Nearby pairing as two people do it: the verbs in two hosts on a LAN that were told no address (profile §10, §11)."""
+"""Nearby pairing through the CLI on two LAN hosts, without configured addresses (profile §10.4, §11)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Letting devices in as people do it: the verbs in processes of their own, on loopback (profile §10)."""
+"""`invite` and `join` as separate processes on loopback (profile §10)."""
 
 from __future__ import annotations
 
@@ -68,7 +68,7 @@ async def desk(tmp_path: Path) -> AsyncIterator[Process]:
         yield process
 
 
-async def test_who_waits_is_told_who_joined(desk: Process, tmp_path: Path) -> None:
+async def test_a_waiting_inviter_reports_who_joined(desk: Process, tmp_path: Path) -> None:
     asking = await Asking.begin(desk, "--wait")
     joined = await joining(tmp_path / "lap", asking.invite, "--output", "json")
     assert joined.code == 0, joined.err
@@ -82,7 +82,7 @@ async def test_who_waits_is_told_who_joined(desk: Process, tmp_path: Path) -> No
     assert status.out.count("meshnode notices acknowledge") == 1
 
 
-async def test_yes_at_the_inviter_lets_it_in(desk: Process, tmp_path: Path) -> None:
+async def test_approval_admits_the_joiner(desk: Process, tmp_path: Path) -> None:
     asking = await Asking.begin(desk, "--confirm")
     lap = joining(tmp_path / "lap", asking.invite)
     question = await asking.until("[y/N]")
@@ -96,7 +96,7 @@ async def test_yes_at_the_inviter_lets_it_in(desk: Process, tmp_path: Path) -> N
     assert joined.out.splitlines()[0].startswith(f"This device ('lap', site {peer.short}) is now a member of mesh ")
 
 
-async def test_no_at_the_inviter_keeps_it_out(desk: Process, tmp_path: Path) -> None:
+async def test_denial_refuses_the_joiner(desk: Process, tmp_path: Path) -> None:
     asking = await Asking.begin(desk, "--confirm")
     lap = joining(tmp_path / "lap", asking.invite)
     await asking.until("[y/N]")
@@ -108,9 +108,7 @@ async def test_no_at_the_inviter_keeps_it_out(desk: Process, tmp_path: Path) -> 
     assert not (tmp_path / "lap" / "incarnation").exists()
 
 
-async def test_a_withdrawn_invite_lets_nobody_in_whether_somebody_asks_by_it_or_not(
-    desk: Process, tmp_path: Path
-) -> None:
+async def test_a_withdrawn_invite_refuses_new_and_pending_joiners(desk: Process, tmp_path: Path) -> None:
     waiting = await Asking.begin(desk, "--wait")
     (listed,) = (await meshnode("invite", "list", "--output", "json", home=desk.home)).json
     assert set(listed) == {"id", "expires_ms", "confirm", "who"}
@@ -135,9 +133,7 @@ async def test_a_withdrawn_invite_lets_nobody_in_whether_somebody_asks_by_it_or_
 
 
 @pytest.mark.parametrize("answer", ["approve", "deny"])
-async def test_where_the_question_was_interrupted_another_verb_answers(
-    desk: Process, tmp_path: Path, answer: str
-) -> None:
+async def test_another_command_can_answer_an_interrupted_prompt(desk: Process, tmp_path: Path, answer: str) -> None:
     asking = await Asking.begin(desk, "--confirm")
     lap = joining(tmp_path / "lap", asking.invite)
     await asking.until("[y/N]")
@@ -156,7 +152,7 @@ async def test_where_the_question_was_interrupted_another_verb_answers(
     assert (await desk.client.status()).asking == []
 
 
-async def test_an_inviter_that_is_restarted_while_it_asks_asks_again(desk: Process, tmp_path: Path) -> None:
+async def test_a_restarted_inviter_prompts_again(desk: Process, tmp_path: Path) -> None:
     view = await desk.client.invite(confirm=True)
     lap = joining(tmp_path / "lap", view.invite)
     assert (await desk.client.invited(view.id, timeout_s=PATIENCE_S)).state == "asks"
@@ -185,7 +181,7 @@ async def test_a_joiner_that_is_killed_while_it_waits_starts_again(desk: Process
     assert (await desk.client.invited(view.id)).state == "joined"
 
 
-async def test_a_question_without_a_node_is_put_later(tmp_path: Path) -> None:
+async def test_approval_is_deferred_if_no_node_is_running(tmp_path: Path) -> None:
     assert (await meshnode("init", "--name", "desk", home=tmp_path / "desk")).code == 0
     made = await meshnode("invite", "--confirm", "--output", "json", home=tmp_path / "desk")
     assert (made.code, made.json["confirm"]) == (0, True)
@@ -216,7 +212,7 @@ async def complains(home: Path, invite: Invite | str, says: str, *, timeout_s: f
     assert "\n" not in str(error.value)
 
 
-async def test_each_way_that_an_invite_is_of_no_use_is_one_line(tmp_path: Path) -> None:
+async def test_each_unusable_invite_gives_a_one_line_error(tmp_path: Path) -> None:
     lap, refused = tmp_path / "lap", "the inviter refused: the invite is used, expired or not for this mesh"
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         text = (await desk.invite()).invite
@@ -234,7 +230,7 @@ async def test_each_way_that_an_invite_is_of_no_use_is_one_line(tmp_path: Path) 
         await complains(tmp_path / "desk", text, "there is a node in")
 
 
-async def test_a_retired_device_that_comes_back_with_its_key_is_told(tmp_path: Path) -> None:
+async def test_a_retired_device_cannot_rejoin_with_its_key(tmp_path: Path) -> None:
     lap = tmp_path / "lap"
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         await join(lap, (await desk.invite()).invite)
@@ -250,7 +246,7 @@ async def test_a_retired_device_that_comes_back_with_its_key_is_told(tmp_path: P
         await join(tmp_path / "new", again)  # nothing was used up, and a new key is welcome
 
 
-async def test_a_device_that_was_reinstalled_is_another_one(tmp_path: Path) -> None:
+async def test_a_reinstalled_device_is_a_new_site(tmp_path: Path) -> None:
     """Its home is gone and its key with it: it joins by a new invite, beside what it was (which its owner retires)."""
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         for _ in range(2):
@@ -284,9 +280,7 @@ async def test_join_shows_whom_it_joins_and_waits_for_yes(tmp_path: Path, word: 
         assert (silent.code, "not joined" in silent.err) == (2, True)
 
 
-async def test_a_person_may_take_longer_than_looking_for_the_inviter(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_approval_may_outlast_the_search_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """`--timeout` is of looking alone; the question lasts as long as the invite, over one link and over several."""
     monkeypatch.setattr(invite_handshake, "ASKED_S", 0.0)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
@@ -301,11 +295,12 @@ async def test_a_person_may_take_longer_than_looking_for_the_inviter(
             await desk.decide(name, approve=True)
             joined = await lap
             assert told == [
-                f"waiting for the other device, which may require approval: this device is {name!r}, site {joined.short}"
+                f"waiting for the other device, which may require approval: "
+                f"this device is {name!r}, site {joined.short}"
             ]
 
 
-async def test_a_question_that_nobody_answered_ends_with_the_invite(
+async def test_waiting_for_approval_ends_when_the_invite_expires(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.1)

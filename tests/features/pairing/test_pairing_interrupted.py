@@ -1,4 +1,4 @@
-"""Each side of a pairing stopped at every step: both can finish or start again, nothing is half done (profile §10)."""
+"""Pairing can be finished or retried after either side stops at any step (profile §10)."""
 
 from __future__ import annotations
 
@@ -129,7 +129,7 @@ def test_an_inviter_that_fails_before_any_statement_has_done_nothing(inviter: De
 
 
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
-def test_power_that_goes_at_the_inviter_leaves_a_state_to_go_on_from(
+def test_pairing_resumes_after_a_power_cut_at_the_inviter(
     inviter: Device, tmp_path: Path, time: TestTime, steps: list[Step]
 ) -> None:
     """Database and WAL as they lay before each statement: from each, the same joiner does everything again."""

@@ -1,4 +1,4 @@
-"""The ceremony over real QUIC on loopback: bindings, close codes, and the sync link it leads to (profile §7, §10)."""
+"""The invite handshake over real QUIC: bindings, close codes and the first sync (profile §7, §10)."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Two engines compared: what was planted is found, named by its row, and told apart by why it differs (profile §15)."""
+"""Comparing two engines finds each planted difference and classifies its cause (profile §15)."""
 
 from __future__ import annotations
 
@@ -96,7 +96,7 @@ def lose(bench: Bench, row: str) -> None:
     )
 
 
-def test_two_that_hold_the_same_are_equal_after_one_question(pair: Pair) -> None:
+def test_equal_stores_need_one_query(pair: Pair) -> None:
     comparison = Compared(*pair).begin()
     found = comparison.run()
     assert (said(found), comparison.narrowing.steps) == ([], 1)
@@ -152,7 +152,7 @@ def test_a_fault_is_found_and_its_row_named_by_either_side(pair: Pair, planted: 
     assert len(found) == (2 if planted == "the bytes of an event" else 1)  # there is the event that they were as well
 
 
-def test_what_is_missing_is_named_so_that_it_can_be_sent_again(pair: Pair) -> None:
+def test_missing_events_are_listed_for_resending(pair: Pair) -> None:
     own, other = pair
     lose(own, "r5")
     lose(other, "r6")
@@ -168,7 +168,7 @@ def test_what_is_missing_is_named_so_that_it_can_be_sent_again(pair: Pair) -> No
             assert resend_queue.due(tx, stream, resend_queue.EVENT, 10) == positions
 
 
-def test_what_the_holder_has_not_delivered_is_on_its_way(pair: Pair) -> None:
+def test_undelivered_events_are_pending(pair: Pair) -> None:
     own, other = pair
     own.deliver([own.event(2, 200, {"id": "new"}, {"a": 1})])
     other.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
@@ -178,7 +178,7 @@ def test_what_the_holder_has_not_delivered_is_on_its_way(pair: Pair) -> None:
     assert said(compared(other, own)) == [("new", "pending", "an event is only there, not delivered yet")]
 
 
-def test_what_is_later_than_both_clocks_is_left_out_with_its_row(pair: Pair) -> None:
+def test_events_after_the_bound_are_excluded_with_their_rows(pair: Pair) -> None:
     own, other = pair
     own.time.now_ms += 1_000
     own.deliver([own.event(2, 101_000, {"id": "r3"}, {"a": "later"}), own.event(2, 101_000, {"id": "n"}, {"a": 1})])
@@ -189,7 +189,7 @@ def test_what_is_later_than_both_clocks_is_left_out_with_its_row(pair: Pair) -> 
     assert [each.above for each in comparison.narrowing.own_totals] == [2]
 
 
-def test_what_this_side_asked_for_is_on_its_way(pair: Pair) -> None:
+def test_requested_events_are_pending(pair: Pair) -> None:
     own, other = pair
     lose(own, "r5")
     with own.engine.context.transaction() as tx:
@@ -205,7 +205,7 @@ def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
     eviction.finish_eviction(bench.engine.context, "main", "t")
 
 
-def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart(pair: Pair) -> None:
+def test_a_horizon_excludes_events_and_separates_frozen_rows(pair: Pair) -> None:
     own, other = pair
     evict(other, 20, everything=True)
     comparison = Compared(own, other).begin()
@@ -221,7 +221,7 @@ def test_below_the_horizon_of_either_events_are_left_out_and_rows_compared_apart
     ]
 
 
-def test_what_was_compacted_is_not_kept_and_what_rows_need_is_missed_all_the_same(pair: Pair) -> None:
+def test_compaction_explains_only_superseded_events(pair: Pair) -> None:
     own, other = pair
     sweep = eviction.compaction(other.engine.context, "main", "t")
     while sweep.step():
@@ -235,13 +235,13 @@ def test_what_was_compacted_is_not_kept_and_what_rows_need_is_missed_all_the_sam
 
 
 @pytest.mark.parametrize("here", [True, False], ids=["here", "there"])
-def test_a_forgotten_row_is_not_kept(pair: Pair, here: bool) -> None:
+def test_a_forgotten_row_is_a_horizon_difference(pair: Pair, here: bool) -> None:
     forget(pair[0 if here else 1].engine.context, "main", "t", {"id": "r5"})
     where, side = ("there", "here") if here else ("here", "there")
     assert said(compared(*pair)) == [("r5", "horizon", f"an event is only {where}: it is no longer retained {side}")]
 
 
-def test_what_a_retired_author_wrote_is_not_taken(pair: Pair) -> None:
+def test_events_of_a_retired_author_are_a_policy_difference(pair: Pair) -> None:
     own, other = pair
     event = own.event(2, 200, {"id": "late"}, {"a": 1})
     own.deliver([event])
@@ -265,7 +265,7 @@ def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_pat
     assert said(compared(own, other)) == [("u2", "fault", "an event is only here")]
 
 
-def test_an_event_that_names_no_row_there_is_a_matter_of_the_schema(pair: Pair) -> None:
+def test_an_unresolvable_key_is_a_schema_difference(pair: Pair) -> None:
     own, other = pair
     other.engine.register_table(TableSpec("main", "u", {"no": "INTEGER"}, {"a": "TEXT"}, own_numbers=True))
     event = own.event(2, 500, {"id": "u"}, {"a": "x"}, table="u")
@@ -287,7 +287,7 @@ def test_columns_that_only_one_side_has_are_left_out_of_its_rows(pair: Pair) -> 
     assert [each[:2] for each in said(compared(own, other))] == [("r1", "fault")]
 
 
-def test_events_of_several_tables_one_after_the_other_are_told_apart(pair: Pair) -> None:
+def test_interleaved_events_are_attributed_to_their_tables(pair: Pair) -> None:
     own, other = pair
     for bench in pair:
         bench.engine.register_table(TableSpec("main", "u", {"id": "TEXT"}, {"a": "TEXT"}))
@@ -299,14 +299,14 @@ def test_events_of_several_tables_one_after_the_other_are_told_apart(pair: Pair)
     assert [each.sets[words.EVENTS].size for each in comparison.narrowing.own_totals] == [87, 45]
 
 
-def test_a_row_without_any_clock_is_none(pair: Pair) -> None:
+def test_a_row_without_clocks_is_ignored(pair: Pair) -> None:
     own, other = pair
     empty = RowState().pack()
     own.sql("INSERT INTO meshnode_rows VALUES ((SELECT no FROM meshnode_tables), ?, ?, NULL)", b"\xa1aaaa", empty)
     assert said(compared(own, other)) == []
 
 
-def test_a_default_that_shows_in_sql_is_no_value_of_the_row(pair: Pair) -> None:
+def test_column_defaults_are_not_compared(pair: Pair) -> None:
     own, other = pair
     for bench, default in ((own, 1), (other, 2)):
         bench.sql(f"CREATE TABLE d (id TEXT PRIMARY KEY, a TEXT, s INTEGER NOT NULL DEFAULT {default})")
@@ -316,7 +316,7 @@ def test_a_default_that_shows_in_sql_is_no_value_of_the_row(pair: Pair) -> None:
     assert said(compared(own, other)) == []
 
 
-def test_a_row_that_is_withheld_on_one_side_is_a_matter_of_the_schema(pair: Pair) -> None:
+def test_a_withheld_row_is_a_schema_difference(pair: Pair) -> None:
     own, other = pair
     for bench, check in ((own, "1"), (other, "a <> 'x'")):
         bench.sql(f"CREATE TABLE w (id TEXT PRIMARY KEY, a TEXT CHECK ({check}))")
@@ -338,7 +338,7 @@ def test_text_that_is_not_utf_8_and_keys_of_many_kinds_are_compared(pair: Pair) 
     assert [cbor.decode_untrusted(each.key) for each in found] == [{"one": "1", "two": ""}]
 
 
-def test_what_came_while_the_two_were_read_is_on_its_way(pair: Pair) -> None:
+def test_events_that_arrive_during_the_scan_are_pending(pair: Pair) -> None:
     own, other = pair
     event = own.event(2, 50, {"id": "new"}, {"a": 1})
     other.deliver([event])
@@ -348,7 +348,7 @@ def test_what_came_while_the_two_were_read_is_on_its_way(pair: Pair) -> None:
     assert said(comparison.run()) == [("new", "pending", "an event is only there: it is still expected here")]
 
 
-def test_places_that_are_not_remembered_are_looked_for_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_uncached_item_locations_are_looked_up_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(local_side, "PLACES", 0)
     own, other = pair
     lose(own, "r5")
@@ -360,7 +360,7 @@ def test_places_that_are_not_remembered_are_looked_for_again(pair: Pair, monkeyp
 # --- What crosses.
 
 
-def test_a_table_that_does_not_cross_is_not_told(pair: Pair) -> None:
+def test_an_unreplicated_table_is_not_advertised(pair: Pair) -> None:
     own, other = pair
     names = [each.name for each in BenchSide(own, other.key.site).tell().tables]
     assert names == ["t"]
@@ -373,7 +373,7 @@ def test_a_table_that_does_not_cross_is_not_told(pair: Pair) -> None:
     assert BenchSide(other, own.key.site).tell().tables == ()
 
 
-def test_one_table_has_to_be_known_and_to_cross(pair: Pair) -> None:
+def test_a_selected_table_must_be_known_and_replicated(pair: Pair) -> None:
     own, other = pair
     assert [each.name for each in own.read(lambda tx: advertise_tables(tx, Scope(), only=("main", "t"))).tables] == [
         "t"
@@ -385,7 +385,7 @@ def test_one_table_has_to_be_known_and_to_cross(pair: Pair) -> None:
     assert other is not own
 
 
-def test_a_table_that_a_side_never_heard_of_is_empty_there(pair: Pair) -> None:
+def test_an_unknown_table_counts_as_empty(pair: Pair) -> None:
     own, other = pair
     own.engine.register_table(TableSpec("main", "u", {"id": "TEXT"}, {"a": "TEXT"}))
     own.deliver([own.event(2, 50, {"id": "u"}, {"a": "x"}, table="u")])

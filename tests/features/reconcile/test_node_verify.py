@@ -1,4 +1,4 @@
-"""`verify` between whole nodes over QUIC on loopback: what was planted is named and mended, and what ends it (§15)."""
+"""`verify` between nodes over QUIC: reports, repair and limits (profile §15)."""
 
 from __future__ import annotations
 
@@ -56,7 +56,7 @@ def driver(node: Node, peer: Node) -> SessionDriver:
     return found
 
 
-async def test_what_was_planted_is_named_and_mended_both_ways(tmp_path: Path) -> None:
+async def test_differences_are_reported_and_repaired_in_both_directions(tmp_path: Path) -> None:
     async with two(tmp_path) as (a, b):
         told: list[VerifyProgress] = []
         equal = await a.verify("b", tell=told.append)
@@ -88,7 +88,7 @@ async def test_what_was_planted_is_named_and_mended_both_ways(tmp_path: Path) ->
         assert (await a.verify("b")).equal
 
 
-async def test_writes_that_come_meanwhile_are_no_differences(tmp_path: Path) -> None:
+async def test_concurrent_writes_are_not_differences(tmp_path: Path) -> None:
     async with two(tmp_path) as (a, b):
         stop = asyncio.Event()
 
@@ -109,7 +109,7 @@ async def test_writes_that_come_meanwhile_are_no_differences(tmp_path: Path) -> 
             await writing
 
 
-async def test_a_member_that_cannot_be_compared_with_says_why(tmp_path: Path) -> None:
+async def test_an_impossible_comparison_reports_why(tmp_path: Path) -> None:
     async with two(tmp_path) as (a, b):
         await a.add_table("other", {"id": "TEXT"}, {"x": "TEXT"}, table_class="private")
         with pytest.raises(UsageError, match="not fully replicated"):
@@ -131,7 +131,7 @@ async def _unlinked(node: Node) -> bool:
     return not any(peer.linked for peer in await node.peers())
 
 
-async def test_a_link_that_ends_ends_the_comparison_unless_another_is_there(
+async def test_a_closed_connection_aborts_the_comparison_unless_replaced(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     async with two(tmp_path) as (a, b):
@@ -225,7 +225,7 @@ async def test_a_peer_that_breaks_the_order_of_a_comparison_loses_its_link(
         assert heard.code is CloseCode.PROTOCOL_ERROR
 
 
-async def test_one_comparison_at_a_time_is_answered_and_what_is_unknown_is_said_to_be(tmp_path: Path) -> None:
+async def test_concurrent_and_unknown_comparisons_are_refused(tmp_path: Path) -> None:
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN, Compare(b"another!", bytes(16), ZERO, False, ()))
@@ -246,7 +246,7 @@ async def test_one_comparison_at_a_time_is_answered_and_what_is_unknown_is_said_
         await until(b, lambda: _served(b))
 
 
-async def test_questions_without_end_are_not_answered(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_requests_per_comparison_are_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(responder, "COMPARE_WORK_S", 0.0)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
@@ -257,16 +257,14 @@ async def test_questions_without_end_are_not_answered(tmp_path: Path, monkeypatc
         assert await heard.next() == CompareEnd(ID, "no more is answered in one comparison")
 
 
-async def test_a_peer_that_is_slow_each_time_is_not_waited_for_all_day(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_total_waiting_time_for_a_slow_peer_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(initiator, "COMPARE_WAIT_S", 0.0)
     async with two(tmp_path) as (a, _):
         with pytest.raises(TransportError, match="for all requests"):
             await a.verify("b")
 
 
-async def test_a_peer_that_asks_nothing_more_is_not_waited_for(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_an_idle_initiator_times_out(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(responder, "COMPARE_IDLE_S", 0.05)
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)

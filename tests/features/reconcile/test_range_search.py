@@ -1,4 +1,4 @@
-"""Narrowing two sets down to what differs: exact, with little exchanged, and bounded against a peer that lies (§15)."""
+"""The range search is exact, exchanges little, and is bounded against a lying peer (profile §15)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ def test_the_difference_of_any_two_sets_is_found_exactly(seed: int, both: int, o
 
 
 @pytest.mark.parametrize("differing", [0, 1, 30])
-def test_what_is_exchanged_grows_with_the_differences_and_not_with_the_sets(differing: int) -> None:
+def test_traffic_grows_with_the_differences_not_the_sets(differing: int) -> None:
     sizes = {}
     for count in (1_000, 16_000):
         every = items(differing, count)
@@ -51,19 +51,19 @@ def test_what_is_exchanged_grows_with_the_differences_and_not_with_the_sets(diff
     assert differing or sizes[16_000] < 300
 
 
-def test_items_that_begin_alike_are_told_apart() -> None:
+def test_items_with_a_common_prefix_are_distinguished() -> None:
     same = [b"\xab\xcd" + random.Random(each).randbytes(14) for each in range(200)]
     narrowing, _ = narrowed(SetSide(same[:-1]), SetSide(same[1:]))
     assert (list(narrowing.ours.items), list(narrowing.theirs.items)) == ([same[0]], [same[-1]])
 
 
-def test_of_too_many_differences_some_are_named_and_the_rest_is_counted() -> None:
+def test_differences_beyond_the_limit_are_counted() -> None:
     narrowing, _ = narrowed(SetSide(items(1, 5_000)), SetSide([]))
     assert 0 < len(narrowing.ours.items) <= COMPARE_NAMED
     assert narrowing.left_out > 0
 
 
-def test_a_tree_of_nothing_is_the_tree_of_nothing() -> None:
+def test_the_empty_tree_equals_a_tree_built_from_no_items() -> None:
     one, other = RangeTree.empty(), RangeTree.of([])
     ranges = [Range(0, 0, 0), *subranges(Range(0, 0, 0)), Range(0, DEPTH, FANOUT**DEPTH - 1)]
     assert [one.total(each) for each in ranges] == [other.total(each) for each in ranges]
@@ -87,7 +87,7 @@ def test_an_answer_that_does_not_fit_the_question_breaks_the_protocol(answer: tu
         at_ranges().take((bytes(CHILDREN_BYTES),), answer)
 
 
-def test_a_peer_whose_every_range_differs_ends_the_narrowing_all_the_same() -> None:
+def test_the_search_ends_even_if_every_range_differs() -> None:
     """It makes sums up at random: what is looked into, and remembered, is bounded, and so is what is asked."""
     chance = random.Random(1)
 
@@ -113,7 +113,7 @@ def test_a_peer_whose_every_range_differs_ends_the_narrowing_all_the_same() -> N
     assert narrowing.left_out > 0
 
 
-def test_a_peer_that_names_the_same_item_in_every_range_or_gives_it_a_name_of_a_mebibyte_fills_no_memory() -> None:
+def test_repeated_items_and_huge_names_use_bounded_memory() -> None:
     key, same = bytes(MIB), [random.Random(each).randbytes(ITEM_BYTES) for each in range(64)]
     some = Total(1, b"x" * ITEM_BYTES)
 
