@@ -15,6 +15,7 @@ from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
 
 from meshnode import DamagedError, Home, Node, join
+from meshnode.features.identity.transfer import export_device, import_device
 from meshnode.features.integrity.database_rebuild import rescue_unlinked
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.lock import try_lock
@@ -281,16 +282,17 @@ async def test_an_embedded_node_asks_to_be_stopped(home, db):
 
 
 async def test_a_rebuild_warns_if_it_cannot_tell_that_the_database_was_encrypted(home, tmp_path, monkeypatch):
-    lost, export = tmp_path / "lost", str(tmp_path / "export")
+    lost, export = tmp_path / "lost", tmp_path / "export"
     async with Node(home, config=loopback()) as node:
         await join(Home(lost, encrypt=True), (await node.invite()).invite)
         (lost / "meshnode.db").write_bytes(bytes(4 * PAGE))
         (lost / "manifest").unlink()
         monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
         assert "not encrypted" in (await asyncio.to_thread(done, lost, "check", "--repair", "--rejoin")).err
-    monkeypatch.setenv("MESHNODE_PASSPHRASE", "correct horse battery")
-    await asyncio.to_thread(done, lost, "identity", "export", export, "--yes")
-    await asyncio.to_thread(done, tmp_path / "new", "identity", "import", export, "--encrypt")
+    export_device(Home(lost), export, "secret")  # the remedy that the warning names
+    new = Home(tmp_path / "new", passphrase="secret", encrypt=True)
+    new.prepare()
+    import_device(new, export)
     assert is_encrypted(tmp_path / "new" / "meshnode.db")
 
 
