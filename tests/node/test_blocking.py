@@ -210,7 +210,7 @@ def test_a_call_that_would_deadlock_raises(tmp_path: Path) -> None:
 
         notes.on_changes(changed, since=0)
         notes.upsert(Note("a"))
-        assert "would wait for itself" in told.get(timeout=PATIENCE_S)
+        assert "deadlock" in told.get(timeout=PATIENCE_S)
 
 
 def test_calls_raise_after_closing_from_any_thread(tmp_path: Path) -> None:
@@ -231,7 +231,7 @@ def test_calls_raise_after_closing_from_any_thread(tmp_path: Path) -> None:
         thread.start()
     for thread in (*closing, waiting):
         thread.join(PATIENCE_S)
-    assert outcome.get(timeout=PATIENCE_S) in (None, "this node was closed while it was being asked")
+    assert outcome.get(timeout=PATIENCE_S) in (None, "this node was closed during the call")
     for misused in (node.status, lambda: node.on_changes(print), lambda: node.table("t").upsert({"id": "a"})):
         with pytest.raises(ClosedError, match="was closed: open its home again"):
             misused()

@@ -21,7 +21,7 @@ from typing import BinaryIO, Final
 from meshnode.errors import BusyError, DamagedError, StoreError, reason_of
 from meshnode.features.integrity.page_reader import Pages
 from meshnode.features.integrity.salvage import Rebuilder, SalvageReport
-from meshnode.features.integrity.salvage_reader import Salvage
+from meshnode.features.integrity.salvage_reader import SCHEMA, Salvage
 from meshnode.home.database_file import DatabaseFile, create_private, encrypted_file
 from meshnode.home.default_path import DATABASE
 from meshnode.home.directory import INCARNATION_BYTES, Home
@@ -48,6 +48,9 @@ def rebuild(home: Home, key: SiteKey, manifest: Manifest, progress: Callable[[in
     if not path.exists() and (home.path / DATABASE).exists():
         raise StoreError(f"{path} is missing, but the home has a database: remove `database` from config.toml")
     try:
+        if not path.exists() and _sibling(home.database_path, ".rescued").exists():  # killed before `relink`
+            relink(home.database_path)
+            path = home.database_path.resolve()
         with ExitStack() as stack:
             old = stack.enter_context(path.open("r+b", buffering=0)) if path.exists() else None
             if old is not None:
@@ -73,7 +76,7 @@ def rescue_unlinked(database: Database) -> bool:
     """Copy a database that was deleted while open, and stop writing; return whether there is a copy to `relink`."""
     if database.path.exists():
         return False
-    copy = _sibling(database.path, ".rescued")
+    copy = _sibling(database.path, ".rebuilding")
     _remove(copy)
     create_private(copy)
     try:
@@ -83,6 +86,8 @@ def rescue_unlinked(database: Database) -> bool:
         return False
     with database.snapshot() as tx:
         tx.execute("PRAGMA query_only = ON")  # the copy would not have a later write
+    copy.replace(_sibling(database.path, ".rescued"))
+    sync_folder(copy.parent)
     return True
 
 
@@ -91,6 +96,11 @@ def relink(path: Path) -> None:
     _remove(path)
     _sibling(path, ".rescued").replace(path)
     sync_folder(path.parent)
+
+
+def pending_replacements(path: Path) -> list[Path]:
+    """Return the paths where an interrupted repair leaves a database that the next repair may install."""
+    return [_sibling(path, ".rebuilt"), _sibling(path, ".rescued")]
 
 
 def _sibling(path: Path, suffix: str) -> Path:
@@ -153,7 +163,7 @@ def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: C
     draft, ready = _sibling(path, ".rebuilding"), _sibling(path, ".rebuilt")
     with _reading(copy) as old, _reading(_sibling(copy, "-wal")) as wal:
         pages = Pages.detect(old, wal, key.database_key())
-        if ready.exists() and not (path.exists() and ("table", "meshnode_meta") in Salvage(pages, ()).schema):
+        if ready.exists() and _was_removed(path, pages):
             return SalvageReport("finished an interrupted rebuild; `meshnode notices` shows its report")
         pragmas = pages.pragmas() or manifest.pragmas
         pages.encoding = str(pragmas.get("encoding", pages.encoding))
@@ -168,6 +178,14 @@ def _build(home: Home, key: SiteKey, manifest: Manifest, copy: Path, progress: C
         finally:
             _remove(draft)
     return report
+
+
+def _was_removed(path: Path, pages: Pages) -> bool:
+    """Return whether the node's database is gone. Otherwise it may be newer than an earlier rebuild's result."""
+    if not (path.exists() and path.stat().st_size and pages.is_readable()):
+        return True
+    found = Salvage(pages, ())  # an application may have created a new file at this path
+    return SCHEMA not in found.damaged and ("table", "meshnode_meta") not in found.schema
 
 
 def _create(file: DatabaseFile, pragmas: dict[str, int | str]) -> None:

@@ -14,7 +14,10 @@ from support.damage import PAGE, execute, make_pair, notes, overwrite, pages_of,
 from support.nodes import TABLE, free_port, loopback, note
 from support.verbs import call, done
 
-from meshnode import DamagedError, Node
+from meshnode import DamagedError, Home, Node, join
+from meshnode.features.identity.transfer import export_device, import_device
+from meshnode.features.integrity.database_rebuild import rescue_unlinked
+from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.lock import try_lock
 from meshnode.runtime import storage
 
@@ -115,6 +118,7 @@ def test_a_lost_database_is_refilled_by_a_peer(home, db, peer, size):
     assert "meshnode check --repair" in call(home, "put", TABLE, "id=x", "title=t").err
     said = done(home, "check", "--repair").err
     assert "not salvaged: events" in said
+    assert "not encrypted" not in said
     assert "not salvaged: table 'diary'" in said
     assert query(home, CLASSES) == classes
     sync(home, peer, expected)
@@ -275,3 +279,49 @@ async def test_an_embedded_node_asks_to_be_stopped(home, db):
     async with Node(home, config=loopback()) as node:
         with pytest.raises(DamagedError, match="stop the program"):
             await node.check(repair=True)
+
+
+async def test_a_rebuild_warns_if_it_cannot_tell_that_the_database_was_encrypted(home, tmp_path, monkeypatch):
+    lost, export = tmp_path / "lost", tmp_path / "export"
+    async with Node(home, config=loopback()) as node:
+        await join(Home(lost, encrypt=True), (await node.invite()).invite)
+        (lost / "meshnode.db").write_bytes(bytes(4 * PAGE))
+        (lost / "manifest").unlink()
+        monkeypatch.setattr("sys.stdin", io.StringIO((await node.invite()).invite))
+        assert "not encrypted" in (await asyncio.to_thread(done, lost, "check", "--repair", "--rejoin")).err
+    export_device(Home(lost), export, "secret")  # the remedy that the warning names
+    new = Home(tmp_path / "new", passphrase="secret", encrypt=True)
+    new.prepare()
+    import_device(new, export)
+    assert is_encrypted(tmp_path / "new" / "meshnode.db")
+
+
+def test_no_hlc_is_reused_after_a_rebuild_without_a_manifest(home, db, monkeypatch):
+    now, before, clocks = storage.wall_ms(), db.read_bytes(), set()
+    monkeypatch.setattr(storage, "wall_ms", lambda: now)
+    for _ in range(3):
+        done(home, "put", TABLE, "id=x", "title=t")
+        clocks.update(query(home, "SELECT physical, logical FROM meshnode_log ORDER BY position DESC LIMIT 1"))
+        db.write_bytes(before)  # as if the commit was lost with its WAL
+        overwrite(db, pages_of(db, "meshnode_invites", "leaf")[0])
+        (home / "manifest").unlink()
+        done(home, "check", "--repair")
+    assert len(clocks) == 3
+
+
+def test_an_abandoned_rebuild_does_not_replace_later_writes(home, db):
+    shutil.copy(db, f"{db}.rebuilt")
+    done(home, "put", TABLE, "id=later", "title=t")
+    before = precious(home)
+    overwrite(db, pages_of(db, "sqlite_schema", "leaf")[0])
+    done(home, "check", "--repair")
+    assert precious(home) == before
+
+
+def test_a_rescued_database_survives_a_kill_before_it_is_relinked(home, db):
+    before = precious(home)
+    with closing(database_of(Home(home)).writer()) as database:
+        db.unlink()
+        assert rescue_unlinked(database)
+    done(home, "check", "--repair")
+    assert precious(home) == before
