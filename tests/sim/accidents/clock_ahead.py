@@ -43,6 +43,16 @@ def schedule(world):
     for index, moment in enumerate(moments):
         world.schedule.after(moment, lambda error_us=0 if index % 2 else YEAR_US: set_clock(error_us))
     node.recovers_clock = True
+    if world.hostile is not None:  # it acknowledges anything, and accepted future events need the user's decision
+        world.schedule.after(world.plan.trouble_us + 120 * SECOND, lambda: _repair_if_asked(node), idle=True)
+
+
+def _repair_if_asked(node):
+    process, context = node.running, node.running.context
+    if node.query("SELECT 1 FROM meshnode_notices WHERE kind = 'clock-ahead'"):
+        process.submit(
+            "clock", lambda: context.transact(lambda tx: recovery.recover(context, tx)), lambda _: process.reconnect()
+        )
 
 
 class WritesReissued(Checker):
