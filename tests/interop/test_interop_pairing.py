@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import asyncio
 from contextlib import AsyncExitStack
-from itertools import islice
 from pathlib import Path
 
 import pytest
@@ -13,7 +12,7 @@ from support.foreign_nearby import NO_MESH, Nearby, visiting
 from support.foreign_node import Here, running
 from support.foreign_pairing import Pairing, found, pairing
 from support.foreign_peer import Foreigner
-from support.foreign_wire import Ended, certificate_for, listener
+from support.foreign_wire import Ended, certificate_for, connection, listener
 from support.nodes import PATIENCE_S
 from support.seeded import random_bytes
 
@@ -180,25 +179,25 @@ async def test_only_one_guest_gets_a_code(tmp_path: Path) -> None:
 
 
 async def test_other_connections_do_not_evict_the_comparing_guest(tmp_path: Path) -> None:
-    async with running(tmp_path) as here:
+    async with running(tmp_path) as here, AsyncExitStack() as stack:
         port = await opened(here)
         async with visiting(port, Site(random_bytes(32))) as guest:
             code = await guest.until_digits()
             assert (await here.node.nearby(seen="open", timeout_s=PATIENCE_S)).state == "asks"
 
-            async def come() -> None:
+            # These never answer, because live handshakes would evict each other in an unpredictable order.
+            certificate = certificate_for(Site(random_bytes(32)), NO_MESH)
+            for _ in range(3 * MAX_HANDSHAKES):
+                flood = await stack.enter_async_context(
+                    connection(port, certificate, alpn="ssp-near/1", handshake=False)
+                )
+                flood.vanish()
+            for _ in range(MAX_HANDSHAKES):
                 async with visiting(port, Site(random_bytes(32))) as stranger:
                     await stranger.wire.end()
-
-            strangers = [asyncio.create_task(come()) for _ in range(3 * MAX_HANDSHAKES)]
-            for ended in islice(asyncio.as_completed(strangers), MAX_HANDSHAKES):
-                await ended  # refused; those for whom there was no room hear nothing
             guest.say("near-yes")
             await here.node.nearby_answer(code, yes=True)
             await guest.hear("near-welcome", "mesh", "founder", "records", "port")
-            for stranger in strangers:
-                stranger.cancel()
-            await asyncio.gather(*strangers, return_exceptions=True)
 
 
 async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:

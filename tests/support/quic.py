@@ -14,7 +14,7 @@ from aioquic.asyncio.protocol import QuicConnectionProtocol
 from aioquic.asyncio.server import QuicServer
 from aioquic.quic import events
 from aioquic.quic.configuration import QuicConfiguration
-from aioquic.quic.connection import QuicConnection
+from aioquic.quic.connection import QuicConnection, QuicConnectionState
 from aioquic.quic.stream import QuicStreamSender
 from aioquic.tls import Epoch, SessionTicket, load_pem_private_key, load_pem_x509_certificates
 
@@ -205,6 +205,13 @@ class Bare(QuicConnectionProtocol, Recorder):
         Recorder.__init__(self)
         self.events: list[events.QuicEvent] = []
         self.received: dict[int, bytearray] = {}
+
+    def datagram_received(self, data: Any, addr: Any) -> None:
+        """Skip the draining period after a close: it is a multiple of the RTT, which a busy machine inflates."""
+        super().datagram_received(data, addr)
+        if self._quic._state is QuicConnectionState.DRAINING:
+            self._quic._close_at = self._loop.time()
+            self.transmit()
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
         """Record it."""
