@@ -1,7 +1,6 @@
 """meshnode: plain SQLite tables that sync between the devices of one person or team, without a server.
 
-The public API is what `__all__` names; nothing else is public. Names are loaded when they are first used, so that a
-program which needs no network imports none of it.
+Only the names in `__all__` are public. They are imported on first use, so a program loads only the code it needs.
 """
 
 from __future__ import annotations
@@ -104,7 +103,7 @@ if TYPE_CHECKING:
     from meshnode.features.pairing.invite_join import join
     from meshnode.features.tables.change import Change
     from meshnode.features.tables.table import Table
-    from meshnode.features.tables.transaction import Transaction
+    from meshnode.features.tables.transaction import Transaction, WritableTable
     from meshnode.features.tables.where import Where
     from meshnode.home.config import Config
     from meshnode.home.database_file import open_database
@@ -231,6 +230,7 @@ __all__ = [
     "VerifyReport",
     "WaitResult",
     "Where",
+    "WritableTable",
     "attach",
     "backup",
     "join",
@@ -276,12 +276,12 @@ _MODULES = {
     "features.backup.restore": "restore",
     "features.tables.table": "Table",
     "node.threaded": "BlockingIterator",
-    "features.tables.transaction": "Transaction",
+    "features.tables.transaction": "Transaction WritableTable",
     "api.views.replication": "AskedView FrontierView RequestView StagedView SyncRequest SyncStateView",
     "api.views.reconcile": "ComparedEvent ComparedRowView ComparedTableView VerifyProgress VerifyReport",
     "features.tables.where": "Where",
 }
-"""Where each name is, but for those of `api.views.common`."""
+"""The module of each public name. The default is `api.views.common`."""
 
 
 def __getattr__(name: str) -> Any:

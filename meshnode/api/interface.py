@@ -1,19 +1,21 @@
-"""What can be asked of a node, whether it runs in this process or behind the control socket.
+"""The declaration of every operation of a node.
 
-Three things implement it: `node.node.Node` (running), `node.local` (the store alone, when no node runs) and
-`control.client.ControlClient`. Every method raises errors of `meshnode.errors` and no others.
-
-How much of a page a row takes: pages are bounded by bytes as well as by rows (`api.interface.PAGE_BYTES`).
-
-One value may be 1 MiB (profile §4), so 1,000 rows are anything from nothing to a gigabyte. Pure.
+`Node` passes each call to the named service, and `ControlClient` sends it to a node in another process. The HTTP
+routes, request schemas and `BlockingNode` methods are derived from these declarations. Operations raise only errors
+from `meshnode.errors`.
 """
+
+# `@operation` supplies the method bodies.
+# mypy: disable-error-code="empty-body"
 
 from __future__ import annotations
 
 from collections.abc import AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
-from typing import Any, Final, Protocol
+from typing import Any, Final
 
+from meshnode.api.operation import Operation, declared_in, operation
+from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.bundles import ExportView, IntakeView
 from meshnode.api.views.clock import ClockRepair, ClockStatus
@@ -50,57 +52,104 @@ from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, N
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
 from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
 from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
-from meshnode.home.config import PolicyName, PolicyValue
+from meshnode.errors import (
+    BundleError,
+    BusyError,
+    ClockExhaustedError,
+    ConfigError,
+    IdentityError,
+    LockedError,
+    MembershipError,
+    NotFoundError,
+    RegistrationError,
+    TransportError,
+)
 from meshnode.limits import INVITE_TTL_MS, MIB, NEARBY_TTL_MS
 
-_SMALL: Final = 16  # bytes that a number, or the fact that there is none, counts as
-
 ALL_EVENTS = EventQuery()
-ROWS_PER_PAGE = 1000  # rows that one call of `rows` gives at most
-PAGE_BYTES = 1 * MIB  # of keys and values in one page of rows or changes; a larger row is a page of its own
-CONFLICTS_PER_PAGE = 1000  # conflicts that one call gives at most
-LEAVE_S = 20.0  # seconds that a device which leaves waits for the others to have what it wrote, and to hear of it
-ROWS_PER_IMPORT = 500  # rows that one call of `import_rows` takes: one transaction
+ROWS_PER_PAGE = 1000
+ROWS_PER_IMPORT = 500
+CONFLICTS_PER_PAGE = 1000
+PAGE_BYTES = 1 * MIB  # a value can be 1 MiB (profile §4), so pages need a size limit; a larger row gets its own page
+LEAVE_S = 20.0  # default timeout of `leave`
+
+_SMALL: Final = 16  # the size counted for a number or NULL
+_WRITING: Final = (NotFoundError, RegistrationError, MembershipError, IdentityError, ClockExhaustedError)
+_SIGNING: Final = (NotFoundError, MembershipError, IdentityError, LockedError, ClockExhaustedError)
 
 
 def values_size(values: Mapping[str, Any]) -> int:
-    """Bytes of the names and values of one row, nearly: of text its characters, at least a quarter of its bytes."""
+    """Estimate a row's size in bytes. Text counts as its characters, which is at least a quarter of its bytes."""
     return sum(len(name) + (len(value) if isinstance(value, str | bytes) else _SMALL) for name, value in values.items())
 
 
-class Operations(Protocol):
-    """The operations of a node. A table is named `name` (schema main) or `schema.name`."""
+class Operations:
+    """The operations of a node. A table is named `name` (in schema `main`) or `schema.name`."""
 
+    def _handler(self, operation: Operation) -> Any:
+        """Return the function that performs an operation, given its arguments."""
+        raise NotImplementedError
+
+    # --- Status and health
+
+    @operation("status", reads=True)
     async def status(self) -> Status:
-        """How the node is."""
-        ...
+        """Return the node's identity, network state and summary counts."""
 
+    @operation("status", reads=True)
     async def metrics(self) -> list[MetricView]:
-        """What is measured of the node; where none runs, what its store says."""
-        ...
+        """Return the node's metrics. A stopped node reports only those derived from its database."""
 
-    async def peers(self) -> list[PeerView]:
-        """The other members, linked or not."""
-        ...
+    @operation("log", raises=(NotFoundError,))
+    async def events(
+        self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
+    ) -> EventPage:
+        """Return up to `limit` retained events that match `query`, after the log position `after`.
 
+        With `before`, return the events before that position, newest first. A page ends early after 1 MiB; its `more`
+        field says whether to continue. Raises NotFoundError or UsageError for an unknown table, site or verdict.
+        """
+
+    @operation("log", reads=True)
+    async def notices(self, *, kind: str | None = None, everything: bool = False) -> list[NoticeView]:
+        """Return notices, newest first. `everything` includes acknowledged ones."""
+
+    @operation("log", reads=True)
+    def follow_notices(self, *, kind: str | None = None, everything: bool = False) -> AsyncIterator[NoticeView]:
+        """Yield existing notices, oldest first, then each new or recurring notice until the node closes."""
+
+    @operation("log", raises=(NotFoundError,))
+    async def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:
+        """Hide these notices (default: all) until they recur. Raises NotFoundError for an unknown ID."""
+
+    @operation("discovery", reads=True, waits=True)
     async def discover(self, *, seconds: float) -> DiscoverView:
-        """Who is in sight after `seconds`, members and strangers apart, and why each is dialed or is not.
+        """Scan for `seconds`, and return the members and non-members found, with each member's dial state.
 
-        Where no node runs this process looks around by itself, announces nothing, and dials nobody.
+        A stopped node only browses; it does not announce itself or dial.
         """
-        ...
 
+    @operation("doctor", reads=True)
     async def doctor(self, checks: Sequence[str] = ()) -> DoctorView:
-        """What is wrong with this node, and what to do about it, by the checks of these names, or all; changes nothing.
+        """Run the named health checks (default: all), and return the problems found with suggested fixes.
 
-        Reads the whole database file, for some seconds at most. UsageError where a name is that of no check.
+        Changes nothing, but may read the database for several seconds. Raises UsageError for an unknown check.
         """
-        ...
 
+    @operation("integrity")
+    async def check(self, *, repair: bool = False) -> CheckReport:
+        """Check the database against its log, and report the differences. This reads the whole database.
+
+        With `repair`, restore rows, clocks and counters from the log, and request lost events from peers.
+        """
+
+    # --- Tables and rows
+
+    @operation("table_queries", reads=True)
     async def tables(self) -> list[TableView]:
-        """The registered tables, by name."""
-        ...
+        """Return the registered tables, sorted by name."""
 
+    @operation("tables", raises=(NotFoundError, RegistrationError))
     async def add_table(
         self,
         table: str,
@@ -110,67 +159,41 @@ class Operations(Protocol):
         own_numbers: bool = False,
         table_class: str | None = None,
     ) -> TableView:
-        """Create (column name to SQLite type) and register a table; with no key named, register one that exists.
+        """Create a table and register it for replication. With an empty `key`, register an existing table.
 
-        Raises RegistrationError (profile §5); adding the same table again changes nothing but its class, if one is
-        named (`classify`).
+        `key` and `columns` map column names to SQLite types. `own_numbers` allows an INTEGER PRIMARY KEY, whose values
+        the application must keep unique across devices. Adding a table again changes only its `table_class`, if given
+        (see `classify`). Raises RegistrationError if the table cannot be replicated (profile §5).
         """
-        ...
 
+    @operation("tables", raises=(NotFoundError,))
     async def classify(self, table: str, table_class: str) -> PolicyView:
-        """Say what a table is to the mesh: `shared`, `raw` or `private`; in force at once, on links that are up too."""
-        ...
+        """Set a table's class to `shared`, `raw` or `private`. Applies immediately, also to open connections."""
 
-    async def policy(self) -> PolicyView:
-        """What of this node may cross the mesh."""
-        ...
-
-    async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
-        """Change `scope`, `replicate_raw_ingress` or `replay_budget_days`, in `config.toml` and at once."""
-        ...
-
-    async def config(self) -> ConfigView:
-        """Every setting: what is in force, where that comes from, and what waits for the next start."""
-        ...
-
-    async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
-        """Change some settings in `config.toml`, all of them or none; what is live is in force when this returns."""
-        ...
-
-    async def apply_config(self, text: str) -> ConfigReceipt:
-        """Put a whole `config.toml` in place, comments and all: what it does not name is a default again."""
-        ...
-
-    async def reload(self) -> ReloadView:
-        """Read `config.toml` again and take over what is live; NotFoundError where no node runs.
-
-        ConfigError where it cannot be used as it stands: then what was in force stays so.
-        """
-        ...
-
+    @operation("tables", raises=_WRITING)
     async def put(self, table: str, key: Values, columns: Values) -> Receipt:
-        """Write these columns of one row, signed and on disk when this returns."""
-        ...
+        """Write these columns of a row, creating it if necessary. The write is signed and on disk on return."""
 
+    @operation("tables", raises=_WRITING)
     async def remove(self, table: str, key: Values) -> Receipt:
-        """Delete one row; raises NotFoundError where there is none."""
-        ...
+        """Delete a row. Raises NotFoundError if it does not exist."""
 
+    @operation("tables", raises=_WRITING)
     async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
-        """Write up to ROWS_PER_IMPORT rows in one transaction: all of them, or none and an error."""
-        ...
+        """Write rows in one atomic transaction. The control API accepts at most 500 rows per call."""
 
+    @operation("table_queries", raises=(NotFoundError, RegistrationError))
     async def get(self, table: str, key: Values) -> RowView | None:
-        """One live row."""
-        ...
+        """Return the row with this key, or None if it does not exist."""
 
+    @operation("table_queries", raises=(NotFoundError, RegistrationError))
     async def explain(self, table: str, key: Values) -> RowExplanation | None:
-        """Which write every column of one row comes from, and why the row is there or not; None for one never heard of.
+        """Return which write set each column of a row, and why the row exists or not. Return None for an unknown key.
 
-        It tells written, cleared and unmaterialized columns apart, of deleted and withheld rows as well (profile §5).
+        Distinguishes written, cleared and unmaterialized columns, also for deleted and withheld rows (profile §5).
         """
-        ...
 
+    @operation("table_queries", raises=(NotFoundError, RegistrationError))
     async def rows(
         self,
         table: str,
@@ -179,168 +202,105 @@ class Operations(Protocol):
         after: Values | None = None,
         before: Values | None = None,
     ) -> list[RowView]:
-        """Live rows in key-bytes order, at most `limit`, from beyond the key `after` on; none where there is no other.
+        """Return up to `limit` rows after the key `after`, or just before the key `before`, in encoded key order.
 
-        With `before` those next below that key instead. A page ends early where its keys and values fill PAGE_BYTES:
-        only an empty one says that there is nothing more.
+        A page ends early after 1 MiB of keys and values, so only an empty page marks the end.
         """
-        ...
 
-    async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
-        """Freeze a table below a time (ms since 1970) and take older events out of its log (profile §5).
+    @operation("table_queries", raises=(NotFoundError, RegistrationError), reads=True)
+    async def digest(self, table: str | None = None) -> list[TableDigest]:
+        """Return the digest of one table, or of every registered table in name order."""
 
-        Rows stay as they are, and each row's winning events stay for joiners, unless `everything` is to go.
-        """
-        ...
-
-    async def rehydrate(self, table: str) -> HistoryRequest:
-        """Drop a table's horizon and ask the peers for its history (profile §8)."""
-        ...
-
-    async def compact(self, table: str | None = None) -> RetentionReport:
-        """Take out of the log of a table, or of all, what no row can need any more; costs its history."""
-        ...
-
-    async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
-        """Take one row away on this device, erase it from the files, and keep nothing of it that comes later.
-
-        `undo` ends that, and asks the peers for the row.
-        """
-        ...
-
+    @operation("change_feed", raises=(NotFoundError,), reads=True)
     def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
-        """Changes beyond `since` as they happen, without gap; with None, those from now on. Ends with the node."""
-        ...
+        """Yield every change after the sequence number `since`, or from now on, until the node closes.
 
-    def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
-        """One schema for an app that keeps a copy: pages of changes beyond a position, each with its row as it is.
-
-        A position is that of a page, with its epoch. Where this database was never there, or is far beyond, every row
-        is told first. Ends with the node. UsageError for what can name no schema.
+        If `since` is no longer retained, every current row is yielded first.
         """
-        ...
 
-    async def write_schema(self, schema: str, writes: Sequence[RowWrite]) -> WrittenView:
-        """Write rows of one schema, up to WRITES_PER_CALL, in one transaction: all of them, or none and an error."""
-        ...
+    # --- Retention
 
-    async def events(
-        self, query: EventQuery = ALL_EVENTS, *, after: int = 0, before: int | None = None, limit: int = EVENTS_PER_PAGE
-    ) -> EventPage:
-        """Retained events beyond a position of the log, own and foreign, at most `limit`; `more` says whether to go on.
+    @operation("retention", raises=(NotFoundError,))
+    async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
+        """Set a table's horizon to `before_ms` (Unix time), and remove older events from its log (profile §5.5).
 
-        With `before` those below that position instead, the newest first. A page ends early after 1 MiB of events.
-        Raises NotFoundError or UsageError for a table, site or verdict that there is none of.
+        Rows are unchanged. Each row's winning events are kept for new members, unless `everything` is set.
         """
-        ...
 
-    async def notices(self, *, kind: str | None = None, everything: bool = False) -> list[NoticeView]:
-        """Surfaced conditions, the latest first; acknowledged ones only with `everything`."""
-        ...
+    @operation("retention", raises=(NotFoundError,))
+    async def rehydrate(self, table: str) -> HistoryRequest:
+        """Remove a table's horizon and request its history from peers (profile §8)."""
 
-    def follow_notices(self, *, kind: str | None = None, everything: bool = False) -> AsyncIterator[NoticeView]:
-        """Those there are, the latest last, then each as it arises, or arises again. Ends with the node."""
-        ...
+    @operation("retention", raises=(NotFoundError,))
+    async def compact(self, table: str | None = None) -> RetentionReport:
+        """Remove superseded events from the log of one table, or of all. Rows are unchanged, but history is lost."""
 
-    async def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:
-        """Show these notices, or all there are, no more until they arise again; NotFoundError where one is not here."""
-        ...
+    @operation("retention", raises=(NotFoundError, RegistrationError))
+    async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
+        """Erase a row from this device's files, and discard later events for it. Other devices keep the row.
 
-    def export_events(
-        self, file: str | Path, *, peer: str | None = None, force: bool = False
-    ) -> AsyncIterator[ExportView]:
-        """Write a bundle for one member, or for any, with all that it may not have; the last view says that it is done.
-
-        Everything from where the peer is known to stand is in it, until the peer acknowledges by a bundle of its own,
-        or on a link. UsageError where the file is there already (unless `force`) or cannot be written.
+        With `undo`, accept the row again and request it from peers.
         """
-        ...
 
-    def import_events(self, file: str | Path) -> AsyncIterator[IntakeView]:
-        """Take in a bundle that another member wrote; the last view says what became of all of it.
+    # --- Conflicts
 
-        BundleError where it is damaged, of another mesh or for somebody else; then nothing of it is used.
-        """
-        ...
-
-    async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
-        """Open an invite (profile §10); with `confirm` nobody becomes a member by it before `decide` said yes."""
-        ...
-
-    async def invited(self, invite_id: str, *, seen: str = "open", timeout_s: float = 0.0) -> InvitedView:
-        """What became of the invite of this id, as soon as its state is not `seen`, or after `timeout_s` seconds."""
-        ...
-
-    async def invites(self) -> list[OpenInviteView]:
-        """The invites that somebody may still come in by, the next to expire first."""
-        ...
-
-    async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
-        """Take the open invite of this id back: nobody comes in by it, also not who asks by it now.
-
-        Raises NotFoundError where none of this id is open, UsageError for what is no id.
-        """
-        ...
-
-    async def decide(self, named: str, *, approve: bool) -> CandidateView:
-        """Let in the device of this site id, short id or name that holds an invite and asks; no ends the invite.
-
-        Raises NotFoundError where nobody like that asks, UsageError where several of that name do.
-        """
-        ...
-
-    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
-        """Let one nearby device pair without an invite, for a short time; NotFoundError where no node runs."""
-        ...
-
-    async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
-        """How far that is, as soon as its state is not `seen`, or after `timeout_s` seconds."""
-        ...
-
-    async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
-        """Whether these digits are on the other screen too; NotFoundError where they are not to be compared now."""
-        ...
-
-    async def nearby_close(self) -> NearbyView:
-        """Let nobody pair without an invite any more."""
-        ...
-
-    async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
-        """Both streams to each other member, or to the one of this site id or name."""
-        ...
-
-    async def frontier(self, peer: str | None = None) -> list[FrontierView]:
-        """The causal frontier in site order, or one member's slot: evidence of order alone."""
-        ...
-
-    async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
-        """Ask every unretired member, or one, for a table or for everything, and start a cycle with them now."""
-        ...
-
+    @operation("conflict_queries", raises=(NotFoundError,), reads=True)
     async def conflicts(
         self, table: str | None = None, *, everything: bool = False, limit: int = CONFLICTS_PER_PAGE
     ) -> list[ConflictView]:
-        """Concurrent writes of one cell that nobody decided yet, the latest first; `everything`: those that are over.
+        """Return unresolved conflicts, newest first and at most 1,000. `everything` includes closed ones."""
 
-        At most CONFLICTS_PER_PAGE.
-        """
-        ...
-
-    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
-        """Let the value of one of the two sites show, by an ordinary write where it does not show already.
-
-        Raises UsageError where that site has no value in the conflict, or the conflict is over.
-        """
-        ...
-
-    async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
-        """Leave a conflict as it is: it counts no more, and the same two writes are not brought up again."""
-        ...
-
+    @operation("conflict_queries", reads=True)
     def conflict_changes(self, *, since: int | None = None) -> AsyncIterator[ConflictView]:
-        """Conflicts as they are recorded and change, beyond the change `since`; with None, from now on."""
-        ...
+        """Yield conflicts that are recorded or updated after the change `since`, or from now on.
 
+        Updates in quick succession are reported once, with the latest state. Ends when the node closes.
+        """
+
+    @operation("conflicts", raises=(NotFoundError, RegistrationError, MembershipError, IdentityError))
+    async def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
+        """Resolve a conflict in favor of the device `prefer`, writing its value again if it is not the current one.
+
+        Raises UsageError if that device has no value in the conflict, or if the conflict is closed.
+        """
+
+    @operation("conflicts", raises=(NotFoundError,))
+    async def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
+        """Close a conflict and keep the current value. The same two writes are not reported again."""
+
+    # --- Replication
+
+    @operation("replication", reads=True)
+    async def peers(self) -> list[PeerView]:
+        """Return the connection and sync status of every other member."""
+
+    @operation("replication", raises=(NotFoundError,), reads=True)
+    async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
+        """Return the state of the inbound and outbound streams for `peer`, or for every other member."""
+
+    @operation("replication", raises=(NotFoundError,), reads=True)
+    async def frontier(self, peer: str | None = None) -> list[FrontierView]:
+        """Return the causal frontier in site order, or the entry of `peer`. It shows order, not completeness."""
+
+    @operation("replication", raises=(NotFoundError,))
+    async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
+        """Request one table, or all, from `peer` or from every active member, and start a sync cycle now."""
+
+    @operation("replication", waits=True)
+    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+        """Wait up to `timeout_s` seconds until this node and every active member have all of each other's events.
+
+        `live_only` considers only connected members. A timeout is not an error: check `complete` in the result.
+        """
+
+    @operation("replication")
+    async def set_online(self, online: bool) -> None:
+        """Stop or restart all networking. Local reads and writes continue while the node is offline.
+
+        Raises NotFoundError if the node is not running.
+        """
+
+    @operation("reconcile", raises=(NotFoundError, TransportError, BusyError))
     async def verify(
         self,
         peer: str,
@@ -349,45 +309,107 @@ class Operations(Protocol):
         repair: bool = False,
         tell: Callable[[VerifyProgress], None] | None = None,
     ) -> VerifyReport:
-        """Compare events and rows with a linked member, all tables or one, and tell what differs and why (profile §15).
+        """Compare events and rows with a connected member, and report what differs and why (profile §15).
 
-        With `repair` each sends the other what it should have and has not, and the two are compared again. `tell` hears
-        how far it is. NotFoundError where no node runs, UsageError where the member is not linked; TransportError
-        where it gives up.
+        With `repair`, exchange the missing events and compare again. `tell` receives progress reports. Raises
+        NotFoundError if the node is not running, UsageError if the member is not connected, and TransportError if the
+        member aborts.
         """
-        ...
 
-    async def resume(self) -> IdentityView:
-        """This copy of the database is the device: publish again, and ask for this site's own events (profile §8)."""
-        ...
+    @operation("bundles", raises=(NotFoundError, BundleError))
+    def export_events(
+        self, file: str | Path, *, peer: str | None = None, force: bool = False
+    ) -> AsyncIterator[ExportView]:
+        """Write a bundle of the events that `peer`, or any member, may lack. Yield progress, then the result.
 
+        Events are exported again until the peer acknowledges them, in a bundle or over a connection. Raises UsageError
+        if the file cannot be written, or if it exists and `force` is not set.
+        """
+
+    @operation("bundles", raises=(NotFoundError, BundleError))
+    def import_events(self, file: str | Path) -> AsyncIterator[IntakeView]:
+        """Import a bundle that another member exported. Yield progress, then the result.
+
+        Raises BundleError, and imports nothing, if the bundle is damaged or is for another mesh or device.
+        """
+
+    # --- Pairing
+
+    @operation("pairing", raises=(MembershipError, IdentityError))
+    async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
+        """Create an invite that expires after `ttl_ms` (profile §10). With `confirm`, joining requires `decide`."""
+
+    @operation("pairing", waits=True)
+    async def invited(self, invite_id: str, *, seen: str = "open", timeout_s: float = 0.0) -> InvitedView:
+        """Return an invite's state, waiting up to `timeout_s` seconds for it to differ from `seen`."""
+
+    @operation("pairing", reads=True)
+    async def invites(self) -> list[OpenInviteView]:
+        """Return the open invites, in order of expiry."""
+
+    @operation("pairing", raises=(NotFoundError,))
+    async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
+        """Revoke an open invite, even if a device is waiting for approval.
+
+        Raises NotFoundError if no open invite has this ID, and UsageError if the ID is malformed.
+        """
+
+    @operation("pairing", raises=(NotFoundError, MembershipError, IdentityError))
+    async def decide(self, named: str, *, approve: bool) -> CandidateView:
+        """Approve or reject a device that is waiting to join. Rejecting it also ends its invite.
+
+        `named` is a name, site ID or short ID. Raises NotFoundError if no such device is waiting, and UsageError if the
+        name is ambiguous.
+        """
+
+    @operation("pairing", raises=(MembershipError, IdentityError, ConfigError, TransportError))
+    async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
+        """Allow one nearby device to pair without an invite within `ttl_ms`. Cancels any pairing in progress.
+
+        Raises NotFoundError if the node is not running.
+        """
+
+    @operation("pairing", waits=True)
+    async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
+        """Return the state of nearby pairing, waiting up to `timeout_s` seconds for it to differ from `seen`."""
+
+    @operation("pairing", raises=(NotFoundError, MembershipError))
+    async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
+        """Confirm or deny that the other device shows `code`. Raises NotFoundError if that code is not pending."""
+
+    @operation("pairing")
+    async def nearby_close(self) -> NearbyView:
+        """Stop accepting nearby devices."""
+
+    # --- Membership and identity
+
+    @operation("member_queries", reads=True)
     async def members(self) -> list[MemberView]:
-        """Every device that is or was a member, this one included: authorities by seniority first (profile §9)."""
-        ...
+        """Return all current and former members, including this device, senior authorities first (profile §9)."""
 
+    @operation("members", raises=_SIGNING)
     async def vouch(
         self, subject: str, *, name: str = "", recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
-        """Let a device in by its public key (64 hex digits), or by id or name one whose vouch counts no more.
+        """Add a device by its public key (64 hex digits), or readmit one whose vouch is void by its name or site ID.
 
-        Here and below `recovery` is the file of the recovery key, which then signs instead of this device, `passphrase`
-        what that file is under; a device is named by its site id, long or short, or its name.
-        MembershipError where the record would have no effect.
+        `recovery` is the path of a recovery key file to sign with instead of this device's key, and `passphrase`
+        unlocks that file. Raises MembershipError if the record would have no effect.
         """
-        ...
 
+    @operation("members", raises=_SIGNING)
     async def set_role(
         self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
     ) -> RecordView:
-        """Make a member an `authority`, a `member` or a `reader` from now on."""
-        ...
+        """Change a member's role to `authority`, `member` or `reader`. See `vouch` for `recovery` and `passphrase`."""
 
+    @operation("member_queries", raises=(NotFoundError,), reads=True)
     async def preview_retirement(
         self, subject: str, *, at_ms: int | None = None, alone: bool = True
     ) -> RetirementPreview:
         """Return what `retire` would revert here, with a warning if the replaced values may be lost."""
-        ...
 
+    @operation("members", raises=_SIGNING)
     async def retire(
         self,
         subject: str,
@@ -397,48 +419,80 @@ class Operations(Protocol):
         recovery: str | None = None,
         passphrase: str | None = None,
     ) -> RecordView:
-        """End a member at a time that is over, by default now.
+        """Revoke a member permanently, as of the past Unix time `at_ms` (default: now).
 
-        Its links close, what it wrote later is dropped and taken back on every node, and its key is refused for ever.
-        MembershipError where others would be out with it, since it alone had let them in after that time: what they
-        wrote would be taken back too. `vouch` keeps one in; without `alone` they are ended.
+        Every node closes its connections, rejects its key, and reverts its writes after that time. See `vouch` for
+        `recovery` and `passphrase`.
+
+        Devices that only this member admitted after that time would lose their membership and writes too. This raises
+        MembershipError: `vouch` for them first, or set `alone` to false to remove them.
         """
-        ...
 
+    @operation("members", raises=_SIGNING, waits=True)
+    async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
+        """Retire this device permanently, after sending its writes to the connected members.
+
+        Waits up to `timeout_s` seconds for them to receive the writes and the retirement.
+        """
+
+    @operation("identity", raises=(IdentityError,))
+    async def resume(self) -> IdentityView:
+        """Declare this copy of the database to be the device: publish again and fetch its own events (profile §8.8)."""
+
+    @operation("clock", reads=True)
     async def clock(self) -> ClockStatus:
         """Return the system clock, the logical clock, and a warning if either looks wrong."""
-        ...
 
+    @operation("clock", raises=_SIGNING)
     async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
         """Trust the system clock, and reissue the writes and membership changes that this device dated later.
 
         `recovery` names the file of the recovery key, which is needed if that key signed future-dated records.
         """
-        ...
 
-    async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
-        """Retire this very device, once the linked members have what it wrote; waits until they know, or that long."""
-        ...
+    # --- Settings
 
-    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
-        """Until every unretired member (or every linked one) has all that this node holds, and it all of theirs."""
-        ...
+    @operation("settings", reads=True)
+    async def config(self) -> ConfigView:
+        """Return every setting with its effective value, its source, and any change that needs a restart."""
 
-    async def digest(self, table: str | None = None) -> list[TableDigest]:
-        """Digest of one table, or of every registered one by name."""
-        ...
+    @operation("settings", raises=(ConfigError,))
+    async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
+        """Change settings in `config.toml` atomically. Those that need no restart are in effect on return."""
 
-    async def check(self, *, repair: bool = False) -> CheckReport:
-        """Recompute rows and clocks from the log and name what differs; reads everything, so it takes a while.
+    @operation("settings", raises=(ConfigError,))
+    async def apply_config(self, text: str) -> ConfigReceipt:
+        """Replace `config.toml` with `text`, including its comments. Omitted settings revert to their defaults."""
 
-        `repair`: write rows, clocks and counters that differ as the log says, pass over events that it has lost, and
-        ask the other members for these.
+    @operation("settings", raises=(ConfigError,))
+    async def reload(self) -> ReloadView:
+        """Read `config.toml` again, and apply the settings that need no restart.
+
+        Raises ConfigError, and keeps the current settings, if the file is invalid. Raises NotFoundError if the node is
+        not running.
         """
-        ...
 
-    async def set_online(self, online: bool) -> None:
-        """Cut the running node off (links closed, nothing dialed or accepted) or let it talk again.
+    @operation("settings", reads=True)
+    async def policy(self) -> PolicyView:
+        """Return the replication policy and the table classes."""
 
-        Local reads and writes go on either way; raises NotFoundError where no node runs.
+    @operation("settings", raises=(ConfigError,))
+    async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
+        """Set one replication or announcement policy setting, such as `scope`, in `config.toml`, with immediate effect."""
+
+    # --- Attached apps
+
+    @operation("apps", reads=True)
+    def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
+        """Yield pages of one schema's changes and current rows, for an app that keeps a copy, until the node closes.
+
+        To resume, pass the `epoch` and `seq` of the last page. If that position is unknown or no longer retained, every
+        row is sent first. Raises UsageError for an invalid schema name.
         """
-        ...
+
+    @operation("apps", raises=_WRITING)
+    async def write_schema(self, schema: str, writes: Sequence[RowWrite]) -> WrittenView:
+        """Write a batch of rows to one schema atomically. Raises UsageError if the batch is too large."""
+
+
+OPERATIONS: Final = declared_in(Operations)

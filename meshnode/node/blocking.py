@@ -10,6 +10,7 @@ import os
 from collections.abc import Callable, Mapping, Sequence
 from typing import Self, TypeVar, Unpack
 
+from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import (
     AcknowledgedView,
@@ -28,7 +29,6 @@ from meshnode.api.views.common import (
 from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.home.config import PolicyName, PolicyValue
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S
 from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS

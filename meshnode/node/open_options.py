@@ -1,8 +1,7 @@
-"""`Node.open`: settings by name, a mesh to join, a database to live in; made true of the home before it is opened."""
+"""The arguments of `Node.open`, and their validation against the home."""
 
 from __future__ import annotations
 
-import os
 from collections.abc import Mapping
 from dataclasses import dataclass, field
 from pathlib import Path
@@ -19,7 +18,7 @@ from meshnode.home.directory import Home
 
 
 class Settings(TypedDict, total=False):
-    """The settings of `config.toml` by name, for one run; what is not named is as the file says, or its default."""
+    """Overrides of `config.toml` for one run. An omitted setting keeps the file's value, or its default."""
 
     name: str
     port: int
@@ -42,71 +41,59 @@ class Settings(TypedDict, total=False):
 
 @dataclass(frozen=True, slots=True)
 class OpenOptions:
-    """What a program opens its node with."""
+    """The options that a node was opened with."""
 
-    config: Config | None = None  # instead of the file
-    settings: Mapping[str, Any] = field(default_factory=dict)  # besides it
+    config: Config | None = None  # replaces config.toml
+    settings: Mapping[str, Any] = field(default_factory=dict)  # override config.toml
     database: Path | None = None
     invite: str = ""
 
-    def refused(self) -> OpenOptions:
-        """This, if it can be at all: ConfigError for a setting that is none, or cannot have that value."""
+    def validated(self) -> OpenOptions:
+        """Return these options. Raises ConfigError for an unknown setting or an invalid value."""
         with_settings(Config(), self.settings)
         if self.config is not None and self.settings:
-            raise UsageError("give a whole `config` or single settings, not both")
+            raise UsageError("pass either `config` or individual settings, not both")
         if not isinstance(self.invite, str):
-            raise UsageError(f"an invite is text, as `(await node.invite()).invite` has it, not {self.invite!r}")
+            raise UsageError(f"`invite` must be a string such as `(await node.invite()).invite`, not {self.invite!r}")
         return self
 
     def settings_of(self, home: Home) -> Config | None:
-        """What stands for the file's settings in this run; None where nothing does."""
+        """Return the settings for this run, or None if the file applies unchanged."""
         if not self.settings:
             return self.config
         return validate_config(msgspec.structs.replace(home.config, **self.settings), "Node.open")
 
 
-def database_path(database: str | os.PathLike[str] | None) -> Path | None:
-    """Where an application's database is, whatever folder is the current one later."""
-    return None if database is None else path_of(database, "database").expanduser().absolute()
-
-
-def path_of(given: str | os.PathLike[str], what: str) -> Path:
-    """UsageError for what is no path."""
-    try:
-        return Path(given)
-    except TypeError as error:
-        raise UsageError(f"`{what}` is a path, not {given!r}") from error
-
-
 def use_database(home: Home, database: Path | None) -> None:
-    """Let the node of this home live in that file; of one that is founded only see that it does. Touches the disk.
+    """Set the database of a new home, or check that of an existing home. Blocks on disk access.
 
-    ConfigError where it lives in another, StoreError where it cannot in this one.
+    Raises ConfigError if the home uses another database, and StoreError if this file is unusable.
     """
     if database is None:
         return
     if not home.founded:
-        _refuse_useless(home, database)
+        _check_usable(home, database)
         home.config = change_settings(home.config_path, {"database": str(database)}).after.config
     elif home.database_path.resolve() != database.resolve():
         raise ConfigError(
             f"the node in {home.path} keeps its tables in {home.database_path}, not in {database}: open it with that "
-            "database, or give this one a home of its own"
+            "database, or use another home"
         )
 
 
-def _refuse_useless(home: Home, database: Path) -> None:
-    """Before anything is made of a file that no node can live in."""
+def _check_usable(home: Home, database: Path) -> None:
     if not database.parent.is_dir():
-        raise StoreError(f"there is no folder {database.parent} to keep the database {database.name} in: make it first")
+        raise StoreError(
+            f"the folder {database.parent} for the database {database.name} does not exist: create it first"
+        )
     if not home.encrypt and is_encrypted(database):
         raise StoreError(
-            f"{database} is no SQLite database, or an encrypted one, in which no node can keep its tables: name "
-            "another `database`, or none, and the node has one in its home"
+            f"{database} is encrypted or is not a SQLite database: pass "
+            "another `database`, or omit it to use a file in the node's home"
         )
 
 
 def check_same_mesh(invite: str, mesh_id: bytes) -> None:
-    """UsageError for an invite to another mesh than the one that this node is in."""
+    """Raise UsageError if the invite is for another mesh."""
     if parse_invite_untrusted(invite).mesh_id != mesh_id:
-        raise UsageError("this device is in another mesh than that of the invite: give a new `home` to join that one")
+        raise UsageError("the invite is for another mesh: pass a new `home` to join it")

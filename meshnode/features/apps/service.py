@@ -1,8 +1,7 @@
-"""One schema of a node for an app that is attached to it: told as it changes, and written.
+"""Operations for attached apps, each of which follows and writes one schema.
 
-An app is told of its own schema and writes there alone. Acknowledgements to peers stand on the log (profile §8): how
-far an app is, or whether there is one, is none of their business. Nothing is kept here for an app: whoever is too far
-behind, or was at a position that this database never had, is told every row.
+Acknowledgements to peers depend only on the log (profile §8), never on an app's progress. The node stores nothing per
+app: an app that is too far behind, or at a position that this database never had, receives a snapshot.
 """
 
 from __future__ import annotations
@@ -30,8 +29,8 @@ from meshnode.features.tables.row_writes import Intent, Write, receipt_of, write
 from meshnode.limits import NAME_BYTES
 from meshnode.model.event import is_reserved
 from meshnode.runtime import row_queries
-from meshnode.runtime.base import NodeBase
 from meshnode.runtime.engine import Engine
+from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import epochs
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -41,29 +40,28 @@ from meshnode.store.tables.definition import Column, ReplicatedTable
 _PARTS: Final = {(True, True): "all", (True, False): "first", (False, False): "more", (False, True): "last"}
 
 
-class ProjectionOperations(NodeBase):
-    """The operations of attached apps."""
+class AppService:
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
 
     async def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
-        """One schema beyond a position as it changes; every row first where this database was never there."""
         named = _Schema.named(schema)
-        if self._ended():
+        if self._runtime.closed:
             return
         given = _epoch(epoch)
-        at = await self.storage.read(lambda tx: _Reached(_begin(tx, given, since)))
-        while not self._ended():
-            rung, before = self.storage.changed.listen(), at
-            page, at = await self.storage.read(lambda tx, at=at: _next_page(tx, named, at))  # type: ignore[misc]
+        at = await self._runtime.storage.read(lambda tx: _Position(_begin(tx, given, since)))
+        while not self._runtime.closed:
+            changed, before = self._runtime.storage.changed.listen(), at
+            page, at = await self._runtime.storage.read(lambda tx, at=at: _next_page(tx, named, at))  # type: ignore[misc]
             if page is not None:
                 yield page
             if at.place == before.place:
-                await self.storage.changed.wait(rung, self._poll_s())
+                await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
     async def write_schema(self, schema: str, writes: Sequence[RowWrite]) -> WrittenView:
-        """Write rows of one schema, all of them or none; signed and on disk when this returns."""
         named = _Schema.named(schema)
         if len(writes) > WRITES_PER_CALL:
-            raise UsageError(f"at most {WRITES_PER_CALL} rows fit one call")
+            raise UsageError(f"one call can write at most {WRITES_PER_CALL} rows")
         planned = [named.write(each) for each in writes]
         tables = [table_text(each.schema, each.table) for each in planned]
 
@@ -76,42 +74,43 @@ class ProjectionOperations(NodeBase):
 
             return context.transact(work)
 
-        return await self._write(write, joinable=True)
+        return await self._runtime.write(write, joinable=True)
 
 
 class _Schema(NamedTuple):
-    """One schema, and the names of its tables."""
+    """A validated schema name."""
 
     name: str
 
     @classmethod
     def named(cls, name: str) -> _Schema:
-        """UsageError where there can be none of that name."""
         if not name or "." in name or len(name.encode("utf-8", "replace")) > NAME_BYTES or is_reserved(name, "t"):
-            raise UsageError(f"{name[:40]!r} names no schema: a word without a dot, of at most {NAME_BYTES} bytes")
+            raise UsageError(
+                f"invalid schema name {name[:40]!r}: must be 1 to {NAME_BYTES} bytes, without a dot, and not reserved"
+            )
         return cls(name)
 
     def has(self, text: str) -> bool:
-        """Whether a table, as it is named with its schema, is of this one."""
+        """Return whether a qualified table name belongs to this schema."""
         return self.plain(text) is not None
 
     def plain(self, text: str) -> str | None:
-        """Its name without the schema; None of a table of another one."""
+        """Return a table's unqualified name, or None if it belongs to another schema."""
         schema, dot, name = text.partition(".")
         if not dot:
             schema, name = "main", text
         return name if schema == self.name else None
 
     def write(self, row: RowWrite) -> Write:
-        """What is asked for, in this schema whatever it names; UsageError for values that there cannot be."""
+        """Validate an app's write and confine it to this schema."""
         if "." in row.table:
-            raise UsageError(f"{row.table[:40]!r} names a table with a schema: an app names its own ones without")
+            raise UsageError(f"invalid table name {row.table[:40]!r}: an attached app must omit the schema")
         key = None if row.key is None else validate_values(row.key)
         return Write(self.name, row.table, Intent(row.intent), validate_values(row.columns), key)
 
 
-class _Reached(NamedTuple):
-    """How far one app was told, and as of which schema version the tables were."""
+class _Position(NamedTuple):
+    """An app's position in the change feed, and the table definitions last sent to it."""
 
     place: change_cursor.ChangeCursor
     version: int = -1
@@ -126,17 +125,17 @@ def _epoch(text: str) -> bytes:
     try:
         return bytes.fromhex(text)
     except ValueError as error:
-        raise UsageError(f"{text[:40]!r} is no epoch: hex digits") from error
+        raise UsageError(f"invalid epoch {text[:40]!r}: expected hex digits") from error
 
 
-def _next_page(tx: Tx, schema: _Schema, at: _Reached) -> tuple[ProjectionPage | None, _Reached]:
-    """What comes next, over one snapshot; None where there is nothing."""
-    place, told_rows = at.place, at.place.rows is not None or not change_cursor.is_retained(tx, at.place.seq)
+def _next_page(tx: Tx, schema: _Schema, at: _Position) -> tuple[ProjectionPage | None, _Position]:
+    """Return the next page, or None if nothing changed, and the new position."""
+    place, is_snapshot = at.place, at.place.rows is not None or not change_cursor.is_retained(tx, at.place.seq)
     found, then = change_cursor.read_next_page(tx, place, schema.has, CHANGE_PAGE)
-    rows = [None] * len(found) if told_rows else row_queries.rows_of(tx, found)
+    rows = [None] * len(found) if is_snapshot else row_queries.rows_of(tx, found)
     version = tx.execute("PRAGMA schema_version").fetchone()[0]
     shapes = at.shapes if version == at.version else _shapes(tx, schema)
-    reached = _Reached(then, version, shapes)
+    reached = _Position(then, version, shapes)
     if then == place and shapes == at.shapes:
         return None, reached
     page = ProjectionPage(
@@ -144,7 +143,7 @@ def _next_page(tx: Tx, schema: _Schema, at: _Reached) -> tuple[ProjectionPage | 
         site=meta.read_bytes(tx, meta.SITE).hex(),
         epoch=epochs.current(tx).hex(),
         seq=then.seq,
-        rows=_PARTS[place.rows is None, then.rows is None] if told_rows else "",  # type: ignore[arg-type]
+        rows=_PARTS[place.rows is None, then.rows is None] if is_snapshot else "",  # type: ignore[arg-type]
         current=then.rows is None and then.seq >= queries.last_change(tx),
         tables=None if shapes == at.shapes else shapes,
         changes=[_projected(schema, change, row) for change, row in zip(found, rows, strict=True)],
@@ -153,16 +152,16 @@ def _next_page(tx: Tx, schema: _Schema, at: _Reached) -> tuple[ProjectionPage | 
 
 
 def _projected(schema: _Schema, change: ChangeView, row: RowView | None) -> ProjectedChange:
-    told = msgspec.structs.replace(change, table=schema.plain(change.table) or "")
-    if row is None and change.exists and change.site is None:  # a row that is told instead of a change
+    renamed = msgspec.structs.replace(change, table=schema.plain(change.table) or "")
+    if row is None and change.exists and change.site is None:  # a snapshot row
         row = RowView(
             key=change.key, columns=change.columns, cleared=change.cleared, unmaterialized=change.unmaterialized
         )
-    return ProjectedChange(change=told, row=row)
+    return ProjectedChange(change=renamed, row=row)
 
 
 def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
-    """The tables of the schema that can be used now."""
+    """Return the definitions of the schema's usable tables."""
     return [
         _shape(entry.name, found)
         for entry, found in queries.registered_tables(tx)
@@ -170,13 +169,13 @@ def _shapes(tx: Tx, schema: _Schema) -> list[TableShape]:
     ]
 
 
-def _shape(name: str, destination: ReplicatedTable) -> TableShape:
+def _shape(name: str, table: ReplicatedTable) -> TableShape:
     return TableShape(
         name=name,
-        key=[_column(each) for each in destination.key],
-        columns=[_column(each) for each in destination.columns.values()],
-        strict=destination.strict,
-        rowid_key=destination.rowid_key,
+        key=[_column(each) for each in table.key],
+        columns=[_column(each) for each in table.columns.values()],
+        strict=table.strict,
+        rowid_key=table.rowid_key,
     )
 
 

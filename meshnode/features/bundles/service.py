@@ -1,6 +1,4 @@
-"""Bundles of a node: written from its log and taken in through its one door, off the event loop
-(`features.bundles.bundle_format`).
-"""
+"""Operations that export and import event bundles, with file access off the event loop (profile §8.12)."""
 
 from __future__ import annotations
 
@@ -17,153 +15,154 @@ from meshnode.errors import NotFoundError, ProtocolError, UsageError
 from meshnode.features.bundles import exporter, ingest
 from meshnode.features.bundles.bundle_file import BundleReader, BundleWriter
 from meshnode.features.bundles.importer import BundleImporter, Read
-from meshnode.features.status.overview import SOFTWARE
+from meshnode.features.replication.mesh import Mesh
 from meshnode.home.output_file import check_output_path
 from meshnode.model.member import Member
 from meshnode.model.site import site_text
-from meshnode.runtime.base import NodeBase
+from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import Watermarks
 
-PROGRESS_INTERVAL_S: Final = 0.2  # seconds between two words of how far it is
+PROGRESS_INTERVAL_S: Final = 0.2  # minimum interval between progress reports
 
 
-class BundleOperations(NodeBase):
-    """These operations over a node's storage."""
+class BundleService:
+    def __init__(self, runtime: Runtime, mesh: Mesh, software: str) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._software = software
 
     async def export_events(
         self, file: str | Path, *, peer: str | None = None, force: bool = False
     ) -> AsyncIterator[ExportView]:
-        """Write a bundle for one member, or for any; the last view says that it is there."""
-        to = await self._addressee(peer)
-        await asyncio.to_thread(check_output_path, self.home, Path(file))
+        to = await self._recipient(peer)
+        await asyncio.to_thread(check_output_path, self._runtime.home, Path(file))
         writer = await asyncio.to_thread(lambda: BundleWriter(Path(file).absolute(), force=force))
         try:
-            name, site = self._own_name(), None if to is None else to.site
-            plan = await self.storage.write(
-                lambda engine: exporter.begin(engine.context, site, name=name, software=SOFTWARE)
+            name, site = self._mesh.own_name, None if to is None else to.site
+            plan = await self._runtime.storage.write(
+                lambda engine: exporter.begin(engine.context, site, name=name, software=self._software)
             )
             await asyncio.to_thread(writer.write, plan.opening())
-            pages, pace = exporter.Pages(plan, wall_ms), _Pace()
+            pages, throttle = exporter.Pages(plan, wall_ms), _Throttle()
             while not pages.done:
-                if frame := await self.storage.read(pages.step):
+                if frame := await self._runtime.storage.read(pages.step):
                     await asyncio.to_thread(writer.write, frame)
-                if pace.is_due():
+                if throttle.is_due():
                     yield _export_view(writer, to, pages)
-            seal = await self.storage.write(lambda engine: exporter.finish(engine.context, pages, writer.digest))
+            seal = await self._runtime.storage.write(
+                lambda engine: exporter.finish(engine.context, pages, writer.digest)
+            )
             await asyncio.to_thread(writer.finish, seal)
             yield _export_view(writer, to, pages, done=True)
         finally:
             await asyncio.to_thread(writer.close)
 
     async def import_events(self, file: str | Path) -> AsyncIterator[IntakeView]:
-        """Take in a bundle; the last view says what became of all of it."""
         reader = await asyncio.to_thread(BundleReader, Path(file))
         try:
-            context = self.storage.engine.context
+            context = self._runtime.storage.engine.context
             sealed = await asyncio.to_thread(reader.check, context.mesh_id)
             ingest.check_head_untrusted(sealed.head, context.mesh_id, context.site)
-            intake, pace = BundleImporter(context, reader, sealed), _Pace()
-            await self._begin_intake(intake)
-            async with _Ahead(intake) as ahead:
+            importer, throttle = BundleImporter(context, reader, sealed), _Throttle()
+            await self._begin_import(importer)
+            async with _Prefetcher(importer) as ahead:
                 while (read := await ahead.next()) is not None:
-                    await self._take_one(intake, read)
-                    if pace.is_due():
-                        yield intake.view()
-            await self._ask()
-            yield intake.view(done=True)
+                    await self._import_frame(importer, read)
+                    if throttle.is_due():
+                        yield importer.view()
+            await self._runtime.peers.ask()
+            yield importer.view(done=True)
         finally:
             await asyncio.to_thread(reader.close)
 
-    async def _begin_intake(self, intake: BundleImporter) -> None:
-        shown, asks, opened = await asyncio.to_thread(intake.preamble)
-        head = intake.head
-        intake.epoch = opened.epoch
+    async def _begin_import(self, importer: BundleImporter) -> None:
+        records, requests, opened = await asyncio.to_thread(importer.preamble)
+        head = importer.head
+        importer.epoch = opened.epoch
         try:
-            intake.begun = await self.storage.write(
-                lambda engine: ingest.begin_untrusted(engine.context, head, shown, asks, opened), head.site
+            importer.begun = await self._runtime.storage.write(
+                lambda engine: ingest.begin_untrusted(engine.context, head, records, requests, opened), head.site
             )
         except ProtocolError as error:
-            raise intake.fault(str(error)) from error
-        await self._took_in(membership_changed=intake.begun.membership_changed)
+            raise importer.fault(str(error)) from error
+        await self._notify_peers(membership_changed=importer.begun.membership_changed)
 
-    async def _take_one(self, intake: BundleImporter, read: Read) -> None:
-        """The next frame, through the door."""
+    async def _import_frame(self, importer: BundleImporter, read: Read) -> None:
         part, frame, checked = read
-        peer, epoch, settle = intake.head.site, intake.epoch, intake.total.settled
+        peer, epoch, settle = importer.head.site, importer.epoch, importer.total.settled
         if frame is None:
             assert isinstance(part, Watermarks)
-            await self.storage.write(
+            await self._runtime.storage.write(
                 lambda engine: ingest.apply_watermarks_untrusted(engine.context, peer, part.entries), peer
             )
-            await self._took_in(membership_changed=False)
-        elif frame.no >= intake.begun.next:
-            outcome = await self.storage.write(
+            await self._notify_peers(membership_changed=False)
+        elif frame.no >= importer.begun.next:
+            outcome = await self._runtime.storage.write(
                 lambda engine: ingest.commit_frame(engine.context, peer, epoch, frame, checked, settle=settle), peer
             )
-            intake.total.add(outcome)
-            await self._took_in(membership_changed=outcome.membership_changed, answered=bool(outcome.answered))
+            importer.total.add(outcome)
+            await self._notify_peers(membership_changed=outcome.membership_changed, answered=bool(outcome.answered))
         else:
-            intake.repeat(frame)
+            importer.repeat(frame)
 
-    async def _addressee(self, peer: str | None) -> Member | None:
-        """The member of that name or id; UsageError where this copy may not publish."""
-        beside = self._incarnation()
+    async def _recipient(self, peer: str | None) -> Member | None:
+        """Return the member with this name or site ID. Raises UsageError if this copy may not publish."""
+        incarnation = self._runtime.incarnation()
 
-        def look(tx: Tx) -> tuple[bool, Member | None]:
-            return may_publish(tx, beside), None if peer is None else self._addressed(tx, peer)
+        def read(tx: Tx) -> tuple[bool, Member | None]:
+            return may_publish(tx, incarnation), None if peer is None else self._find_member(tx, peer)
 
-        allowed, member = await self.storage.read(look)
+        allowed, member = await self._runtime.storage.read(read)
         if not allowed:
-            raise UsageError(f"another copy of this node may run, so nothing leaves this one: {IDENTITY_CHOICE_HINT}")
+            raise UsageError(f"cannot export while another copy of this node may be running: {IDENTITY_CHOICE_HINT}")
         return member
 
-    def _addressed(self, tx: Tx, peer: str) -> Member:
+    def _find_member(self, tx: Tx, peer: str) -> Member:
         try:
-            return self._others(tx, peer)[0]
+            return self._mesh.others(tx, peer)[0]
         except NotFoundError as error:
-            text = f"{error}. Of who joined elsewhere a link tells, or a bundle that its inviter wrote with --all"
+            text = f"{error}. If it joined recently, sync first, or import a bundle that its inviter wrote with --all"
             raise NotFoundError(text) from error
 
-    # --- for the running node to refine
+    async def _notify_peers(self, *, membership_changed: bool, answered: bool = False) -> None:
+        if answered:
+            self._runtime.peers.answered()
+        if membership_changed:
+            await self._runtime.peers.membership_changed()
+        self._runtime.peers.log_grew()
 
-    def _own_name(self) -> str:
-        return self.home.config.name
 
-    async def _took_in(self, *, membership_changed: bool, answered: bool = False) -> None:
-        """The next start knows what came in; a running node knows it now, and passes it on."""
-
-
-class _Ahead:
+class _Prefetcher:
     """Reads and verifies the next frame while the one before is being committed."""
 
-    def __init__(self, intake: BundleImporter) -> None:
-        self._intake = intake
+    def __init__(self, importer: BundleImporter) -> None:
+        self._intake = importer
 
-    async def __aenter__(self) -> _Ahead:
+    async def __aenter__(self) -> _Prefetcher:
         self._begin()
         return self
 
     async def __aexit__(self, *_: object) -> None:
         await asyncio.wait([self._reading])  # the file is closed after this
         if not self._reading.cancelled():
-            self._reading.exception()  # whoever leaves early does not want it
+            self._reading.exception()  # irrelevant after an early exit; stops asyncio from logging it
 
     def _begin(self) -> None:
         self._reading = asyncio.ensure_future(asyncio.to_thread(self._intake.read))
 
     async def next(self) -> Read | None:
-        """The next one; None at the end."""
-        read = await asyncio.shield(self._reading)  # a thread is not stopped by who does not wait any more
+        """Return the next frame, or None at the end of the bundle."""
+        read = await asyncio.shield(self._reading)  # cancelling would not stop the thread
         if read is not None:
             self._begin()
         return read
 
 
 @dataclass(slots=True)
-class _Pace:
-    """When somebody who waits is told how far it is."""
+class _Throttle:
+    """Limits the rate of progress reports."""
 
     last: float = 0.0
 

@@ -1,4 +1,4 @@
-"""Which conflicts there are, which of two values shows, and what changes among them: what only reads of the ledger."""
+"""Operations that list and follow conflicts. They do not load the engine."""
 
 from __future__ import annotations
 
@@ -12,6 +12,7 @@ from meshnode.codec import cbor
 from meshnode.errors import NotFoundError
 from meshnode.features.conflicts import conflict_store
 from meshnode.features.conflicts.conflict_store import Conflict
+from meshnode.features.tables.change_feed import check_sequence_number
 from meshnode.limits import CONFLICT_LIST_BYTES, CONFLICT_VALUE_BYTES
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import Side, same_value
@@ -19,7 +20,7 @@ from meshnode.model.formatting import quoted
 from meshnode.model.hlc import hlc_of_rank
 from meshnode.model.membership import Membership
 from meshnode.model.site import site_text
-from meshnode.runtime.base import NodeBase, check_sequence_number
+from meshnode.runtime.runtime import Runtime
 from meshnode.runtime.site_lookup import named_sites
 from meshnode.store.log.value_lookup import lookup_side, lookup_values
 from meshnode.store.sqlite.database import Tx
@@ -29,13 +30,13 @@ from meshnode.store.tables import row_states
 _PAGE: Final = 64  # read at a time for one subscriber
 
 
-class ConflictQueries(NodeBase):
-    """These operations over a node's storage."""
+class ConflictQueries:
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
 
     async def conflicts(
         self, table: str | None = None, *, everything: bool = False, limit: int = CONFLICTS_PER_PAGE
     ) -> list[ConflictView]:
-        """The open ones of one table or of all, the latest first; `everything`: those that are over too."""
         named = None if table is None else parse_table(table)
         most = max(0, min(limit, CONFLICTS_PER_PAGE))
 
@@ -44,63 +45,58 @@ class ConflictQueries(NodeBase):
             if named is not None:
                 number = TableNumbers().entry(tx, *named).no
                 if number is None:
-                    raise NotFoundError(f"no table is called {quoted(table)} here")
+                    raise NotFoundError(f"no table named {quoted(table)}")
             page = conflict_store.page(tx, table_no=number, everything=everything, limit=most)
-            return _views(tx, self._membership(tx), page)
+            return _views(tx, self._runtime.membership(tx), page)
 
-        return await self.storage.read(read)
+        return await self._runtime.storage.read(read)
 
     async def conflict_changes(self, *, since: int | None = None) -> AsyncIterator[ConflictView]:
-        """Each conflict as it is recorded or changes, beyond the change `since`; with None, from now on.
-
-        One that changed again before it was told is told once, as it is then. Ends with the node.
-        """
         check_sequence_number(since)
-        if self._ended():
+        if self._runtime.closed:
             return
-        newest = await self.storage.read(conflict_store.last_change)
+        newest = await self._runtime.storage.read(conflict_store.last_change)
         after = newest if since is None else since if since <= newest else 0
-        while not self._ended():
-            rung = self.storage.changed.listen()
+        while not self._runtime.closed:
+            changed = self._runtime.storage.changed.listen()
 
             def read(tx: Tx, after: int = after) -> list[ConflictView]:
-                return _views(tx, self._membership(tx), conflict_store.changed_after(tx, after, _PAGE))
+                return _views(tx, self._runtime.membership(tx), conflict_store.changed_after(tx, after, _PAGE))
 
-            page = await self.storage.read(read)
-            for each in _whole(page):
+            page = await self._runtime.storage.read(read)
+            for each in _complete_prefix(page):
                 after = each.change
                 yield each
             if not page:
-                await self.storage.changed.wait(rung, self._poll_s())
+                await self._runtime.storage.changed.wait(changed, self._runtime.poll_s)
 
 
 def _views(tx: Tx, membership: Membership, found: list[Conflict]) -> list[ConflictView]:
     names = {each.site: each.name for each in named_sites(tx, membership.members())} if found else {}
-    sites, tables, room = SiteNumbers(), TableNumbers(), _Room()
-    return [_view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, room) for each in found]
+    sites, tables, budget = SiteNumbers(), TableNumbers(), _SizeBudget()
+    return [_view(tx, each, names, sites, tables.numbered(tx, each.table_no).text, budget) for each in found]
 
 
-def _whole(page: list[ConflictView]) -> list[ConflictView]:
-    """Those up to the first that lacks something: it comes with the next page, and there is room for one always."""
+def _complete_prefix(page: list[ConflictView]) -> list[ConflictView]:
+    """Cut a page before the first truncated conflict. It starts the next page, where it always fits."""
     lacks = (at for at, each in enumerate(page) if at and (each.ours.left_out or each.theirs.left_out or not each.key))
     return page[: next(lacks, len(page))]
 
 
-class _Room:
-    """What keys and values a list has room for."""
+class _SizeBudget:
+    """Limits the total size of the keys and values in one list."""
 
     def __init__(self) -> None:
         self._left = CONFLICT_LIST_BYTES
 
-    def takes(self, value: Any) -> bool:
-        """Whether there is room for it; what is small has some always, since the number of conflicts is bounded."""
+    def reserve(self, value: Any) -> bool:
+        """Return whether the value fits. Small values always do, because the number of conflicts is bounded."""
         size = _size(value)
         self._left = max(self._left - size, 0)
         return self._left > 0 or size <= CONFLICT_VALUE_BYTES
 
     @property
-    def is_over(self) -> bool:
-        """Nothing large is looked for any more."""
+    def exhausted(self) -> bool:
         return not self._left
 
 
@@ -111,10 +107,12 @@ def _size(value: Any) -> int:
 
 
 def _view(
-    tx: Tx, found: Conflict, names: dict[bytes, str], sites: SiteNumbers, table: str, room: _Room
+    tx: Tx, found: Conflict, names: dict[bytes, str], sites: SiteNumbers, table: str, budget: _SizeBudget
 ) -> ConflictView:
-    key: Any = cbor.decode_untrusted(found.key_bytes) if room.takes(found.key_bytes) else {}
-    (ours, left_out), (theirs, also) = (_recalled(tx, sites, each, found, room) for each in (found.ours, found.theirs))
+    key: Any = cbor.decode_untrusted(found.key_bytes) if budget.reserve(found.key_bytes) else {}
+    (ours, left_out), (theirs, also) = (
+        _load_side(tx, sites, each, found, budget) for each in (found.ours, found.theirs)
+    )
     shown, other = visible_side(tx, sites, found, ours, theirs)
     return ConflictView(
         id=found.id.hex(),
@@ -124,7 +122,7 @@ def _view(
         ours=_side(ours, names, left_out=left_out),
         theirs=_side(theirs, names, left_out=also),
         shown=shown,
-        other=other if room.takes(other) else None,
+        other=other if budget.reserve(other) else None,
         certainty="certain" if found.certain else "possible",
         status=found.status.value,
         reason=found.reason,
@@ -133,12 +131,12 @@ def _view(
     )
 
 
-def _recalled(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, room: _Room) -> tuple[Side, bool]:
-    """A side with its value, unless that is too much; and whether it is."""
-    if not side.kept and room.is_over:
+def _load_side(tx: Tx, sites: SiteNumbers, side: Side, found: Conflict, budget: _SizeBudget) -> tuple[Side, bool]:
+    """Return the side with its value if that fits the budget, and whether the value was omitted."""
+    if not side.kept and budget.exhausted:
         return side, True
-    recalled = lookup_side(tx, sites, side, found.column)
-    return (recalled, False) if room.takes(recalled.value) else (side, True)
+    loaded = lookup_side(tx, sites, side, found.column)
+    return (loaded, False) if budget.reserve(loaded.value) else (side, True)
 
 
 def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
@@ -154,9 +152,9 @@ def _side(side: Side, names: dict[bytes, str], *, left_out: bool) -> SideView:
 
 
 def visible_side(tx: Tx, sites: SiteNumbers, conflict: Conflict, ours: Side, theirs: Side) -> tuple[str, Any]:
-    """Which of the two a reader of the table sees now: that write, or what was written since and says the same.
+    """Return which side the table shows now: `ours`, `theirs`, or `neither` together with the current value.
 
-    Where it is neither, with the value that the reader sees instead.
+    A later write of an equal value counts as that side.
     """
     stored = row_states.load(tx, conflict.table_no, [conflict.key_bytes]).get(conflict.key_bytes)
     state = RowState() if stored is None else stored[0]

@@ -7,6 +7,7 @@ from contextlib import AbstractAsyncContextManager, closing
 
 from msgspec.structs import replace
 
+from meshnode.api.interface import Operations
 from meshnode.api.views.common import CheckReport, DifferenceView
 from meshnode.errors import CorruptStateError, DamagedError, UsageError
 from meshnode.features.integrity.check_file import check_file
@@ -21,7 +22,6 @@ from meshnode.home.directory import Home
 from meshnode.home.manifest_file import ManifestFile
 from meshnode.home.move_marker import check_not_moved
 from meshnode.model.site import SiteKey
-from meshnode.node.local import open_local
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite import meta, migrations
 from meshnode.store.sqlite.database import Tx
@@ -32,14 +32,18 @@ _PAIRING_TIMEOUT_S = 60.0
 
 
 async def repair_home(
-    home: Home, *, invite: str = "", progress: Callable[[int], None] = lambda _events: None
+    home: Home,
+    open_node: Callable[[], AbstractAsyncContextManager[Operations]],
+    *,
+    invite: str = "",
+    progress: Callable[[int], None] = lambda _events: None,
 ) -> CheckReport:
     """Repair a locked home whose node is stopped. `invite` supplies the membership if the home has lost it."""
     check_not_moved(home)
     key = home.site_key()
 
     async def in_place() -> CheckReport:
-        async with open_local(home, writing=True) as node:
+        async with open_node() as node:
             return await node.check(repair=True)
 
     async def replace_file() -> SalvageReport:

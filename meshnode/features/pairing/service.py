@@ -1,86 +1,104 @@
-"""What a node is asked about letting devices in: by invites, and nearby without one (profile §10)."""
+"""Operations that add devices, by invite or by nearby pairing (profile §10)."""
 
 from __future__ import annotations
 
 import asyncio
+from typing import TYPE_CHECKING
 
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
-from meshnode.errors import NotFoundError
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.pairing import invite_management
-from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
-from meshnode.runtime.base import NodeBase
+from meshnode.features.replication.mesh import Mesh
+from meshnode.limits import INVITE_TTL_MS, NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
 
-LOOK_S = 1.0  # seconds between two looks at an invite that nothing rang for: it may have expired
-_NO_NODE = "no node runs here: start it with `meshnode up`"
+if TYPE_CHECKING:
+    from meshnode.features.pairing.nearby_host import PairingMode
+
+EXPIRY_POLL_S = 1.0  # an invite expires without a change notification
 
 
-class PairingOperations(NodeBase):
-    """These operations over a node's storage; the running node refines what needs a network."""
-
-    # --- invites
+class PairingService:
+    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._nearby: PairingMode | None = None
 
     async def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
-        """Open an invite (profile §10)."""
-        addresses = self._invite_addresses()
-        return await self._write(
+        self._runtime.check_open()
+        addresses = self._mesh.addresses()
+        view = await self._runtime.write(
             lambda engine: invite_management.open_invite(engine, addresses, ttl_ms, confirm=confirm)
         )
+        if self._mesh.network is not None:
+            self._mesh.network.invite_opened(view.expires_ms)
+        return view
 
     async def invited(
         self, invite_id: str, *, seen: str = invite_management.OPEN, timeout_s: float = 0.0
     ) -> InvitedView:
-        """What became of an invite, as soon as that is not `seen`."""
         loop = asyncio.get_running_loop()
         end = loop.time() + timeout_s
         while True:
-            rung = self.storage.changed.listen()
-            view = await self.storage.read(
-                lambda tx: invite_management.invite_status(tx, self._membership(tx), invite_id, wall_ms())
+            changed = self._runtime.storage.changed.listen()
+            view = await self._runtime.storage.read(
+                lambda tx: invite_management.invite_status(tx, self._runtime.membership(tx), invite_id, wall_ms())
             )
             left = end - loop.time()
-            if view.state != seen or left <= 0 or self._ended():
+            if view.state != seen or left <= 0 or self._runtime.closed:
                 return view
-            await ChangeNotifier.wait(rung, min(left, LOOK_S))
+            await ChangeNotifier.wait(changed, min(left, EXPIRY_POLL_S))
 
     async def invites(self) -> list[OpenInviteView]:
-        """Those that somebody may still come in by."""
-        return await self.storage.read(lambda tx: invite_management.open_invites(tx, wall_ms()))
+        return await self._runtime.storage.read(lambda tx: invite_management.open_invites(tx, wall_ms()))
 
     async def withdraw_invite(self, invite_id: str) -> OpenInviteView:
-        """Take one back."""
-        return await self._write(lambda engine: invite_management.withdraw(engine, invite_id))
+        return await self._runtime.write(lambda engine: invite_management.withdraw(engine, invite_id))
 
     async def decide(self, named: str, *, approve: bool) -> CandidateView:
-        """Say yes or no to one that holds an invite and asks."""
-        who = await self._write(lambda engine: invite_management.decide(engine, named, approve=approve))
-        if approve:
-            await self._let_in()
-        return who
-
-    # --- nearby
+        write = self._runtime.write_membership if approve else self._runtime.write
+        return await write(lambda engine: invite_management.decide(engine, named, approve=approve))
 
     async def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
-        """Let nearby devices pair, for a short time."""
-        raise NotFoundError(_NO_NODE)
+        self._runtime.check_running()
+        from meshnode.features.pairing.nearby_host import PairingMode  # loads QUIC
+
+        if not 0 < ttl_ms <= NEARBY_LONGEST_MS:
+            raise UsageError(f"the pairing time must be positive and at most {NEARBY_LONGEST_MS // 60_000} minutes")
+        founder = await self._runtime.storage.write(invite_management.founder_public_key)
+        async with self._mesh.lock:
+            await self.stop_nearby("pairing was opened again")
+            network = self._mesh.require_network()
+            self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage.changed.ring)
+            await self._nearby.open(ttl_ms)
+            return self._nearby.view
 
     async def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
-        """How far that is, as soon as it is not `seen`."""
-        return NearbyView(state="closed", reason=_NO_NODE)
+        if not self._runtime.running:
+            return NearbyView(state="closed", reason=NOT_RUNNING)
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout_s
+        while True:
+            changed = self._runtime.storage.changed.listen()
+            view = NearbyView(state="closed") if self._nearby is None else self._nearby.view
+            left = end - loop.time()
+            if view.state != seen or left <= 0 or self._runtime.closed:
+                return view
+            await ChangeNotifier.wait(changed, left)
 
     async def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
-        """The word of the person here on the digits."""
-        raise NotFoundError(_NO_NODE)
+        self._runtime.check_running()
+        if self._nearby is None:
+            raise NotFoundError("nearby pairing is not open: run `meshnode nearby --open`")
+        return self._nearby.answer(code, yes)
 
     async def nearby_close(self) -> NearbyView:
-        """Let nobody pair any more."""
+        self._runtime.check_open()
+        await self.stop_nearby("closed on this device")
         return await self.nearby()
 
-    # --- what the node is
-
-    def _invite_addresses(self) -> list[str]:
-        raise NotImplementedError
-
-    async def _let_in(self) -> None:
-        """The next start knows the new member; a running node knows it now."""
+    async def stop_nearby(self, reason: str) -> None:
+        if self._nearby is not None:
+            await self._nearby.close(reason)

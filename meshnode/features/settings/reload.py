@@ -1,153 +1,152 @@
-"""How a running node takes over its settings: when it is told to, and when the file was saved (NEOTH configuration)."""
+"""Reloading the settings of a running node, on request and when the file is saved (NEOTH configuration)."""
 
 from __future__ import annotations
 
 import asyncio
 import logging
 from collections.abc import Callable, Iterable, Sequence
+from dataclasses import replace
 
-from meshnode.api.views.settings import ConfigReceipt, ConfigView, ReloadView
+import msgspec
+
+from meshnode.api.views.settings import ConfigReceipt, ReloadView
 from meshnode.errors import ConfigError, MeshError
+from meshnode.features.replication.mesh import Mesh
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
-from meshnode.features.settings.service import ConfigOperations, config_view, receipt_of
+from meshnode.features.settings.service import receipt_of, store_policy
 from meshnode.home.config import Config
 from meshnode.home.config_file import FileChange, load_parsed_config, read_text
 from meshnode.home.config_toml import ParsedConfig, parse_config_text
-from meshnode.home.directory import Home
 from meshnode.model.site import site_text
 from meshnode.runtime.engine import Engine
-from meshnode.runtime.storage import Storage
+from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.file_poll import watch_file
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.config")
-REFUSED = "config-refused"  # the notice that stands while the file cannot be used
+REFUSED = "config-refused"  # the notice that is active while the file is invalid
 
 
-class ReloadOperations(ConfigOperations):
-    """These operations over the settings of a run, which `_begin` starts with."""
+class LiveConfig:
+    """The settings of a running node. Implements `ConfigSource`."""
 
-    def __init__(self, home: Home, storage: Storage | None) -> None:
-        super().__init__(home, storage)
-        self._force: EffectiveConfig | None = None
-        self._refused: str | None = None  # why the file is not taken, as it was said last; None: an earlier run knows
-        self._trouble = ""  # why what it says is not in force, likewise
-        self._switching = asyncio.Lock()
+    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._effective: EffectiveConfig | None = None
+        self._refused: str | None = None  # the reason in the active notice; None until the database is checked
+        self._last_error = ""  # the last logged failure to apply a valid file
 
-    async def config(self) -> ConfigView:
-        """Every setting of this run."""
-        return config_view(str(self.home.config_path), await self._effective_config(), self._site())
+    @property
+    def site(self) -> str:
+        return site_text(self._runtime.storage.engine.context.site)
+
+    async def load(self, overrides: Config | None) -> Config:
+        """Read the file at startup, and return the settings in effect."""
+        parsed = await asyncio.to_thread(load_parsed_config, self._runtime.home.config_path)
+        self._effective = EffectiveConfig.begin(parsed, overrides)
+        return self._effective.config
+
+    async def watch(self) -> None:
+        """Reload the file whenever it is saved, until cancelled. An invalid file produces a notice."""
+        await watch_file(self._runtime.home.config_path, self._on_saved)
 
     async def reload(self) -> ReloadView:
-        """Read `config.toml` again, and take over what is live; what was started with stands where that is no other."""
-        async with self._switching:
+        async with self._mesh.lock:
             return await self._reload(())
 
-    async def watch_settings(self) -> None:
-        """Until it is cancelled: take over the file whenever it was saved. One that cannot be used is a notice."""
-        await watch_file(self.home.config_path, self._saved)
+    async def effective(self) -> EffectiveConfig:
+        self._runtime.check_open()
+        assert self._effective is not None
+        return self._effective
 
-    # --- for the node
-
-    async def _follow(self, config: Config, changed: Sequence[str]) -> None:
-        """These settings are in force from now on; those named were other ones."""
-        raise NotImplementedError
-
-    def _site(self) -> str:
-        return site_text(self.storage.engine.context.site)
-
-    # --- how
-
-    async def _begin(self, given: Config | None) -> Config:
-        self._force = EffectiveConfig.begin(await asyncio.to_thread(load_parsed_config, self.home.config_path), given)
-        return self._force.config
-
-    async def _effective_config(self) -> EffectiveConfig:
-        self.refuse_ended()
-        assert self._force is not None
-        return self._force
-
-    async def _changing(self, change: Callable[[], FileChange], named: frozenset[str] | None) -> ConfigReceipt:
-        async with self._switching:
-            done = await asyncio.to_thread(change)
+    async def change(self, edit: Callable[[], FileChange], named: frozenset[str] | None) -> ConfigReceipt:
+        async with self._mesh.lock:
+            done = await asyncio.to_thread(edit)
             try:
-                answer = await self._reload(done.after.named if named is None else named)
-            except MeshError as error:  # the file is as it was asked for: the receipt says that no more is
-                log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not in force yet: {error}")
-                answer = ReloadView(site=self._site(), digest="")
+                result = await self._reload(done.after.named if named is None else named)
+            except MeshError as error:  # the receipt reports that the file was written but not applied
+                log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not applied yet: {error}")
+                result = ReloadView(site=self.site, digest="")
             else:
-                log_reload(answer)
-            return receipt_of(done, answer)
+                log_reload(result)
+            return receipt_of(done, result)
 
     async def _reload(self, named: Iterable[str]) -> ReloadView:
-        """The file as it is on the disk, so that the answer is about that and nothing else."""
+        """Apply the file as it is on disk, so that the result describes exactly that file."""
         try:
-            said = await asyncio.to_thread(self._read)
+            parsed = await asyncio.to_thread(self._read)
         except ConfigError as error:
-            await self._refuse(str(error))
+            await self._record_notice(str(error))
             raise
-        force, changed = (await self._effective_config()).with_file_config(said, named)
+        effective, changed = (await self.effective()).with_file_config(parsed, named)
         if changed:
-            await self._follow(force.config, changed)
-        self._force = force  # the home keeps what it began with: where the database is, for one
-        await self._accept()
+            await self._apply(effective.config, changed)
+        self._effective = effective  # `home.config` keeps its startup values, such as the database path
+        await self._clear_notice()
         return ReloadView(
-            site=self._site(),
-            digest=config_digest(said.config),
+            site=self.site,
+            digest=config_digest(parsed.config),
             changed=tuple(changed),
-            restart_required=force.pending,
-            overridden=force.overridden,
+            restart_required=effective.pending,
+            overridden=effective.overridden,
         )
 
+    async def _apply(self, config: Config, changed: Sequence[str]) -> None:
+        await store_policy(self._runtime, config)
+        updated = msgspec.structs.replace(
+            self._mesh.settings.config, **{name: getattr(config, name) for name in changed}
+        )
+        self._mesh.settings = replace(self._mesh.settings, config=updated)
+        await self._runtime.peers.follow(updated)
+
     def _read(self) -> ParsedConfig:
-        path = self.home.config_path
+        path = self._runtime.home.config_path
         text = read_text(path)
         if text is None:
-            raise ConfigError(f"{path} is missing: write it again, or the next start has the default of every setting")
+            raise ConfigError(f"{path} is missing: restore it, or the next start will use the default settings")
         return parse_config_text(text, str(path))
 
-    async def _saved(self) -> bool:
-        before = self._force
+    async def _on_saved(self) -> bool:
+        before = self._effective
         try:
-            answer = await self.reload()
+            result = await self.reload()
         except ConfigError:
             return True  # the notice says why
         except MeshError as error:
-            if self._trouble != str(error):
-                log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not in force yet: {error}")
-            self._trouble = str(error)
+            if self._last_error != str(error):
+                log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=f"not applied yet: {error}")
+            self._last_error = str(error)
             return False
-        self._trouble = ""
-        if self._force == before:
+        self._last_error = ""
+        if self._effective == before:
             return True
-        log_reload(answer)
+        log_reload(result)
         return True
 
-    # --- the notice
-
-    async def _refuse(self, why: str) -> None:
+    async def _record_notice(self, why: str) -> None:
         if self._refused == why:
             return
-        text = f"{why}; what was in force before stays so"
+        text = f"{why}; the previous settings remain in effect"
         await self._transact(lambda tx, engine: engine.context.record_notice(tx, REFUSED, None, text))
         self._refused = why
 
-    async def _accept(self) -> None:
-        """An earlier run may have left the notice, and its owner mended the file before this one."""
-        stands = self._refused != ""
+    async def _clear_notice(self) -> None:
+        """End the notice, including one left by an earlier run."""
+        active = self._refused != ""
         if self._refused is None:
-            stands = await self.storage.read(lambda tx: notices.is_active(tx, REFUSED))
-        if stands:
+            active = await self._runtime.storage.read(lambda tx: notices.is_active(tx, REFUSED))
+        if active:
             await self._transact(lambda tx, _engine: notices.end(tx, REFUSED))
         self._refused = ""
 
     async def _transact(self, job: Callable[[Tx, Engine], None]) -> None:
-        await self.storage.write(lambda engine: engine.context.transact(lambda tx: job(tx, engine)))
+        await self._runtime.storage.write(lambda engine: engine.context.transact(lambda tx: job(tx, engine)))
 
 
-def log_reload(answer: ReloadView) -> None:
-    """One line of the log, whatever it was that had the file read again."""
-    changed, waiting = ",".join(answer.changed), ",".join(answer.restart_required)
+def log_reload(result: ReloadView) -> None:
+    """Log the result of a reload."""
+    changed, waiting = ",".join(result.changed), ",".join(result.restart_required)
     log_event(LOG, logging.INFO, LogEvent.CONFIG_RELOADED, changed=changed, restart_required=waiting)

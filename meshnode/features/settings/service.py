@@ -1,85 +1,125 @@
-"""What a node is asked about its settings; over the file alone, where no node runs (NEOTH configuration)."""
+"""Operations that read and change `config.toml` (NEOTH configuration)."""
 
 from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any
+from typing import Any, Protocol
 
+from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.common import PolicyView
 from meshnode.api.views.settings import BeforeAfter, ConfigReceipt, ConfigView, ReloadView
 from meshnode.errors import ConfigError, NotFoundError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
-from meshnode.home.config import POLICY, SETTINGS, Config, PolicyName, PolicyValue
+from meshnode.home.config import POLICY, SETTINGS, Config, policy_of
 from meshnode.home.config_file import FileChange, change_settings, load_parsed_config, replace_settings
+from meshnode.home.directory import Home
 from meshnode.model.formatting import quoted
-from meshnode.node.read_only import ReadOnlyNode
+from meshnode.runtime import row_queries
+from meshnode.runtime.runtime import Runtime
 
 
-class ConfigOperations(ReadOnlyNode):
-    """These operations on a node's `config.toml`, for whoever holds its lock; the running node takes over what changes.
+class ConfigSource(Protocol):
+    """A node's settings: `StoredConfig` while it is stopped, and `LiveConfig` while it runs."""
 
-    Every change goes this way, whatever verb or call it comes from.
-    """
+    @property
+    def site(self) -> str:
+        """The site ID of the running node, or an empty string."""
 
-    async def config(self) -> ConfigView:
-        """Every setting: what is in force, where that comes from, and what waits."""
-        return config_view(str(self.home.config_path), await self._effective_config())
+    async def effective(self) -> EffectiveConfig:
+        """Return the settings in effect."""
 
-    async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
-        """Change some settings, all of them or none."""
-        return await self._changing(lambda: change_settings(self.home.config_path, values), frozenset(values))
-
-    async def apply_config(self, text: str) -> ConfigReceipt:
-        """Put a whole `config.toml` in place: what it does not name is a default again."""
-        return await self._changing(lambda: replace_settings(self.home.config_path, text), None)
+    async def change(self, edit: Callable[[], FileChange], named: frozenset[str] | None) -> ConfigReceipt:
+        """Edit the file and apply it. `named` lists the requested settings; None means all that the file sets."""
 
     async def reload(self) -> ReloadView:
-        """Only a running node has taken over settings."""
-        raise NotFoundError("no node runs here: what config.toml says is in force from its next start on")
+        """Read the file again and apply it."""
+
+
+class SettingsService:
+    def __init__(self, runtime: Runtime, source: ConfigSource) -> None:
+        self._runtime = runtime
+        self._source = source
+
+    async def config(self) -> ConfigView:
+        return config_view(str(self._runtime.home.config_path), await self._source.effective(), self._source.site)
+
+    async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
+        return await self._source.change(
+            lambda: change_settings(self._runtime.home.config_path, values), frozenset(values)
+        )
+
+    async def apply_config(self, text: str) -> ConfigReceipt:
+        return await self._source.change(lambda: replace_settings(self._runtime.home.config_path, text), None)
+
+    async def reload(self) -> ReloadView:
+        return await self._source.reload()
+
+    async def policy(self) -> PolicyView:
+        config = (await self._source.effective()).config
+        classes = await self._runtime.storage.read(row_queries.table_classes)
+        return PolicyView(classes=classes, **{name: getattr(config, name) for name in POLICY})
 
     async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
-        """Change one setting of the policy."""
         if setting not in POLICY:
-            raise ConfigError(f"there is no policy {quoted(setting)}: it has {', '.join(POLICY)}")
-        whole = [*value] if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value
-        await self.set_config({setting: whole})
+            raise ConfigError(f"unknown policy setting {quoted(setting)}: choose from {', '.join(POLICY)}")
+        plain = [*value] if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value
+        await self.set_config({setting: plain})
         return await self.policy()
 
-    # --- for the running node to refine
 
-    async def _effective_config(self) -> EffectiveConfig:
-        return EffectiveConfig.begin(await asyncio.to_thread(load_parsed_config, self.home.config_path))
+class StoredConfig:
+    """The settings of a stopped node. The caller must hold the home's lock to change them."""
 
-    async def _current_settings(self) -> Config:
-        return (await self._effective_config()).config
+    site = ""
 
-    async def _changing(self, change: Callable[[], FileChange], _named: frozenset[str] | None) -> ConfigReceipt:
-        """`_named` are the settings that somebody asked for, None for every one that the file names."""
-        done = await asyncio.to_thread(change)
-        self.home.config = done.after.config
-        if self._storage is not None:
-            await self._apply_settings(done.after.config)
+    def __init__(self, runtime: Runtime) -> None:
+        self._runtime = runtime
+
+    async def effective(self) -> EffectiveConfig:
+        return EffectiveConfig.begin(await asyncio.to_thread(load_parsed_config, self._runtime.home.config_path))
+
+    async def change(self, edit: Callable[[], FileChange], named: frozenset[str] | None) -> ConfigReceipt:
+        done = await asyncio.to_thread(edit)
+        self._runtime.home.config = done.after.config
+        if self._runtime.opened_storage is not None:
+            await store_policy(self._runtime, done.after.config)
         return receipt_of(done)
 
-    async def _apply_settings(self, config: Config) -> None:
-        """What crosses is kept in the store as well."""
+    async def reload(self) -> ReloadView:
+        raise NotFoundError("the node is not running: config.toml takes effect at the next start")
 
 
-def config_view(file: str, force: EffectiveConfig, site: str = "") -> ConfigView:
-    """`site` is that of the node that runs, if one does."""
+def file_settings(home: Home) -> SettingsService:
+    """Return the settings service of a stopped node, without opening its database."""
+    runtime = Runtime(home)
+    return SettingsService(runtime, StoredConfig(runtime))
+
+
+async def store_policy(runtime: Runtime, config: Config) -> None:
+    """Copy the replication policy from `config` to the database, and apply it to open connections."""
+    from meshnode.engine.delivery.policy import apply_policy  # read-only commands do not load the engine
+
+    policy, linked = policy_of(config), runtime.peers.linked
+    change = await runtime.storage.write(lambda engine: apply_policy(engine.context, policy, linked=linked))
+    if change.any:
+        await runtime.peers.policy_changed(change)
+
+
+def config_view(file: str, effective: EffectiveConfig, site: str = "") -> ConfigView:
+    """Describe the settings. `site` is empty unless the node is running."""
     return ConfigView(
         file=file,
         running=bool(site),
         site=site,
-        digest=config_digest(force.said.config),
-        restart_required=force.pending,
-        settings=tuple(force.view(name) for name in SETTINGS),
+        digest=config_digest(effective.said.config),
+        restart_required=effective.pending,
+        settings=tuple(effective.view(name) for name in SETTINGS),
     )
 
 
-def receipt_of(done: FileChange, answer: ReloadView | None = None) -> ConfigReceipt:
-    """`answer` is the running node's; without one, what is stopped waits for no new start (NEOTH)."""
+def receipt_of(done: FileChange, result: ReloadView | None = None) -> ConfigReceipt:
+    """Describe a change. `result` is None for a stopped node, which never needs a restart (NEOTH)."""
     before, after, digest = done.before, done.after.config, config_digest(done.after.config)
     return ConfigReceipt(
         changed={
@@ -87,9 +127,9 @@ def receipt_of(done: FileChange, answer: ReloadView | None = None) -> ConfigRece
             for name in SETTINGS
             if getattr(before, name) != getattr(after, name)
         },
-        reloaded=answer is not None and answer.digest == digest,
-        restart_required=() if answer is None else answer.restart_required,
-        overridden=() if answer is None else answer.overridden,
+        reloaded=result is not None and result.digest == digest,
+        restart_required=() if result is None else result.restart_required,
+        overridden=() if result is None else result.overridden,
         digest=digest,
-        site="" if answer is None else answer.site,
+        site="" if result is None else result.site,
     )

@@ -1,9 +1,9 @@
-"""Asking a node who is around it: members and strangers apart, and why each is dialed or is not (profile §11)."""
+"""The `discover` operation: the devices on the network, and why each is or is not dialed (profile §11)."""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from dataclasses import replace
 from typing import TYPE_CHECKING
 
@@ -17,84 +17,100 @@ from meshnode.api.views.discovery import (
     PeerAddressView,
 )
 from meshnode.features.discovery.dial_state import DialReason, DialState
+from meshnode.features.replication.mesh import Mesh
 from meshnode.features.replication.peer_status import MeshSnapshot, PeerState
+from meshnode.features.settings.effective_config import EffectiveConfig
+from meshnode.features.status.service import mdns_off_reason
+from meshnode.home.interfaces import select_interfaces
 from meshnode.model.member import Member
 from meshnode.model.site import short_text, site_text
 from meshnode.net.host.addresses import Address
 from meshnode.net.host.interfaces import ALLOW, DENY, OFF_LINE
 from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
-from meshnode.runtime.base import NodeBase
+from meshnode.runtime.runtime import NOT_RUNNING, Runtime
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:  # mDNS is of no use to most verbs
+if TYPE_CHECKING:  # mDNS is loaded only for a scan
     from meshnode.features.discovery.snapshot import DiscoverySnapshot
     from meshnode.home.config import Config
     from meshnode.net.host.interfaces import Interface
 
-_SETTLED = frozenset({DialState.LINKED, DialState.OWN})  # what went wrong before is of no interest
+_SETTLED = frozenset({DialState.LINKED, DialState.OWN})  # states in which earlier failures are not shown
 OFF = "off"
-IN_NO_MESH = "this device is in no mesh yet, so that nothing in it can be checked"
+IN_NO_MESH = "cannot be verified: this device has not joined a mesh"
 SERVICE = "._meshnode._udp.local."
-NO_NODE = "no node runs here: start it with `meshnode up`"
-OFFLINE_MESSAGE = "this node is cut off from others on purpose"
-RETIRED = "it is retired, and nobody dials it"
+OFFLINE_MESSAGE = "this node is offline"
+RETIRED = "not dialed: the device is retired"
 
 
-class DiscoveryOperations(NodeBase):
-    """`discover` over a node's storage; the running node refines who looks around."""
+class DiscoveryService:
+    def __init__(self, runtime: Runtime, mesh: Mesh, config: Callable[[], Awaitable[EffectiveConfig]]) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._config = config
 
     async def discover(self, *, seconds: float) -> DiscoverView:
-        """Who is in sight after so many seconds; nothing is announced or dialed for it."""
-        around, nobody = await self._scan_network(seconds)
-        heard = self._heard()  # of the event loop
-        return await self.storage.read(lambda tx: discover_view(around, self._mesh(tx, heard), nobody))
+        self._runtime.check_open()
+        scan, disabled_reason = await self._scan(seconds)
+        return await self._mesh.read(lambda mesh: discover_view(scan, mesh, disabled_reason))
 
-    async def _scan_network(self, seconds: float) -> tuple[DiscoverySnapshot, str]:
-        """What is around, and why nobody is dialed at all, if so: without a running node, this process looks."""
-        from meshnode.features.discovery.snapshot import MeshKeys, browse_once
+    async def _scan(self, seconds: float) -> tuple[DiscoverySnapshot, str]:
+        """Return the scan result, and the reason if dialing is disabled."""
+        from meshnode.features.discovery.snapshot import DiscoverySnapshot, MeshKeys, browse_once
+
+        if self._mesh.network is not None:
+            scan = await self._mesh.network.finder.look(seconds)
+            return replace(scan, deaf=mdns_off_reason(await self._config()) or scan.deaf), ""
+        if self._runtime.running:
+            interfaces = select_interfaces(self._mesh.settings.config)
+            return DiscoverySnapshot(OFFLINE_MESSAGE, interfaces, deaf=OFFLINE_MESSAGE), OFFLINE_MESSAGE
 
         def read(tx: Tx) -> MeshKeys:
-            own, membership = meta.read_bytes(tx, meta.SITE), self._membership(tx)
+            own, membership = meta.read_bytes(tx, meta.SITE), self._runtime.membership(tx)
             return MeshKeys(meta.read_bytes(tx, meta.MESH_ID), own, membership.key_of)
 
-        return await browse_once(self.home.config, seconds, await self.storage.read(read)), NO_NODE
+        return await browse_once(
+            self._runtime.home.config, seconds, await self._runtime.storage.read(read)
+        ), NOT_RUNNING
 
 
 async def discover_without_node(config: Config, seconds: float) -> DiscoverView:
-    """Who is in sight of a device without a node: strangers, all of them."""
+    """Scan from a device that has not joined a mesh. Every device found is a non-member."""
     from meshnode.features.discovery.snapshot import browse_once
 
-    return discover_view(await browse_once(config, seconds), None, NO_NODE)
+    return discover_view(await browse_once(config, seconds), None, NOT_RUNNING)
 
 
-def discover_view(around: DiscoverySnapshot, mesh: MeshSnapshot | None, nobody: str) -> DiscoverView:
-    """`nobody` says why nobody is dialed at all, if so."""
+def discover_view(scan: DiscoverySnapshot, mesh: MeshSnapshot | None, disabled_reason: str) -> DiscoverView:
+    """Build the report. `disabled_reason` is empty unless all dialing is disabled."""
     members = [] if mesh is None else mesh.others()
     proven: dict[bytes, list[AnnouncementView]] = {member.site: [] for member in members}
     strangers: list[AnnouncementView] = []
     own: list[AnnouncementView] = []
-    for seen in around.seen:
+    for seen in scan.seen:
         theirs = proven.get(seen.site or b"") if seen.standing is AnnouncementStatus.VERIFIED else None
         others = own if seen.standing is AnnouncementStatus.OWN else strangers
         if mesh is None and seen.standing is AnnouncementStatus.UNKNOWN_SITE:
             seen = replace(seen, reason=IN_NO_MESH)
         (others if theirs is None else theirs).append(_announcement(seen))
     return DiscoverView(
-        running=nobody != NO_NODE,
-        discovery=around.discovery,
-        interfaces=tuple(_interfaces(around)),
-        members=tuple(_member(mesh, each, proven[each.site], around, nobody) for each in members if mesh is not None),
-        peers=tuple(_peer(name, around, nobody) for name in around.dialing if isinstance(name, Address)),
+        running=disabled_reason != NOT_RUNNING,
+        discovery=scan.discovery,
+        interfaces=tuple(_interfaces(scan)),
+        members=tuple(
+            _member(mesh, each, proven[each.site], scan, disabled_reason) for each in members if mesh is not None
+        ),
+        peers=tuple(_peer(name, scan, disabled_reason) for name in scan.dialing if isinstance(name, Address)),
         strangers=tuple(strangers),
         own=tuple(own),
-        deaf=around.deaf,
-        notes=tuple(note for note in map(around.selection.misnamed, (ALLOW, DENY)) if note not in around.discovery),
+        deaf=scan.deaf,
+        notes=tuple(note for note in map(scan.selection.misnamed, (ALLOW, DENY)) if note not in scan.discovery),
     )
 
 
-def _interfaces(around: DiscoverySnapshot) -> list[InterfaceView]:
-    reasons = {interface.name: _unused(interface, around) for interface in around.selection.every}
+def _interfaces(scan: DiscoverySnapshot) -> list[InterfaceView]:
+    reasons = {interface.name: _unused(interface, scan) for interface in scan.selection.every}
     return [
         InterfaceView(
             name=interface.name,
@@ -103,25 +119,27 @@ def _interfaces(around: DiscoverySnapshot) -> list[InterfaceView]:
             up=interface.up,
             addresses=tuple(address.ip.compressed for address in interface.addresses),
         )
-        for interface in around.selection.every
+        for interface in scan.selection.every
     ]
 
 
-def _unused(interface: Interface, around: DiscoverySnapshot) -> str:
-    """Why mDNS does not use an interface, nothing where it does: the table says no other thing than the line above."""
-    skipped, name = dict(around.selection.skipped), interface.name
+def _unused(interface: Interface, scan: DiscoverySnapshot) -> str:
+    """Return why mDNS does not use an interface, or an empty string. Must agree with `scan.discovery`."""
+    skipped, name = dict(scan.selection.skipped), interface.name
     if name in skipped:
         return skipped[name]
     if not interface.up:
         return OFF_LINE
-    if name in around.listening:
+    if name in scan.listening:
         return ""
-    if not around.listening:
-        return "mDNS is off" if around.discovery == OFF else "mDNS does not use it at the moment"
-    for sentence in around.refused:
+    if not scan.listening:
+        return "mDNS is off" if scan.discovery == OFF else "not currently used by mDNS"
+    for sentence in scan.refused:
         if sentence.startswith((f"{name}: ", f"{name} (")):
-            return f"it cannot multicast: {sentence}"
-    return "loopback, and there are others" if interface.loopback else "more interfaces than mDNS uses at a time"
+            return f"cannot multicast: {sentence}"
+    return (
+        "loopback is used only if there is no other interface" if interface.loopback else "mDNS interface limit reached"
+    )
 
 
 def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
@@ -137,41 +155,41 @@ def _announcement(seen: SeenAnnouncement) -> AnnouncementView:
 
 
 def _member(
-    mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], around: DiscoverySnapshot, nobody: str
+    mesh: MeshSnapshot, member: Member, seen: list[AnnouncementView], scan: DiscoverySnapshot, disabled_reason: str
 ) -> FoundMemberView:
-    heard = mesh.heard.get(member.site, PeerState())
+    peer = mesh.heard.get(member.site, PeerState())
     retired = member.cutoff is not None
-    reason = around.dialing.get(member.site, DialReason(DialState.NO_TARGET))
-    against = RETIRED if retired and reason.state is not DialState.LINKED else nobody
+    reason = scan.dialing.get(member.site, DialReason(DialState.NO_TARGET))
+    skip_reason = RETIRED if retired and reason.state is not DialState.LINKED else disabled_reason
     return FoundMemberView(
         site=site_text(member.site),
         short=short_text(member.site),
         name=mesh.name_of(member.site),
         retired=retired,
-        linked=heard.linked,
+        linked=peer.linked,
         seen=tuple(seen),
-        dial=_dial(reason, against, heard),
+        dial=_dial(reason, skip_reason, peer),
     )
 
 
-def _peer(address: Address, around: DiscoverySnapshot, nobody: str) -> PeerAddressView:
-    site = around.owners.get(address)
+def _peer(address: Address, scan: DiscoverySnapshot, disabled_reason: str) -> PeerAddressView:
+    site = scan.owners.get(address)
     return PeerAddressView(
         address=address.text(),
         site="" if site is None else site_text(site),
         short="" if site is None else short_text(site),
-        dial=_dial(around.dialing[address], nobody, PeerState()),
+        dial=_dial(scan.dialing[address], disabled_reason, PeerState()),
     )
 
 
-def _dial(reason: DialReason, against: str, heard: PeerState) -> DialView:
-    if against:
-        state = "retired" if against == RETIRED else "cut-off" if against == OFFLINE_MESSAGE else "no-node"
-        return DialView(state=state, why=against)
+def _dial(reason: DialReason, skip_reason: str, peer: PeerState) -> DialView:
+    if skip_reason:
+        state = "retired" if skip_reason == RETIRED else "cut-off" if skip_reason == OFFLINE_MESSAGE else "no-node"
+        return DialView(state=state, why=skip_reason)
     waits = reason.state in (DialState.WAITING, DialState.YIELDING)
     return DialView(
         state=reason.state.value,
-        why=dial_words(reason, heard),
+        why=dial_words(reason, peer),
         in_s=round(reason.in_s, 1) if waits else None,
         failures=reason.failures,
         error=reason.error,
@@ -183,15 +201,15 @@ def _dial(reason: DialReason, against: str, heard: PeerState) -> DialView:
     )
 
 
-def dial_words(reason: DialReason, heard: PeerState) -> str:
-    """The reason as a sentence."""
-    words = [_WORDS[reason.state](reason, heard)]
+def dial_words(reason: DialReason, peer: PeerState) -> str:
+    """Describe a dial state for the user."""
+    words = [_WORDS[reason.state](reason, peer)]
     if reason.failures and reason.state not in _SETTLED:
         words.append(f"{_counted(reason.failures, 'failure', 'failures')} so far")
     if reason.error and reason.state not in _SETTLED:
-        words.append(f"the last: {reason.error}")
+        words.append(f"last error: {reason.error}")
     for address, site in reason.elsewhere:
-        words.append(f"{address.text()} was passed over, {short_text(site)} answers there")
+        words.append(f"skipped {address.text()}, which belongs to {short_text(site)}")
     return "; ".join(words)
 
 
@@ -199,27 +217,25 @@ def _counted(number: int, one: str, several: str) -> str:
     return f"{number} {one if number == 1 else several}"
 
 
-def _linked(reason: DialReason, heard: PeerState) -> str:
-    if heard.address is None:
-        return "linked"
-    by = "" if heard.opened_by_us else ", which dialed this node"
-    others = "" if heard.address in {address.text() for address in reason.addresses} else "; its others are not needed"
-    return f"linked at {heard.address}{by}{others if reason.addresses else ''}"
+def _linked(reason: DialReason, peer: PeerState) -> str:
+    if peer.address is None:
+        return "connected"
+    by = "" if peer.opened_by_us else " (incoming)"
+    others = (
+        "" if peer.address in {address.text() for address in reason.addresses} else "; other addresses are not needed"
+    )
+    return f"connected at {peer.address}{by}{others if reason.addresses else ''}"
 
 
 _WORDS: Mapping[DialState, Callable[[DialReason, PeerState], str]] = {
     DialState.LINKED: _linked,
-    DialState.DIALING: lambda reason, _: (
-        f"is being dialed now, at {_counted(len(reason.addresses), 'address', 'addresses')}"
-    ),
-    DialState.WAITING: lambda reason, _: f"the next attempt is in {math.ceil(reason.in_s)} s",
-    DialState.YIELDING: lambda reason, _: f"the smaller site dials first: for {reason.in_s:.1f} s more",
-    DialState.QUEUED: lambda _reason, _heard: "its turn has come, after the attempts that are under way",
-    DialState.NO_ADDRESS: lambda _reason, _heard: "no address is known: it is not seen here, and none worked before",
-    DialState.NO_PLACE: lambda _reason, _heard: (
-        "this node has as many links as it may (max_links), and dials it when a place is free"
-    ),
-    DialState.DOUBLED: lambda _reason, _heard: "one of its addresses is being dialed already",
-    DialState.OWN: lambda _reason, _heard: "this very node: remove it from peers, or leave it, it does no harm",
-    DialState.NO_TARGET: lambda _reason, _heard: "it is not dialed yet: it was let in just now",
+    DialState.DIALING: lambda reason, _: f"dialing {_counted(len(reason.addresses), 'address', 'addresses')}",
+    DialState.WAITING: lambda reason, _: f"next attempt in {math.ceil(reason.in_s)} s",
+    DialState.YIELDING: lambda reason, _: f"waiting {reason.in_s:.1f} s: the lower site ID dials first",
+    DialState.QUEUED: lambda _reason, _peer: "queued behind other connection attempts",
+    DialState.NO_ADDRESS: lambda _reason, _peer: "no address is known: not discovered, and never reached before",
+    DialState.NO_PLACE: lambda _reason, _peer: "connection limit (max_links) reached: waiting for a free slot",
+    DialState.DOUBLED: lambda _reason, _peer: "one of its addresses is being dialed already",
+    DialState.OWN: lambda _reason, _peer: "this node's own address: harmless, and can be removed from peers",
+    DialState.NO_TARGET: lambda _reason, _peer: "not dialed yet: the device has just joined",
 }

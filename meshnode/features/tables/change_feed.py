@@ -1,77 +1,71 @@
-"""The durable change sequence of a database, followed as it grows: of a node's own, and of an attached app's."""
+"""Following the durable change sequence of a node or an attached app."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Callable
 from functools import partial
-from typing import Final, Protocol, TypeAlias
+from typing import Final, TypeAlias
 
 from meshnode.api.views.common import ChangeView, RowView, parse_table, table_text
-from meshnode.errors import NotFoundError
+from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables import change_cursor
 from meshnode.model.formatting import quoted
 from meshnode.runtime import row_queries
-from meshnode.runtime.base import check_sequence_number
 from meshnode.runtime.storage import Storage
 from meshnode.store.sqlite.database import Tx
 
 ChangePage: TypeAlias = list[tuple[ChangeView, RowView | None]]
-"""Changes, each with its row as it is now, where that was asked for."""
+"""Changes, each with its current row if requested."""
 
 CHANGE_PAGE: Final = 256  # changes, or rows, read at a time for one subscriber
 
 
-class Host(Protocol):
-    """What is followed."""
-
-    @property
-    def storage(self) -> Storage: ...
-
-    def _ended(self) -> bool: ...
-
-    def _poll_s(self) -> float | None: ...
-
-    def change_pages(
-        self, *, since: int | None, table: str | None, with_rows: bool = False
-    ) -> AsyncIterator[ChangePage]: ...
-
-
 class ChangeFeed:
-    """These operations over whatever has a storage."""
+    def __init__(self, storage: Callable[[], Storage], closed: Callable[[], bool], poll_s: float | None) -> None:
+        self._storage = storage
+        self._closed = closed
+        self._poll_s = poll_s
 
-    async def changes(self: Host, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
-        """Changes beyond `since` as they happen; a subscriber that was away too long gets every row first."""
+    async def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
         async for page in self.change_pages(since=since, table=table):
             for change, _ in page:
                 yield change
 
     async def change_pages(
-        self: Host, *, since: int | None, table: str | None, with_rows: bool = False
+        self, *, since: int | None, table: str | None, with_rows: bool = False
     ) -> AsyncIterator[ChangePage]:
-        """The same, as they are read; `with_rows`, each with its row as it is in the same snapshot."""
+        """Yield changes in pages. `with_rows` adds each change's row, read from the same snapshot."""
         check_sequence_number(since)
-        if self._ended():
+        if self._closed():
             return
         named = None if table is None else table_text(*parse_table(table))
-        if named is not None and named not in {view.table for view in await self.storage.read(row_queries.table_views)}:
+        if named is not None and named not in {
+            view.table for view in await self._storage().read(row_queries.table_views)
+        }:
             raise NotFoundError(f"table {quoted(named)} is not registered: add it first")
-        place = await self.storage.read(lambda tx: change_cursor.begin(tx, since))
-        storage, ahead = self.storage, None
+        cursor = await self._storage().read(lambda tx: change_cursor.begin(tx, since))
+        storage, ahead = self._storage(), None
         read = partial(_read_page, named, with_rows)
-        while not self._ended():
-            rung, before, known = storage.changed.listen(), place, storage.last_change()
-            # What was read ahead is older than `known`: that it found nothing would not say that there is nothing.
-            page, place = ahead if ahead and ahead[1] != place else await storage.read(partial(read, place))
+        while not self._closed():
+            changed, before, known = storage.changed.listen(), cursor, storage.last_change()
+            # The read-ahead predates `known`, so an empty one does not prove that there are no changes.
+            page, cursor = ahead if ahead and ahead[1] != cursor else await storage.read(partial(read, cursor))
             if page:
                 yield page
-            told = place == before or (known is not None and place == change_cursor.ChangeCursor(known))
-            with storage.ahead.standing(partial(read, place)) as standing:
-                while told and not self._ended():
-                    await storage.changed.wait(rung, self._poll_s())
-                    rung = storage.changed.listen()
+            caught_up = cursor == before or (known is not None and cursor == change_cursor.ChangeCursor(known))
+            with storage.ahead.standing(partial(read, cursor)) as standing:
+                while caught_up and not self._closed():
+                    await storage.changed.wait(changed, self._poll_s)
+                    changed = storage.changed.listen()
                     if known is None or storage.last_change() != known:
-                        break  # most rings are of the delivery to a peer, and tell no subscriber anything
+                        break  # most notifications concern delivery to peers and add no change
             ahead = standing.found
+
+
+def check_sequence_number(since: int | None) -> None:
+    """Raise UsageError unless `since` is a sequence number or None."""
+    if since is not None and not isinstance(since, int):
+        raise UsageError(f"`since` must be a sequence number such as `change.seq`, not {since!r}")
 
 
 def _read_page(

@@ -1,101 +1,111 @@
-"""Typed tables and live queries over whatever has a storage and takes writes: a node, or an attached app."""
+"""Operations that register tables and write rows."""
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable
-from typing import Any, Protocol, TypeVar, overload
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 
-from meshnode.features.tables import live_query, table
-from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
-from meshnode.features.tables.table import Table
-from meshnode.store.tables import queries
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import (
+    ImportReport,
+    PolicyView,
+    Receipt,
+    RowChange,
+    TableView,
+    Values,
+    parse_class,
+    parse_table,
+    table_text,
+)
+from meshnode.engine.apply.local_writes import LocalChange, write_changes
+from meshnode.engine.delivery.policy import PolicyChange, classify
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import UsageError
+from meshnode.features.tables.queries import TableQueries
+from meshnode.features.tables.row_writes import Write, receipt_of, write_rows
+from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.runtime.engine import Engine
+from meshnode.runtime.runtime import Runtime
 
-T = TypeVar("T")
 
+class TableService:
+    def __init__(
+        self,
+        runtime: Runtime,
+        queries: TableQueries,
+        transactions: TransactionScope,
+        policy: Callable[[], Awaitable[PolicyView]],
+    ) -> None:
+        self._runtime = runtime
+        self._queries = queries
+        self._transactions = transactions
+        self._policy = policy
 
-class Host(table.Host, live_query.Host, Protocol):
-    """What these operations need."""
-
-
-class TypedTables:
-    """These operations."""
-
-    @overload
-    def table(self: Host, name: str) -> Table[dict[str, Any]]: ...
-
-    @overload
-    def table(self: Host, name: str, row: type[T]) -> Table[T]: ...
-
-    def table(self: Host, name: str, row: type[Any] = dict) -> Table[Any]:
-        """A table with its rows as a dataclass or msgspec.Struct, whose fields are columns; without one, as dicts.
-
-        `name` is `notes`, or `schema.notes`. UsageError where a field is of a type that no column can hold (SSP/1 §2).
-        """
-        return Table(self, name, row)
-
-    @overload
-    def live(self: Host, sql: str, params: Params = ...) -> AsyncIterator[list[dict[str, Any]]]: ...
-
-    @overload
-    def live(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> AsyncIterator[list[T]]: ...
-
-    def live(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> AsyncIterator[list[Any]]:
-        """The rows of one SELECT, at once and again whenever they are others; ends with the node.
-
-        It runs on a thread and a read-only connection of its own, over whatever is in the database: tables of the
-        mesh, and the program's own. Each result is whole, at most 100,000 rows, with the columns by name, in dicts or
-        in `row`. Writes that follow each other closely are told once. UsageError where it is no SELECT, or SQLite
-        refuses it.
-        """
-        return live_rows(self, sql, params, row)
-
-    @overload
-    async def query(self: Host, sql: str, params: Params = ...) -> list[dict[str, Any]]: ...
-
-    @overload
-    async def query(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> list[T]: ...
-
-    async def query(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
-        """The rows of one SELECT now: what `live` tells first."""
-        return await query_rows(self, sql, params, row)
-
-    @overload
-    async def until(
-        self: Host,
-        sql: str,
-        params: Params = ...,
+    async def add_table(
+        self,
+        table: str,
+        key: Mapping[str, str],
+        columns: Mapping[str, str],
         *,
-        when: Callable[[list[dict[str, Any]]], object] = ...,
-        timeout_s: float | None = ...,
-    ) -> list[dict[str, Any]]: ...
+        own_numbers: bool = False,
+        table_class: str | None = None,
+    ) -> TableView:
+        schema, name = parse_table(table)
+        wanted = None if table_class is None else parse_class(table_class)
+        spec = TableSpec(schema, name, dict(key), dict(columns), own_numbers, wanted)
+        linked = self._runtime.peers.linked
 
-    @overload
-    async def until(
-        self: Host,
-        sql: str,
-        params: Params = ...,
-        *,
-        row: type[T],
-        when: Callable[[list[T]], object] = ...,
-        timeout_s: float | None = ...,
-    ) -> list[T]: ...
+        def register(engine: Engine) -> bool:
+            before = engine.context.policy_generation
+            engine.register_table(spec, linked=linked)
+            return engine.context.policy_generation != before
 
-    async def until(
-        self: Host,
-        sql: str,
-        params: Params = (),
-        *,
-        row: type[Any] = dict,
-        when: Callable[[list[Any]], object] = bool,
-        timeout_s: float | None = None,
-    ) -> list[Any]:
-        """The rows of one SELECT, as in `live`, as soon as there are any, or as soon as `when` says yes to them.
+        if await self._runtime.write(register):
+            await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
+        text = table_text(schema, name)
+        return next(view for view in await self._queries.tables() if view.table == text)
 
-        A SELECT that always has a row, as of `count(*)`, wants a `when` or a HAVING. BehindError after `timeout_s`
-        seconds, ClosedError where the node is closed before.
-        """
-        return await rows_until(self, sql, params, row, when, timeout_s)
+    async def classify(self, table: str, table_class: str) -> PolicyView:
+        (schema, name), wanted, linked = parse_table(table), parse_class(table_class), self._runtime.peers.linked
+        change = await self._runtime.storage.write(
+            lambda engine: classify(engine.context, schema, name, wanted, linked=linked)
+        )
+        if change.any:
+            await self._runtime.peers.policy_changed(change)
+        return await self._policy()
 
-    async def seq(self: Host) -> int:
-        """How far the change sequence is: what is read after this, `changes(since=…)` goes on from without a gap."""
-        return await self.storage.read(queries.last_change)
+    async def put(self, table: str, key: Values, columns: Values) -> Receipt:
+        return await self._put_rows(table, [RowChange(key=key, columns=columns)])
+
+    async def remove(self, table: str, key: Values) -> Receipt:
+        self._transactions.check_outside()
+        schema, name = parse_table(table)
+        return await self._write_changes(table, [LocalChange(schema, name, validate_values(key), None)])
+
+    async def import_rows(self, table: str, rows: Sequence[RowChange]) -> ImportReport:
+        await self._put_rows(table, rows)
+        return ImportReport(rows=len(rows))
+
+    async def write_rows(self, writes: Sequence[Write]) -> Receipt:
+        self._transactions.check_outside()
+        tables = [table_text(each.schema, each.table) for each in writes]
+
+        def write(engine: Engine) -> Receipt:
+            context = engine.context
+            return context.transact(lambda tx: receipt_of(context, tables, write_rows(context, tx, writes)))
+
+        return await self._runtime.write(write, joinable=True)
+
+    async def _put_rows(self, table: str, rows: Sequence[RowChange]) -> Receipt:
+        self._transactions.check_outside()
+        schema, name = parse_table(table)
+        changes = [LocalChange(schema, name, validate_values(row.key), validate_values(row.columns)) for row in rows]
+        if not changes:
+            raise UsageError("nothing to write: pass at least one row")
+        return await self._write_changes(table, changes)
+
+    async def _write_changes(self, table: str, changes: Sequence[LocalChange]) -> Receipt:
+        def write(engine: Engine) -> Receipt:
+            context = engine.context
+            return context.transact(lambda tx: receipt_of(context, [table], write_changes(context, tx, changes)))
+
+        return await self._runtime.write(write, joinable=True)

@@ -1,56 +1,32 @@
-"""Transactions of a task: what it writes meanwhile goes through the transaction alone."""
+"""Detection of writes that would bypass the open transaction of their task."""
 
 from __future__ import annotations
 
 import asyncio
-from abc import abstractmethod
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, contextmanager
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
-from meshnode.api.views.common import Receipt
 from meshnode.errors import UsageError
-from meshnode.features.tables.row_writes import Write
-from meshnode.features.tables.transaction import Transaction
 
 
-class TransactionOperations:
-    """These operations over whatever writes several rows as one."""
+class TransactionScope:
+    """Tracks which tasks are inside a `transaction()` block."""
 
-    _collecting: set[asyncio.Task[Any] | None]  # tasks in the middle of a transaction
-
-    @abstractmethod
-    async def write_rows(self, writes: Sequence[Write]) -> Receipt:
-        """Write them together, or none and an error."""
-
-    @asynccontextmanager
-    async def transaction(self) -> AsyncIterator[Transaction]:
-        """Write several rows of several tables at the end of the block: all of them, or none and an error.
-
-        An exception in the block, or one row that cannot be written, and nothing is. Meanwhile this task writes
-        through the transaction alone: UsageError for another transaction, or a write beside it, which would not be
-        part of it.
-        """
-        with self.collecting():
-            transaction = Transaction()
-            try:
-                yield transaction
-            finally:
-                writes = transaction.end()
-        transaction.wrote(await self.write_rows(writes))
+    def __init__(self) -> None:
+        self._tasks: set[asyncio.Task[Any] | None] = set()
 
     @contextmanager
-    def collecting(self) -> Iterator[None]:
-        """Within, the task that is running writes nothing but by its transaction."""
-        self.refuse_in_transaction()
+    def enter(self) -> Iterator[None]:
+        self.check_outside()
         task = asyncio.current_task()
-        self._collecting.add(task)
+        self._tasks.add(task)
         try:
             yield
         finally:
-            self._collecting.discard(task)
+            self._tasks.discard(task)
 
-    def refuse_in_transaction(self) -> None:
-        """UsageError where the running task is in the middle of a transaction."""
-        if self._collecting and asyncio.current_task() in self._collecting:
-            raise UsageError("this is in the middle of a transaction: write by the object that `transaction()` gave")
+    def check_outside(self) -> None:
+        """Raise UsageError if the current task is inside a transaction."""
+        if self._tasks and asyncio.current_task() in self._tasks:
+            raise UsageError("a transaction is open: write through the object that `transaction()` returned")

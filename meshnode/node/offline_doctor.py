@@ -1,4 +1,4 @@
-"""Examining a home in which no node answers: as much of it as can be opened, which may be nothing at all."""
+"""Health checks for a home whose node is stopped or unresponsive, using whichever files can be opened."""
 
 from __future__ import annotations
 
@@ -28,32 +28,32 @@ async def diagnose_offline(
     unanswered: str = "",
     tell: ProgressCallback = lambda _name: None,
 ) -> DoctorView:
-    """Run checks on a home; `unanswered` says why a node that has it does not answer, if there is one."""
+    """Run checks on a home. `unanswered` is the reason why its node does not respond, if one is running."""
     try:
         home, readable = Home(path, passphrase=passphrase), True
-    except ConfigError:  # a check tells it
+    except ConfigError:  # reported by a check
         home, readable = Home(path, Config(), passphrase=passphrase), False
-    patient = DiagnosticContext(home, wall_ms(), home.config, settings_readable=readable, unanswered=unanswered)
-    async with _opened(patient) as opened:
+    context = DiagnosticContext(home, wall_ms(), home.config, settings_readable=readable, unanswered=unanswered)
+    async with _with_database(context) as opened:
         return await diagnose(opened, checks, tell)
 
 
 @asynccontextmanager
-async def _opened(patient: DiagnosticContext) -> AsyncIterator[DiagnosticContext]:
-    """With what its store says, where that opens."""
-    home = patient.home
-    if not patient.founded:
-        yield patient
+async def _with_database(context: DiagnosticContext) -> AsyncIterator[DiagnosticContext]:
+    """Add the database to the context, if it can be opened."""
+    home = context.home
+    if not context.founded:
+        yield context
         return
     try:
         file = await asyncio.to_thread(database_of, home)
         storage = await asyncio.to_thread(Storage.open, file, None)
-    except (MeshError, OSError):  # a check tells why
+    except (MeshError, OSError):  # reported by a check
         if home.passphrase.said() is None:
-            home.passphrase = Passphrase()  # who gave none, or another, is not asked again by every check
-        yield patient
+            home.passphrase = Passphrase()  # do not prompt again in every check
+        yield context
         return
     try:
-        yield replace(patient, node=LocalNode(home, storage), file=file)
+        yield replace(context, node=LocalNode(home, storage), file=file)
     finally:
         await storage.close()

@@ -1,0 +1,71 @@
+"""Operations that change the membership (profile §9)."""
+
+from __future__ import annotations
+
+import asyncio
+
+import msgspec
+
+from meshnode.api.interface import LEAVE_S
+from meshnode.api.views.members import LeaveView, RecordView
+from meshnode.engine.members.authority import check_can_leave
+from meshnode.features.members import administration
+from meshnode.features.members.queries import MemberQueries
+from meshnode.features.members.retirement_acks import await_acknowledgements
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.replication.service import WAIT_POLL_S, ReplicationService
+from meshnode.model.site import site_text
+from meshnode.runtime.runtime import Runtime
+from meshnode.util.notifier import ChangeNotifier
+
+
+class MemberService:
+    def __init__(self, runtime: Runtime, mesh: Mesh, queries: MemberQueries, replication: ReplicationService) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+        self._queries = queries
+        self._replication = replication
+
+    async def vouch(
+        self, subject: str, *, name: str = "", recovery: str | None = None, passphrase: str | None = None
+    ) -> RecordView:
+        key = await administration.recovery_signer(recovery, passphrase)
+        return await self._runtime.write_membership(lambda engine: administration.vouch(engine, subject, name, key))
+
+    async def set_role(
+        self, subject: str, role: str, *, recovery: str | None = None, passphrase: str | None = None
+    ) -> RecordView:
+        key = await administration.recovery_signer(recovery, passphrase)
+        return await self._runtime.write_membership(lambda engine: administration.set_role(engine, subject, role, key))
+
+    async def retire(
+        self,
+        subject: str,
+        *,
+        at_ms: int | None = None,
+        alone: bool = True,
+        recovery: str | None = None,
+        passphrase: str | None = None,
+    ) -> RecordView:
+        key = await administration.recovery_signer(recovery, passphrase)
+        preview = await self._queries.preview_retirement(subject, at_ms=at_ms, alone=alone)
+        record = await self._runtime.write_membership(
+            lambda engine: administration.retire(engine, subject, at_ms, key, alone=alone)
+        )
+        record = msgspec.structs.replace(record, warnings=tuple(preview.warnings))
+        return await await_acknowledgements(record, self._queries.members, self._runtime.storage.changed)
+
+    async def leave(self, *, timeout_s: float = LEAVE_S) -> LeaveView:
+        loop = asyncio.get_running_loop()
+        end = loop.time() + timeout_s
+        await self._runtime.storage.write(lambda engine: check_can_leave(engine.context))
+        if self._runtime.peers.linked:
+            await self._replication.wait(timeout_s=timeout_s, live_only=True)
+        left = await self._runtime.write_membership(administration.leave)
+        while True:
+            changed = self._runtime.storage.changed.listen()
+            notified = self._mesh.network.turned_away_by if self._mesh.network is not None else frozenset()
+            remaining = end - loop.time()
+            if self._runtime.peers.linked <= notified or remaining <= 0 or self._runtime.closed:
+                return administration.with_told(left, await self._replication.peers(), set(map(site_text, notified)))
+            await ChangeNotifier.wait(changed, min(remaining, WAIT_POLL_S))

@@ -1,0 +1,86 @@
+"""A node's view of the mesh: stored state, combined with the network's state while it is online."""
+
+from __future__ import annotations
+
+import asyncio
+from collections.abc import Callable, Mapping
+from dataclasses import replace
+from typing import TYPE_CHECKING, TypeVar
+
+from meshnode.errors import UsageError
+from meshnode.features.replication import sync_status
+from meshnode.features.replication.peer_status import MeshSnapshot, PeerState, read_mesh
+from meshnode.home.network_settings import NetworkSettings
+from meshnode.model.member import Member
+from meshnode.runtime.peers import Offline
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+if TYPE_CHECKING:  # a stopped node does not load QUIC
+    from meshnode.features.replication.network import Network
+
+T = TypeVar("T")
+
+
+class Mesh:
+    """Holds the current `Network`, if any, and reads snapshots of the other members."""
+
+    settings: NetworkSettings  # set when a node starts running
+
+    def __init__(self, runtime: Runtime) -> None:
+        self.network: Network | None = None
+        self.lock = asyncio.Lock()  # held while the network is started, stopped or reconfigured
+        self._runtime = runtime
+        self._last_states: Mapping[bytes, PeerState] = {}
+
+    def attach(self, network: Network) -> None:
+        """Go online through a network that has been started."""
+        self.network = self._runtime.peers = network
+
+    def detach(self) -> Network | None:
+        """Go offline, and return the network for the caller to stop."""
+        self._last_states = {site: replace(state, linked=False) for site, state in self.peer_states.items()}
+        network, self.network, self._runtime.peers = self.network, None, Offline()
+        return network
+
+    def require_network(self) -> Network:
+        """Return the network, or raise UsageError if the node is offline."""
+        if self.network is None:
+            raise UsageError("the node is offline: call set_online(True) first")
+        return self.network
+
+    @property
+    def own_name(self) -> str:
+        return self.settings.name if self._runtime.running else self._runtime.home.config.name
+
+    @property
+    def port(self) -> int:
+        if self.network is not None:
+            return self.network.port
+        return self.settings.config.port if self._runtime.running else self._runtime.home.port
+
+    def addresses(self) -> list[str]:
+        """Return the addresses at which other devices can reach this node."""
+        from meshnode.home.interfaces import reachable_addresses  # most commands do not need it
+
+        config = self.settings.config if self._runtime.running else self._runtime.home.config
+        return reachable_addresses(config, self.port)
+
+    @property
+    def peer_states(self) -> Mapping[bytes, PeerState]:
+        """The last known state of each peer. Get it on the event loop; any thread may use the result."""
+        return self._last_states if self.network is None else self.network.heard
+
+    def snapshot(self, tx: Tx, states: Mapping[bytes, PeerState]) -> MeshSnapshot:
+        return read_mesh(tx, self._runtime.membership(tx), meta.read_bytes(tx, meta.SITE), states, wall_ms())
+
+    async def read(self, query: Callable[[MeshSnapshot], T]) -> T:
+        """Run a query over a snapshot, on the reader thread."""
+        states = self.peer_states
+        return await self._runtime.storage.read(lambda tx: query(self.snapshot(tx, states)))
+
+    def others(self, tx: Tx, peer: str | None) -> list[Member]:
+        """Return the other members, or only the one with this name or site ID."""
+        return sync_status.select_peers(tx, self._runtime.membership(tx), meta.read_bytes(tx, meta.SITE), peer)

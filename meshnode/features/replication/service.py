@@ -1,0 +1,107 @@
+"""Operations that report on, request and wait for replication."""
+
+from __future__ import annotations
+
+import asyncio
+
+from meshnode.api.views.common import PeerView, WaitResult, parse_table
+from meshnode.api.views.replication import FrontierView, SyncRequest, SyncStateView
+from meshnode.errors import BehindError, NotFoundError
+from meshnode.features.replication import sync_status
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.replication.peer_status import peer_views, wait_result
+from meshnode.model.site import site_text
+from meshnode.runtime.runtime import NOT_RUNNING, Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.notifier import ChangeNotifier
+
+WAIT_POLL_S = 1.0  # longest interval between two checks while waiting
+_PAUSE_FACTOR = 10  # the pause after a check, as a multiple of its duration
+_MAX_PAUSE_S = 0.1
+
+
+class ReplicationService:
+    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+
+    async def peers(self) -> list[PeerView]:
+        return await self._mesh.read(peer_views)
+
+    async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
+        states = self._mesh.peer_states
+        return await self._runtime.storage.read(
+            lambda tx: sync_status.sync_states(tx, self._mesh.others(tx, peer), states, wall_ms())
+        )
+
+    async def frontier(self, peer: str | None = None) -> list[FrontierView]:
+
+        def read(tx: Tx) -> list[FrontierView]:
+            own, wanted = meta.read_bytes(tx, meta.SITE), None if peer is None else self._mesh.others(tx, peer)
+            return sync_status.frontier_views(tx, self._runtime.membership(tx), own, wanted)
+
+        return await self._runtime.storage.read(read)
+
+    async def request_sync(self, peer: str | None = None, *, table: str | None = None) -> SyncRequest:
+        named = None if table is None else parse_table(table)
+        members = [
+            each
+            for each in await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer))
+            if each.cutoff is None
+        ]
+        linked = self._runtime.peers.linked
+        asked = await self._runtime.storage.write(
+            lambda engine: sync_status.request_from_members(engine.context, members, named, linked)
+        )
+        await self._runtime.peers.wake([each.site for each in members])
+        return SyncRequest(asked=asked)
+
+    async def set_online(self, online: bool) -> None:
+        raise NotFoundError(NOT_RUNNING)  # a running `Node` starts and stops its network itself
+
+    async def wait(self, *, timeout_s: float, live_only: bool = False) -> WaitResult:
+        if self._runtime.running:
+            return await self._until_complete(timeout_s, live_only=live_only)
+        result = wait_result(await self.peers(), live_only=live_only)
+        if result.complete:
+            return result
+        return WaitResult(complete=False, members=result.members, behind=result.behind, reason=NOT_RUNNING)
+
+    async def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
+        only = (
+            None if peer is None else await self._runtime.storage.read(lambda tx: self._mesh.others(tx, peer)[0].site)
+        )
+        result = await self._until_complete(timeout_s, only=only, greeted=True)
+        if not result.complete:
+            who = "; ".join(f"{each.name or each.short}: {each.reason}" for each in result.behind)
+            raise BehindError(f"sync is incomplete after {timeout_s:g} s: {result.reason or who}")
+        return result
+
+    async def _until_complete(
+        self, timeout_s: float, *, live_only: bool = False, only: bytes | None = None, greeted: bool = False
+    ) -> WaitResult:
+        loop = asyncio.get_running_loop()
+        end, hurry_at = loop.time() + timeout_s, 0.0
+        while True:
+            changed, begun = self._runtime.storage.changed.listen(), loop.time()
+            confirmed = {site_text(site) for site, each in self._mesh.peer_states.items() if each.offered is not None}
+            current = {site_text(site) for site, each in self._mesh.peer_states.items() if each.report_current}
+            views = [view for view in await self.peers() if only is None or view.site == site_text(only)]
+            confirmed |= {view.site for view in views if view.via and view.site in current}
+            unsure = {view.site for view in views} - confirmed if greeted else set()
+            # Having a peer's newest event does not prove that its older events have arrived.
+            unsure |= {
+                site_text(site) for site, each in self._mesh.peer_states.items() if each.linked and each.awaits_backlog
+            }
+            result = wait_result(views, live_only=live_only, unsure=unsure)
+            left = end - loop.time()
+            if result.complete or left <= 0 or self._runtime.closed:
+                return result
+            if loop.time() >= hurry_at:
+                hurry_at = loop.time() + WAIT_POLL_S  # rate-limited, because hurrying wakes this loop
+                self._runtime.peers.hurry()
+            # Every ack wakes this loop, and checking all peers each time would cost more than the delivery.
+            await asyncio.sleep(min((loop.time() - begun) * _PAUSE_FACTOR, _MAX_PAUSE_S, left))
+            await ChangeNotifier.wait(changed, min(end - loop.time(), WAIT_POLL_S))

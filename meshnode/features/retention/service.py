@@ -1,0 +1,41 @@
+"""Operations that remove and restore history (profile §5.5 to §5.7)."""
+
+from __future__ import annotations
+
+from meshnode.api.json_values import validate_values
+from meshnode.api.views.common import ForgetReport, HistoryRequest, RetentionReport, Values, parse_table, table_text
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.retention import eviction, maintenance
+from meshnode.features.retention.erasure import forget, unforget
+from meshnode.runtime.runtime import Runtime
+
+
+class RetentionService:
+    def __init__(self, runtime: Runtime, mesh: Mesh) -> None:
+        self._runtime = runtime
+        self._mesh = mesh
+
+    async def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
+        states = self._mesh.peer_states
+        return await maintenance.evict(
+            self._runtime.storage, lambda tx: self._mesh.snapshot(tx, states), table, before_ms, everything=everything
+        )
+
+    async def rehydrate(self, table: str) -> HistoryRequest:
+        schema, name = parse_table(table)
+        asked = await self._runtime.write(lambda engine: eviction.rehydrate(engine.context, schema, name))
+        await self._runtime.peers.ask()
+        return HistoryRequest(table=table_text(schema, name), asked=asked)
+
+    async def compact(self, table: str | None = None) -> RetentionReport:
+        return await maintenance.compact(self._runtime.storage, table)
+
+    async def forget(self, table: str, key: Values, *, undo: bool = False) -> ForgetReport:
+        schema, name = parse_table(table)
+        checked, text = validate_values(key), table_text(schema, name)
+        if not undo:
+            events = await self._runtime.write(lambda engine: forget(engine.context, schema, name, checked))
+            return ForgetReport(table=text, events=events)
+        asked = await self._runtime.write(lambda engine: unforget(engine.context, schema, name, checked))
+        await self._runtime.peers.ask()
+        return ForgetReport(table=text, undone=True, asked=asked)

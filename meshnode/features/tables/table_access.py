@@ -1,0 +1,149 @@
+"""The table API that `Node` and `Attached` have in common."""
+
+from __future__ import annotations
+
+from abc import ABC, abstractmethod
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AbstractContextManager, asynccontextmanager
+from typing import Any, Protocol, TypeVar, overload
+
+from meshnode.api.views.common import ChangeView, Receipt
+from meshnode.features.tables import live_query, table
+from meshnode.features.tables.change_feed import ChangeFeed, ChangePage
+from meshnode.features.tables.live_query import Params, live_rows, query_rows, rows_until
+from meshnode.features.tables.row_writes import Write
+from meshnode.features.tables.table import Table
+from meshnode.features.tables.transaction import Transaction
+from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.store.tables import queries
+
+T = TypeVar("T")
+
+
+class Host(table.Host, live_query.Host, Protocol):
+    """The interface that tables and live queries need from a node or an attached app."""
+
+
+class TableAccess(ABC):
+    """Typed tables, queries and transactions. A subclass supplies the database and the write path."""
+
+    def __init__(self, feed: ChangeFeed, transactions: TransactionScope) -> None:
+        self._feed = feed
+        self._transactions = transactions
+
+    @abstractmethod
+    async def write_rows(self, writes: Sequence[Write]) -> Receipt:
+        """Apply prepared writes atomically."""
+
+    @overload
+    def table(self: Host, name: str) -> Table[dict[str, Any]]: ...
+
+    @overload
+    def table(self: Host, name: str, row: type[T]) -> Table[T]: ...
+
+    def table(self: Host, name: str, row: type[Any] = dict) -> Table[Any]:
+        """Return a handle to the table `name` or `schema.name`.
+
+        `row` is a dataclass or `msgspec.Struct` whose fields are the columns. By default rows are dicts. Raises
+        UsageError if a field has a type that no column can store (SSP/1 §2).
+        """
+        return Table(self, name, row)
+
+    @overload
+    def live(self: Host, sql: str, params: Params = ...) -> AsyncIterator[list[dict[str, Any]]]: ...
+
+    @overload
+    def live(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> AsyncIterator[list[T]]: ...
+
+    def live(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> AsyncIterator[list[Any]]:
+        """Yield the result of a SELECT now and whenever it changes, until the node closes.
+
+        The query runs on its own thread and read-only connection, and can read both replicated and local tables. Each
+        result is a complete list of at most 100,000 dicts or `row` objects. Writes in quick succession produce one
+        result. Raises UsageError if the statement is not a valid SELECT.
+        """
+        return live_rows(self, sql, params, row)
+
+    @overload
+    async def query(self: Host, sql: str, params: Params = ...) -> list[dict[str, Any]]: ...
+
+    @overload
+    async def query(self: Host, sql: str, params: Params = ..., *, row: type[T]) -> list[T]: ...
+
+    async def query(self: Host, sql: str, params: Params = (), *, row: type[Any] = dict) -> list[Any]:
+        """Run a SELECT once and return its rows, with the same rules as `live`."""
+        return await query_rows(self, sql, params, row)
+
+    @overload
+    async def until(
+        self: Host,
+        sql: str,
+        params: Params = ...,
+        *,
+        when: Callable[[list[dict[str, Any]]], object] = ...,
+        timeout_s: float | None = ...,
+    ) -> list[dict[str, Any]]: ...
+
+    @overload
+    async def until(
+        self: Host,
+        sql: str,
+        params: Params = ...,
+        *,
+        row: type[T],
+        when: Callable[[list[T]], object] = ...,
+        timeout_s: float | None = ...,
+    ) -> list[T]: ...
+
+    async def until(
+        self: Host,
+        sql: str,
+        params: Params = (),
+        *,
+        row: type[Any] = dict,
+        when: Callable[[list[Any]], object] = bool,
+        timeout_s: float | None = None,
+    ) -> list[Any]:
+        """Wait until a SELECT returns rows, or until `when(rows)` is true, and return the rows.
+
+        A query that always returns a row, such as `count(*)`, needs `when` or a HAVING clause. Raises BehindError after
+        `timeout_s` seconds, and ClosedError if the node closes first.
+        """
+        return await rows_until(self, sql, params, row, when, timeout_s)
+
+    async def seq(self: Host) -> int:
+        """Return the latest change's sequence number. Take it before a read, and pass it to `changes` to miss none."""
+        return await self.storage.read(queries.last_change)
+
+    def changes(self, *, since: int | None = None, table: str | None = None) -> AsyncIterator[ChangeView]:
+        """Yield changes after `since`, or from now on. If `since` is no longer retained, yield every row first."""
+        return self._feed.changes(since=since, table=table)
+
+    def change_pages(
+        self, *, since: int | None, table: str | None, with_rows: bool = False
+    ) -> AsyncIterator[ChangePage]:
+        """Yield `changes` in pages. `with_rows` adds each change's row, read from the same snapshot."""
+        return self._feed.change_pages(since=since, table=table, with_rows=with_rows)
+
+    @asynccontextmanager
+    async def transaction(self) -> AsyncIterator[Transaction]:
+        """Collect writes to any tables, and commit them atomically when the block ends.
+
+        Nothing is written if the block raises or any write fails. Inside the block, the task must write through the
+        transaction: a direct write or a nested transaction raises UsageError.
+        """
+        with self.collecting():
+            transaction = Transaction()
+            try:
+                yield transaction
+            finally:
+                writes = transaction.end()
+        transaction.wrote(await self.write_rows(writes))
+
+    def collecting(self) -> AbstractContextManager[None]:
+        """Reject direct writes by the current task for the duration of a block, as `transaction` does."""
+        return self._transactions.enter()
+
+    def refuse_in_transaction(self) -> None:
+        """Raise UsageError if the current task is inside a transaction."""
+        self._transactions.check_outside()

@@ -1,0 +1,198 @@
+"""The services of a node, and the dependencies of each."""
+
+from __future__ import annotations
+
+from functools import cached_property
+from typing import TYPE_CHECKING, Any
+
+from meshnode.api.interface import OPERATIONS, Operations
+from meshnode.api.operation import Operation
+from meshnode.features.replication.mesh import Mesh
+from meshnode.features.tables.change_feed import ChangeFeed
+from meshnode.features.tables.transaction_scope import TransactionScope
+from meshnode.runtime.runtime import Runtime
+
+if TYPE_CHECKING:
+    from meshnode.features.adoption.operations import AdoptionService
+    from meshnode.features.apps.service import AppService
+    from meshnode.features.bundles.service import BundleService
+    from meshnode.features.clock.operations import ClockService
+    from meshnode.features.conflicts.conflict_queries import ConflictQueries
+    from meshnode.features.conflicts.service import ConflictService
+    from meshnode.features.doctor.service import DoctorService
+    from meshnode.features.identity.service import IdentityService
+    from meshnode.features.integrity.operations import IntegrityService
+    from meshnode.features.members.queries import MemberQueries
+    from meshnode.features.members.service import MemberService
+    from meshnode.features.pairing.service import PairingService
+    from meshnode.features.reconcile.operations import ReconcileService
+    from meshnode.features.replication.service import ReplicationService
+    from meshnode.features.retention.service import RetentionService
+    from meshnode.features.settings.reload import LiveConfig
+    from meshnode.features.settings.service import ConfigSource, SettingsService
+    from meshnode.features.status.discovery_report import DiscoveryService
+    from meshnode.features.status.log_queries import LogService
+    from meshnode.features.status.service import StatusService
+    from meshnode.features.tables.queries import TableQueries
+    from meshnode.features.tables.service import TableService
+
+
+class Services:
+    """Imports and builds each service on first use, because imports dominate the run time of a short command."""
+
+    def __init__(self, runtime: Runtime, node: Operations) -> None:
+        self._runtime = runtime
+        self._node = node
+        self.mesh = Mesh(runtime)
+        self.transactions = TransactionScope()
+        self.change_feed = ChangeFeed(lambda: runtime.storage, lambda: runtime.closed, runtime.poll_s)
+
+    def handler(self, operation: Operation) -> Any:
+        """Return the service method that implements an operation."""
+        return getattr(getattr(self, operation.service), operation.name)
+
+    def preload(self) -> None:
+        """Build the services now, so that their imports do not stall a running node later."""
+        for operation in OPERATIONS:
+            self.handler(operation)
+
+    @cached_property
+    def config(self) -> ConfigSource:
+        from meshnode.features.settings.service import StoredConfig
+
+        return self.live_config if self._runtime.running else StoredConfig(self._runtime)
+
+    @cached_property
+    def table_queries(self) -> TableQueries:
+        from meshnode.features.tables.queries import TableQueries
+
+        return TableQueries(self._runtime)
+
+    @cached_property
+    def tables(self) -> TableService:
+        from meshnode.features.tables.service import TableService
+
+        return TableService(self._runtime, self.table_queries, self.transactions, self._node.policy)
+
+    @cached_property
+    def adoption(self) -> AdoptionService:
+        from meshnode.features.adoption.operations import AdoptionService
+
+        return AdoptionService(self._runtime)
+
+    @cached_property
+    def retention(self) -> RetentionService:
+        from meshnode.features.retention.service import RetentionService
+
+        return RetentionService(self._runtime, self.mesh)
+
+    @cached_property
+    def replication(self) -> ReplicationService:
+        from meshnode.features.replication.service import ReplicationService
+
+        return ReplicationService(self._runtime, self.mesh)
+
+    @cached_property
+    def reconcile(self) -> ReconcileService:
+        from meshnode.features.reconcile.operations import ReconcileService
+
+        return ReconcileService(self._runtime, self.mesh)
+
+    @cached_property
+    def bundles(self) -> BundleService:
+        from meshnode.features.bundles.service import BundleService
+        from meshnode.features.status.overview import SOFTWARE
+
+        return BundleService(self._runtime, self.mesh, SOFTWARE)
+
+    @cached_property
+    def conflict_queries(self) -> ConflictQueries:
+        from meshnode.features.conflicts.conflict_queries import ConflictQueries
+
+        return ConflictQueries(self._runtime)
+
+    @cached_property
+    def conflicts(self) -> ConflictService:
+        from meshnode.features.conflicts.service import ConflictService
+
+        return ConflictService(self._runtime)
+
+    @cached_property
+    def member_queries(self) -> MemberQueries:
+        from meshnode.features.members.queries import MemberQueries
+        from meshnode.features.retention.risks import preview_retirement
+
+        return MemberQueries(self.mesh, preview_retirement)
+
+    @cached_property
+    def members(self) -> MemberService:
+        from meshnode.features.members.service import MemberService
+
+        return MemberService(self._runtime, self.mesh, self.member_queries, self.replication)
+
+    @cached_property
+    def pairing(self) -> PairingService:
+        from meshnode.features.pairing.service import PairingService
+
+        return PairingService(self._runtime, self.mesh)
+
+    @cached_property
+    def clock(self) -> ClockService:
+        from meshnode.features.clock.operations import ClockService
+        from meshnode.features.members.administration import recovery_signer
+
+        return ClockService(self._runtime, recovery_signer)
+
+    @cached_property
+    def identity(self) -> IdentityService:
+        from meshnode.features.identity.service import IdentityService
+
+        return IdentityService(self._runtime, self.mesh, self.status.status)
+
+    @cached_property
+    def integrity(self) -> IntegrityService:
+        from meshnode.features.integrity.operations import IntegrityService
+
+        return IntegrityService(self._runtime)
+
+    @cached_property
+    def live_config(self) -> LiveConfig:
+        from meshnode.features.settings.reload import LiveConfig
+
+        return LiveConfig(self._runtime, self.mesh)
+
+    @cached_property
+    def settings(self) -> SettingsService:
+        from meshnode.features.settings.service import SettingsService
+
+        return SettingsService(self._runtime, self.config)
+
+    @cached_property
+    def apps(self) -> AppService:
+        from meshnode.features.apps.service import AppService
+
+        return AppService(self._runtime)
+
+    @cached_property
+    def status(self) -> StatusService:
+        from meshnode.features.status.service import StatusService
+
+        return StatusService(self._runtime, self.mesh, lambda: self.config.effective())
+
+    @cached_property
+    def log(self) -> LogService:
+        from meshnode.features.status.log_queries import LogService
+
+        return LogService(self._runtime)
+
+    @cached_property
+    def discovery(self) -> DiscoveryService:
+        from meshnode.features.status.discovery_report import DiscoveryService
+
+        return DiscoveryService(self._runtime, self.mesh, self.config.effective)
+
+    @cached_property
+    def doctor(self) -> DoctorService:
+        from meshnode.features.doctor.service import DoctorService
+
+        return DoctorService(self._runtime, self.config, self._node)

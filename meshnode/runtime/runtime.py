@@ -1,0 +1,123 @@
+"""The state that all services of a node share: its home, its storage and its peers."""
+
+from __future__ import annotations
+
+import asyncio
+import os
+from collections.abc import Callable
+from typing import TYPE_CHECKING, TypeVar
+
+from meshnode.engine.members.membership import load_membership
+from meshnode.errors import BusyError, ClosedError, IdentityError, NotFoundError, UsageError
+from meshnode.home.directory import Home
+from meshnode.model.membership import Membership
+from meshnode.runtime.peers import Offline, Peers
+from meshnode.runtime.storage import CLOSED_MESSAGE, Storage
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+
+if TYPE_CHECKING:  # read-only commands do not load the engine
+    from meshnode.runtime.engine import Engine
+
+T = TypeVar("T")
+
+POLL_S = 0.2  # polling interval for a database that another process may write
+NOT_RUNNING = "the node is not running: start it with `meshnode up`"
+
+
+class Runtime:
+    """A node's shared state. A repair replaces `storage` and going offline replaces `peers`, so do not cache them."""
+
+    def __init__(self, home: Home, storage: Storage | None = None, *, running: bool = False) -> None:
+        self.home = home
+        self.opened_storage = storage
+        self.peers: Peers = Offline()
+        self.running = running  # False when a command opens the home of a stopped node
+        self.started_ms = 0
+        self.poll_s = None if running else POLL_S
+        self.loop: asyncio.AbstractEventLoop | None = None  # the only loop that may use a running node
+        self.closing = asyncio.Event()
+        self._process = os.getpid()
+
+    @property
+    def storage(self) -> Storage:
+        """The database. Raises ClosedError before startup or after a fork, and UsageError on another event loop."""
+        if self._process != os.getpid():
+            raise ClosedError(
+                f"this node belongs to process {self._process} and cannot be used in a fork: open the node after "
+                "forking, in one process only"
+            )
+        if self.opened_storage is None:
+            raise ClosedError("enter the node first: `async with Node.open(…) as node:`")
+        if self.loop is not None and _running_loop() not in (None, self.loop):
+            raise UsageError(
+                "this node belongs to another event loop: call it from that loop, or use a BlockingNode, which "
+                "any thread may call"
+            )
+        return self.opened_storage
+
+    @property
+    def closed(self) -> bool:
+        return self.closing.is_set()
+
+    def check_open(self) -> None:
+        """Raise the errors of `storage`, or ClosedError if the node is closed."""
+        _ = self.storage
+        if self.closed:
+            raise ClosedError(CLOSED_MESSAGE)
+
+    def check_running(self) -> None:
+        """Raise the errors of `check_open`, or NotFoundError for a stopped node."""
+        self.check_open()
+        if not self.running:
+            raise NotFoundError(NOT_RUNNING)
+
+    def membership(self, tx: Tx) -> Membership:
+        """Return the current membership, which a running node keeps in memory."""
+        if self.running:
+            return self.storage.engine.context.membership
+        return load_membership(tx, meta.read_bytes(tx, meta.FOUNDER))
+
+    def incarnation(self) -> bytes | None:
+        """Return the home's incarnation, or None if it cannot be read."""
+        try:
+            return self.home.incarnation()
+        except IdentityError:
+            return None  # `meshnode up` reports the problem
+
+    async def write(self, job: Callable[[Engine], T], *, joinable: bool = False) -> T:
+        """Run a job that may sign events, and offer them to peers. A `joinable` job may share a group commit."""
+        if self.peers.recovering:
+            raise BusyError(
+                "this node was restored from an older copy and is fetching its own history from a peer: try again "
+                "in 30 seconds"
+            )
+        # If the job runs next, notify peers first, so that their frames are staged in the same transaction.
+        is_next = joinable and self.storage.is_free
+        written = self.storage.submit(job, joinable=joinable)
+        if is_next:
+            self.peers.log_grew()
+        else:
+            written.add_done_callback(self._on_written)
+            written = asyncio.shield(written)  # a cancelled caller's write must still be sent
+        result = await written
+        await asyncio.sleep(0)  # let connections send before the caller continues
+        return result
+
+    async def write_membership(self, job: Callable[[Engine], T]) -> T:
+        """Run a job that signs membership records, and apply them to open connections."""
+        result = await self.write(job)
+        await self.peers.membership_changed()
+        self.peers.log_grew()
+        return result
+
+    def _on_written(self, done: asyncio.Future[T]) -> None:
+        if done.exception() is None:  # retrieving the exception also stops asyncio from logging it
+            self.peers.log_grew()
+
+
+def _running_loop() -> asyncio.AbstractEventLoop | None:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError:  # on a query thread
+        return None

@@ -1,0 +1,21 @@
+"""Validation of path arguments to the public API."""
+
+from __future__ import annotations
+
+import os
+from pathlib import Path
+
+from meshnode.errors import UsageError
+
+
+def database_path(database: str | os.PathLike[str] | None) -> Path | None:
+    """Return the absolute path of a database, so that a later change of directory does not affect it."""
+    return None if database is None else path_of(database, "database").expanduser().absolute()
+
+
+def path_of(given: str | os.PathLike[str], what: str) -> Path:
+    """Convert the argument named `what` to a Path, or raise UsageError."""
+    try:
+        return Path(given)
+    except TypeError as error:
+        raise UsageError(f"`{what}` must be a path, not {given!r}") from error
