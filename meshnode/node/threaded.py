@@ -13,7 +13,7 @@ from typing import Any, Generic, Self, TypeAlias, TypeVar
 from meshnode.api.views.common import Receipt
 from meshnode.errors import ClosedError, MeshError, UsageError
 from meshnode.features.tables.row_writes import Write
-from meshnode.features.tables.service import Host
+from meshnode.features.tables.table_access import Host
 from meshnode.features.tables.transaction import Transaction
 from meshnode.model.formatting import quoted
 from meshnode.node.callbacks import Deliver, Subscription, log_failure, make_dispatcher

@@ -26,6 +26,7 @@ BETWEEN_CLASSES = {
     "BlockingAttached": {"write"},
     "Table": {"deleting", "deleting_where", "patching", "row_type", "upserting"},
     "BlockingTable": {"deleting", "deleting_where", "patching", "upserting"},
+    "WritableTable": {"deleting", "patching", "upserting"},
     "Transaction": {"end", "ended"},
     "Subscription": {"run"},
     "Home": None,  # `Node` takes one; what it does is for those who make it

@@ -18,7 +18,7 @@ from meshnode import BlockingNode, Node, TableClass
 from meshnode.errors import BehindError, ClosedError, ConfigError, RowError, UsageError
 from meshnode.features.tables.table import Table
 from meshnode.features.tables.where import Where
-from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.node.local import LocalNode
 from meshnode.node.open_options import Settings
 
 PATIENCE_S = 60.0
@@ -42,13 +42,13 @@ def alone() -> Settings:
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[EmbeddedOperations]:
+async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     async with embedded(tmp_path / "n") as node:
         yield node
 
 
 @pytest.fixture
-async def notes(node: EmbeddedOperations) -> Table[Note]:
+async def notes(node: LocalNode) -> Table[Note]:
     notes = await node.table("notes", Note).create(key="id")
     await notes.upsert(*[Note(f"n{number:03}", number) for number in range(600)])  # more than two pages
     return notes
@@ -60,7 +60,7 @@ def desk(tmp_path: Path) -> Iterator[BlockingNode]:
         yield desk
 
 
-async def test_a_query_gives_the_rows_of_a_select_once(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_a_query_gives_the_rows_of_a_select_once(node: LocalNode, notes: Table[Note]) -> None:
     sql = "SELECT count(*) AS n FROM notes WHERE n < ?"
     assert await node.query(sql, [100], row=Total) == [Total(100)]
     assert await node.query(sql, [100]) == [{"n": 100}]
@@ -73,7 +73,7 @@ async def test_a_query_gives_the_rows_of_a_select_once(node: EmbeddedOperations,
     assert await notes.count() == 600
 
 
-async def test_until_waits_for_a_row_or_for_what_the_caller_says(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_until_waits_for_a_row_or_for_what_the_caller_says(node: LocalNode, notes: Table[Note]) -> None:
     waiting = asyncio.ensure_future(node.until("SELECT * FROM notes WHERE n = ?", [-1], row=Note))
     many = asyncio.ensure_future(node.until("SELECT count(*) AS n FROM notes", when=lambda rows: rows[0]["n"] == 602))
     await notes.upsert(Note("other"))
@@ -96,7 +96,7 @@ async def test_until_ends_with_the_node(tmp_path: Path) -> None:
         await node.query("SELECT 1")
 
 
-async def test_rows_are_counted(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_rows_are_counted(node: LocalNode, notes: Table[Note]) -> None:
     await notes.patch("n005", due=datetime(2026, 12, 1, tzinfo=UTC))
     assert await notes.count({"n": 5}) == 1
     assert await notes.count(Where("n >= ? -- more", 500)) == 100
@@ -108,7 +108,7 @@ async def test_rows_are_counted(node: EmbeddedOperations, notes: Table[Note]) ->
         await notes.count(Where("absent = 1"))
 
 
-async def test_many_rows_are_deleted_in_one_transaction(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_many_rows_are_deleted_in_one_transaction(node: LocalNode, notes: Table[Note]) -> None:
     before = await node.seq()
     receipt = await notes.delete_where(Where("n % 2 = ?", 0))
     assert (receipt.table, receipt.events, len(set(receipt.event_ids))) == ("notes", 300, 300)
@@ -130,13 +130,13 @@ async def test_many_rows_are_deleted_in_one_transaction(node: EmbeddedOperations
     assert (await node.check()).count == 0
 
 
-async def test_what_plain_sql_put_there_is_no_row_to_delete(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_what_plain_sql_put_there_is_no_row_to_delete(node: LocalNode, notes: Table[Note]) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("INSERT INTO notes (id, n) VALUES ('plain', 1), (x'00', 1)")
     assert (await notes.delete_where({"n": 1})).events == 1
 
 
-async def test_what_an_application_wrote_into_an_adopted_table_goes_too(node: EmbeddedOperations) -> None:
+async def test_what_an_application_wrote_into_an_adopted_table_goes_too(node: LocalNode) -> None:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE own (id TEXT PRIMARY KEY, n INTEGER)")
         await node.adopt("own")
@@ -146,7 +146,7 @@ async def test_what_an_application_wrote_into_an_adopted_table_goes_too(node: Em
     assert (await node.check()).count == 0
 
 
-async def test_changes_go_on_from_a_receipt_without_a_gap(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_changes_go_on_from_a_receipt_without_a_gap(node: LocalNode, notes: Table[Note]) -> None:
     seen, place = [note async for note in notes.rows()], await node.seq()
     receipt = await notes.patch("n001", n=7)
     assert (len(seen), receipt.seq) == (600, place + 1)

@@ -70,7 +70,7 @@ async def test_what_cancelled_callers_wrote_goes_out_without_waiting_for_a_cycle
         written = asyncio.create_task(a.put(TABLE, {"id": "n"}, {}))
         await asyncio.sleep(0)
         written.cancel()
-        a._log_grew = grew.set  # type: ignore[method-assign]
+        a._network.log_grew = grew.set  # type: ignore[method-assign]
     await asyncio.wait_for(grew.wait(), PATIENCE_S)
     assert await a.get(TABLE, {"id": "n"}) is not None
 

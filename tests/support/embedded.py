@@ -12,20 +12,20 @@ from meshnode.errors import ClosedError
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.directory import Home
-from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.node.local import LocalNode
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage
 
 
 @asynccontextmanager
-async def embedded(folder: Path) -> AsyncIterator[EmbeddedOperations]:
+async def embedded(folder: Path) -> AsyncIterator[LocalNode]:
     """A mesh of one, founded in this folder."""
     home = Home(folder, Config())
     home.prepare()
     await create_mesh(home, name="desk")
     home = Home.load(folder)
     storage = Storage.open(database_of(home), home.site_key())
-    node = EmbeddedOperations(home, storage)
+    node = LocalNode(home, storage)
     try:
         yield node
     finally:

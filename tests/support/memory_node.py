@@ -9,6 +9,7 @@ from typing import Any
 import msgspec
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE, LEAVE_S, ROWS_PER_PAGE
+from meshnode.api.policy_settings import PolicyName, PolicyValue
 from meshnode.api.views.apps import ProjectionPage, RowWrite, WrittenView
 from meshnode.api.views.clock import ClockStatus
 from meshnode.api.views.common import (
@@ -58,7 +59,7 @@ from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.settings.effective_config import EffectiveConfig, config_digest
 from meshnode.features.settings.service import config_view, receipt_of
 from meshnode.features.status.overview import SOFTWARE
-from meshnode.home.config import Config, PolicyName, PolicyValue, with_settings
+from meshnode.home.config import Config, with_settings
 from meshnode.home.config_file import FileChange
 from meshnode.home.config_toml import ParsedConfig, parse_config
 

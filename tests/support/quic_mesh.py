@@ -40,7 +40,7 @@ async def full_mesh(folder: Path, count: int) -> AsyncIterator[list[Node]]:
 
 async def _knows_all_links(node: Node, count: int) -> bool:
     """Whether every peer said that it is linked to everybody else."""
-    return [len(heard.links) for heard in node._heard().values()] == [count - 2] * (count - 1)
+    return [len(heard.links) for heard in node._mesh.peer_states.values()] == [count - 2] * (count - 1)
 
 
 @contextmanager

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from types import TracebackType
-from typing import Any, Final, Self
+from typing import Final, Self
 
 import msgspec
 
@@ -26,8 +26,8 @@ from meshnode.features.apps.projection import Projection
 from meshnode.features.apps.projection_tables import SCHEMA
 from meshnode.features.tables.change_feed import ChangeFeed
 from meshnode.features.tables.row_writes import Intent, Write, named_key
-from meshnode.features.tables.service import TypedTables
-from meshnode.features.tables.transaction_scope import TransactionOperations
+from meshnode.features.tables.table_access import TableAccess
+from meshnode.features.tables.transaction_scope import TransactionScope
 from meshnode.features.tables.where import matching_keys
 from meshnode.home.database_file import DatabaseFile
 from meshnode.home.default_path import default_home
@@ -42,7 +42,7 @@ from meshnode.util.notifier import ChangeNotifier
 TIMEOUT_S: Final = 10.0  # seconds that a node which is not there, as while it is restarted, is waited for
 
 
-class Attached(TypedTables, ChangeFeed, TransactionOperations):
+class Attached(TableAccess):
     """An app that is attached to the node of this device: `async with attach("notes.db", schema="notes") as app:`.
 
     It has the tables of one schema, under their plain names, and sees no other. One event loop only; every method
@@ -50,13 +50,13 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
     """
 
     def __init__(self, database: Path, schema: str, home: Home, *, patience_s: float, shown: bool) -> None:
+        super().__init__(ChangeFeed(lambda: self.storage, self._ended, None), TransactionScope())
         self.schema = schema
         """The schema whose tables these are."""
         self._home = home
         self._file = DatabaseFile(database)
         self._patience_s = patience_s
         self._wait_shown = shown
-        self._collecting: set[asyncio.Task[Any] | None] = set()
         self._entered = self._left = False
         self._lock: HomeLock | None = None
         self._storage: Storage | None = None
@@ -253,9 +253,6 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
 
     def _ended(self) -> bool:
         return self._left
-
-    def _poll_s(self) -> float | None:
-        return None
 
 
 def attach(

@@ -26,9 +26,9 @@ from meshnode.home.output_file import OutputFile, check_output_path, database_fi
 from meshnode.home.passphrase import normalize_passphrase
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import short_text, site_text
-from meshnode.node.open_options import path_of
 from meshnode.runtime.storage import wall_ms
 from meshnode.store.sqlite import meta
+from meshnode.util.paths import path_of
 from meshnode.util.private_files import open_file
 
 

@@ -33,8 +33,8 @@ from meshnode.home.output_file import state_files
 from meshnode.home.passphrase import Passphrase, Unseal
 from meshnode.home.temp_folders import scratch_folder
 from meshnode.model.site import SiteKey, short_text, site_text
-from meshnode.node.open_options import database_path, path_of
 from meshnode.runtime.storage import environment
+from meshnode.util.paths import database_path, path_of
 
 
 def restore(

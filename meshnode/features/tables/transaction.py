@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any, Protocol, TypeVar
 
 from meshnode.api.json_values import validate_values
 from meshnode.api.views.common import Receipt, Values, parse_table
@@ -11,10 +11,23 @@ from meshnode.errors import UsageError
 from meshnode.features.tables.row_writes import Intent, Write
 
 if TYPE_CHECKING:
-    from meshnode.features.tables.table import Key, Table
-    from meshnode.node.blocking_table import BlockingTable
+    from meshnode.features.tables.table import Key
 
 T = TypeVar("T")
+T_contra = TypeVar("T_contra", contravariant=True)
+
+
+class WritableTable(Protocol[T_contra]):
+    """A `Table` or `BlockingTable`, as a transaction uses it."""
+
+    def upserting(self, row: T_contra) -> Write:
+        """Return the write that `upsert` would apply."""
+
+    def patching(self, key: Key, columns: Mapping[str, Any]) -> Write:
+        """Return the write that `patch` would apply."""
+
+    def deleting(self, key: Key) -> Write:
+        """Return the write that `delete` would apply."""
 
 
 class Transaction:
@@ -40,16 +53,16 @@ class Transaction:
             raise UsageError(f"nothing of this transaction was written: {why}")
         return self._receipt
 
-    def upsert(self, table: Table[T] | BlockingTable[T], /, *rows: T) -> None:
+    def upsert(self, table: WritableTable[T], /, *rows: T) -> None:
         """Let these rows be as given, as `Table.upsert` does."""
         for row in rows:
             self._add(table.upserting(row))
 
-    def patch(self, table: Table[Any] | BlockingTable[Any], key: Key, /, **columns: Any) -> None:
+    def patch(self, table: WritableTable[Any], key: Key, /, **columns: Any) -> None:
         """Give these columns of one row these values; at the end NotFoundError where it is not."""
         self._add(table.patching(key, columns))
 
-    def delete(self, table: Table[Any] | BlockingTable[Any], key: Key, /) -> None:
+    def delete(self, table: WritableTable[Any], key: Key, /) -> None:
         """Delete one row; at the end NotFoundError where it is not, and nothing is written."""
         self._add(table.deleting(key))
 

@@ -27,13 +27,13 @@ from meshnode.features.doctor import probe_database, probe_network
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.database import evaluate_database
-from meshnode.features.doctor.offline import diagnose_offline
 from meshnode.features.doctor.probe_database import read_through
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.move_marker import MoveMarker, mark_moved
 from meshnode.home.passphrase import Passphrase
 from meshnode.node.local import LocalNode, open_local
+from meshnode.node.offline_doctor import diagnose_offline
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage
 
@@ -438,7 +438,7 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             assert "meshnode table add plans" in of(await a.doctor(["held"]), "held")[1]
 
         async def gone() -> bool:
-            return not a._linked()
+            return not a._runtime.peers.linked
 
         await until(a, gone)
         alone = await a.doctor(["links", "clock"])

@@ -108,16 +108,16 @@ async def test_a_file_that_cannot_be_used_is_a_notice_until_it_can(tmp_path: Pat
 async def test_what_could_not_be_put_in_force_is_tried_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
 ) -> None:
-    async def follow(self: Node, config: Config) -> None:
+    async def follow(runtime, config: Config) -> None:
         if failures:
             raise failures.pop()
-        await take(self, config)
+        await take(runtime, config)
 
     async def followed() -> bool:
         return (await node.policy()).replay_budget_days == 5
 
-    take, failures = Node._apply_settings, list[StoreError]()
-    monkeypatch.setattr(Node, "_apply_settings", follow)
+    take, failures = reload.store_policy, list[StoreError]()
+    monkeypatch.setattr(reload, "store_policy", follow)
     async with Node(tmp_path / "n", config=loopback()) as node:
         failures.append(StoreError("the disk is full"))
         receipt = await node.set_config({"scope": ["main.x"]})

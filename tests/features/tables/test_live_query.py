@@ -15,7 +15,7 @@ from support.embedded import embedded
 
 from meshnode.errors import RowError, UsageError
 from meshnode.features.tables import live_query
-from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.node.local import LocalNode
 
 PATIENCE_S = 30.0
 
@@ -27,7 +27,7 @@ class Total:
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[EmbeddedOperations]:
+async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     async with embedded(tmp_path / "n") as node:
         await node.add_table("t", {"id": "TEXT"}, {"n": "INTEGER"})
         await node.add_table("s.u", {"id": "TEXT"}, {"n": "INTEGER"})
@@ -39,7 +39,7 @@ async def following(results: AsyncIterator[list[Any]]) -> list[Any]:
         return await anext(results)
 
 
-async def test_a_result_is_told_at_once_and_again_when_it_differs(node: EmbeddedOperations) -> None:
+async def test_a_result_is_told_at_once_and_again_when_it_differs(node: LocalNode) -> None:
     table = node.table("t")
     results = node.live("SELECT count(*) AS n FROM t WHERE n > ?", (1,))
     assert await following(results) == [{"n": 0}]
@@ -57,9 +57,7 @@ async def test_a_result_is_told_at_once_and_again_when_it_differs(node: Embedded
     await results.aclose()  # type: ignore[attr-defined]
 
 
-async def test_what_is_not_read_is_not_looked_at_again(
-    node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_what_is_not_read_is_not_looked_at_again(node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
     query = live_query.LiveQuery(node.storage.file, "SELECT id FROM t WHERE n = :n", {"n": 1}, dict)
     runs = []
     run = query._run
@@ -74,9 +72,7 @@ async def test_what_is_not_read_is_not_looked_at_again(
     query.close()
 
 
-async def test_tables_of_the_program_are_looked_at_too(
-    node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_tables_of_the_program_are_looked_at_too(node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_query, "LOOK_S", 0.01)
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as own:
         own.execute("CREATE TABLE own (label TEXT)")
@@ -88,7 +84,7 @@ async def test_tables_of_the_program_are_looked_at_too(
         await results.aclose()  # type: ignore[attr-defined]
 
 
-async def test_only_a_select_can_be_live(node: EmbeddedOperations, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_only_a_select_can_be_live(node: LocalNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live_query, "LIVE_ROWS", 3)
     for text, why in (
         ("DELETE FROM t", "only a SELECT can be run"),
@@ -111,7 +107,7 @@ async def test_only_a_select_can_be_live(node: EmbeddedOperations, monkeypatch: 
     assert await following(node.live('SELECT 1 AS "a b"')) == [{"a b": 1}]
 
 
-async def test_who_closes_it_does_not_wait_for_a_query_that_takes_for_ever(node: EmbeddedOperations) -> None:
+async def test_who_closes_it_does_not_wait_for_a_query_that_takes_for_ever(node: LocalNode) -> None:
     endless = "WITH RECURSIVE c(n) AS (SELECT 1 UNION ALL SELECT n + 1 FROM c) SELECT max(n) AS n FROM c"
     task = asyncio.ensure_future(following(node.live(endless)))
     done, _ = await asyncio.wait({task}, timeout=0.1)

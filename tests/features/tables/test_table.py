@@ -18,7 +18,7 @@ from support.embedded import embedded
 from meshnode.errors import NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.table import Table
 from meshnode.features.tables.where import Where
-from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.node.local import LocalNode
 
 NOON = datetime(2026, 12, 1, 12, 0, tzinfo=UTC)
 
@@ -42,13 +42,13 @@ class Tag(msgspec.Struct):
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[EmbeddedOperations]:
+async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     async with embedded(tmp_path / "n") as node:
         yield node
 
 
 @pytest.fixture
-async def notes(node: EmbeddedOperations) -> Table[Note]:
+async def notes(node: LocalNode) -> Table[Note]:
     return await node.table("notes", Note).create(key="id")
 
 
@@ -56,13 +56,13 @@ async def all_of(table: Table[Any], where: Any = None) -> list[Any]:
     return [row async for row in table.rows(where)]
 
 
-def sql(node: EmbeddedOperations, text: str, *parameters: Any) -> list[tuple[Any, ...]]:
+def sql(node: LocalNode, text: str, *parameters: Any) -> list[tuple[Any, ...]]:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         return connection.execute(text, parameters).fetchall()
 
 
 async def test_every_type_comes_back_as_it_went_and_lies_there_as_the_spec_says(
-    node: EmbeddedOperations, notes: Table[Note]
+    node: LocalNode, notes: Table[Note]
 ) -> None:
     tokyo = timezone(timedelta(hours=9))
     row = Note("a", "Mühe", True, NOON.astimezone(tokyo), Decimal("1.10"), b"\0\xff", 2**63 - 1, 0.1)
@@ -118,7 +118,7 @@ async def test_what_cannot_be_kept_names_table_and_column(notes: Table[Note]) ->
     assert await all_of(notes) == [Note("a")]
 
 
-async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(node: EmbeddedOperations) -> None:
+async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(node: LocalNode) -> None:
     @dataclass
     class Day:
         id: str
@@ -140,9 +140,7 @@ async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(n
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]
 
 
-async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(
-    node: EmbeddedOperations, notes: Table[Note]
-) -> None:
+async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(node: LocalNode, notes: Table[Note]) -> None:
     first = await notes.upsert(Note("a", "one", price=Decimal(1)), Note("b"))
     assert first.events == 2
     changes = notes.changes(since=0)
@@ -167,7 +165,7 @@ async def test_an_upsert_writes_what_differs_and_a_patch_what_is_named(
     assert [row.id for row in await all_of(notes)] == ["b"]
 
 
-async def test_rows_of_several_key_columns_and_structs(node: EmbeddedOperations) -> None:
+async def test_rows_of_several_key_columns_and_structs(node: LocalNode) -> None:
     tags = await node.table("app.tags", Tag).create(key=["note", "no"])
     assert tags.name == "app.tags"
     await tags.upsert(*(Tag("a", number) for number in (3, -1, 2)), Tag("B", 1, "x"))
@@ -179,7 +177,7 @@ async def test_rows_of_several_key_columns_and_structs(node: EmbeddedOperations)
         await tags.get("a")
 
 
-async def test_rows_without_a_type_are_dicts(node: EmbeddedOperations) -> None:
+async def test_rows_without_a_type_are_dicts(node: LocalNode) -> None:
     await node.add_table("t", {"id": "TEXT"}, {"at": "TEXT", "n": "INTEGER"})
     table = node.table("t")
     await table.upsert({"id": "a", "at": NOON}, {"id": "b", "n": True})
@@ -213,7 +211,7 @@ async def test_rows_are_chosen_by_equals_or_sql_and_read_page_by_page(notes: Tab
 
 
 async def test_a_row_that_the_type_has_no_place_for_ends_the_rows_or_is_told(
-    node: EmbeddedOperations, notes: Table[Note]
+    node: LocalNode, notes: Table[Note]
 ) -> None:
     await notes.upsert(Note("a"), Note("c"))
     await node.put("notes", {"id": "b"}, {"due": "tomorrow"})
@@ -228,7 +226,7 @@ async def test_a_row_that_the_type_has_no_place_for_ends_the_rows_or_is_told(
         _ = change.row
 
 
-async def test_nothing_and_null_become_the_default_or_are_named(node: EmbeddedOperations) -> None:
+async def test_nothing_and_null_become_the_default_or_are_named(node: LocalNode) -> None:
     @dataclass
     class Whole:
         id: str
@@ -247,7 +245,7 @@ async def test_nothing_and_null_become_the_default_or_are_named(node: EmbeddedOp
         await whole.get("b")
 
 
-async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_used(node: EmbeddedOperations) -> None:
+async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_used(node: LocalNode) -> None:
     @dataclass
     class Priced:
         id: str
@@ -266,7 +264,7 @@ async def test_a_table_that_does_not_keep_what_the_type_has_is_named_when_it_is_
         await node.table("u", Priced).upsert(Priced("a", Decimal(1)))
 
 
-async def test_a_change_says_what_became_of_a_row_and_what_it_was(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_a_change_says_what_became_of_a_row_and_what_it_was(node: LocalNode, notes: Table[Note]) -> None:
     await notes.upsert(Note("a", "one", due=NOON))
     await notes.delete("a")
     await node.put("notes", {"id": "a"}, {"title": "two"})

@@ -76,11 +76,17 @@ async def _repair(options: argparse.Namespace, invite: str) -> CheckReport:
         if running is not None:
             return await running.check(repair=True)
         from meshnode.features.integrity.repair_service import repair_home
+        from meshnode.node.local import open_local
 
         home = connect.loaded_home(options)
         home.site_key()  # any passphrase prompt comes before the progress bar
         with progress("repairing", "events salvaged") as advance:
-            return await repair_home(home, invite=invite, progress=lambda events: advance(events, None, events))
+            return await repair_home(
+                home,
+                lambda: open_local(home, writing=True),
+                invite=invite,
+                progress=lambda events: advance(events, None, events),
+            )
 
 
 async def _check(options: argparse.Namespace) -> CheckReport:

@@ -21,12 +21,12 @@ from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.doctor.checks import CHECKS, ProgressCallback, select_checks
-from meshnode.features.doctor.offline import diagnose_offline
 from meshnode.features.doctor.software import evaluate_program
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 from meshnode.model.formatting import pluralize
+from meshnode.node.offline_doctor import diagnose_offline
 
 CODES = {PASS: 0, WARN: 3, FAIL: 1}
 ANSWER_S = 30.0  # seconds that a running node has to say all that it knows

@@ -33,7 +33,7 @@ from meshnode.limits import CONFIG_BYTES
 
 if TYPE_CHECKING:
     from meshnode.api.interface import Operations
-    from meshnode.features.settings.service import ConfigOperations
+    from meshnode.features.settings.service import SettingsService
     from meshnode.home.directory import Home
 
 INVALID = 1
@@ -140,11 +140,11 @@ async def _view(options: argparse.Namespace) -> ConfigView:
         return await (node or _alone(home)).config()
 
 
-def _alone(home: Home) -> ConfigOperations:
+def _alone(home: Home) -> SettingsService:
     """The settings of a node that does not run."""
-    from meshnode.features.settings.service import ConfigOperations
+    from meshnode.features.settings.service import file_settings
 
-    return ConfigOperations(home, None)
+    return file_settings(home)
 
 
 def _line(each: SettingView) -> dict[str, Any]:

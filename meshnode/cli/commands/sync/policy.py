@@ -9,12 +9,13 @@ from __future__ import annotations
 import argparse
 from typing import Any, cast
 
+from meshnode.api.policy_settings import PolicyName
 from meshnode.api.views.common import PolicyView
 from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_one
 from meshnode.errors import UsageError
-from meshnode.home.config import Config, PolicyName
+from meshnode.home.config import Config
 
 _SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
 
