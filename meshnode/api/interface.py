@@ -10,7 +10,7 @@ from `meshnode.errors`.
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Callable, Mapping, Sequence
+from collections.abc import AsyncGenerator, AsyncIterator, Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Any, Final
 
@@ -478,12 +478,12 @@ class Operations:
 
     @operation("settings", raises=(ConfigError,))
     async def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
-        """Set one replication or announcement policy setting, such as `scope`, in `config.toml`, with immediate effect."""
+        """Change one policy setting, such as `scope`, in `config.toml`, with immediate effect."""
 
     # --- Attached apps
 
     @operation("apps", reads=True)
-    def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
+    def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncGenerator[ProjectionPage]:
         """Yield pages of one schema's changes and current rows, for an app that keeps a copy, until the node closes.
 
         To resume, pass the `epoch` and `seq` of the last page. If that position is unknown or no longer retained, every

@@ -1,4 +1,4 @@
-"""The control API: each operation is a POST with its arguments in JSON; some reading ones are GETs too."""
+"""The ASGI application that serves the control API."""
 
 from __future__ import annotations
 
@@ -6,6 +6,7 @@ import asyncio
 import hmac
 import logging
 from collections.abc import Callable, Mapping
+from functools import partial
 from importlib.resources import files
 from typing import Any, Final
 
@@ -14,12 +15,13 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from meshnode.api.interface import Operations
+from meshnode.api.views.metrics import CONTENT_TYPE, exposition
+from meshnode.control.dispatch import dispatch
 from meshnode.control.error_mapping import RefusedError
-from meshnode.control.operation import Call, Operation, Stream
-from meshnode.control.operations import OPERATIONS
 from meshnode.control.request_parser import BodyBudget
 from meshnode.control.requests import API
 from meshnode.control.responses import JSON_TYPE, error_response, json_response, jsonl_response, unless_stopped
+from meshnode.control.routes import METRICS, ROUTES, Route
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -38,16 +40,14 @@ def control_app(
     stopping: asyncio.Event,
     answers: Mapping[str, Handler] | None = None,
 ) -> ASGIApp:
-    """The API over some operations. With a token, every request must bear it; streams end when `stopping` is set.
+    """Return the API for a node. Requests must carry `token`, if given. Streams end when `stopping` is set.
 
-    `answers` are those to operations, by name, that whoever serves the API answers in the place of the node.
+    `answers` maps route names to handlers that replace the node's.
     """
     return _Api(operations, token, stopping, answers or {}).serve
 
 
 class _Api:
-    """Answers one request after the other, and as many at a time as come."""
-
     def __init__(
         self, operations: Operations, token: str | None, stopping: asyncio.Event, answers: Mapping[str, Handler]
     ) -> None:
@@ -58,12 +58,11 @@ class _Api:
         self._bodies = BodyBudget()
 
     async def serve(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """An ASGI application."""
         request = Request(scope, receive)
         try:
             response = await self._response(request)
         except ClientDisconnect:
-            return  # nobody is there to be told
+            return
         except Exception as error:
             response = error_response(error)
         await response(scope, receive, send)
@@ -74,32 +73,25 @@ class _Api:
         if path == DOCUMENT_PATH:
             _check_method(request, "GET")
             return Response(document_bytes(), media_type=JSON_TYPE)
-        operation = OPERATIONS.get(path)
-        if operation is None:
+        route = ROUTES.get(path)
+        if route is None:
             raise NotFoundError(
-                f"this node has no such operation: is its meshnode older? A GET of {DOCUMENT_PATH} tells which it has"
+                f"no such operation: the node may be older than this client; GET {DOCUMENT_PATH} lists its operations"
             )
         log_event(LOG, logging.DEBUG, LogEvent.ASKED, operation=path)
-        _check_method(request, *(("GET", "POST") if operation.reads else ("POST",)))
-        return await self._answered(operation, request)
+        _check_method(request, *(("GET", "POST") if route.reads else ("POST",)))
+        return await self._call(route, request)
 
-    async def _answered(self, operation: Operation[Any, Any], request: Request) -> Response:
+    async def _call(self, route: Route, request: Request) -> Response:
+        handler = self._answers.get(route.name) or partial(dispatch, route)
         with self._bodies.share() as share:
-            arguments = await share.arguments(request, operation.takes)
-            if isinstance(operation, Call):
-                return await self._called(operation, arguments, request)
-        assert isinstance(operation, Stream)
-        return jsonl_response(self._answer_of(operation)(self._operations, arguments), self._stopping)
-
-    async def _called(self, operation: Call[Any, Any], arguments: Any, request: Request) -> Response:
-        work = self._answer_of(operation)(self._operations, arguments)
-        result = await (unless_stopped(work, self._stopping) if operation.waits else work)
-        if operation.text is not None and request.method == "GET":
-            return Response(operation.text.write(result), media_type=operation.text.content_type)
+            work = handler(self._operations, await share.arguments(request, route.takes))
+            if route.streams:
+                return jsonl_response(work, self._stopping)
+            result = await (unless_stopped(work, self._stopping) if route.operation.waits else work)
+        if route is METRICS and request.method == "GET":
+            return Response(exposition(result), media_type=CONTENT_TYPE)
         return json_response(result)
-
-    def _answer_of(self, operation: Call[Any, Any] | Stream[Any, Any]) -> Handler:
-        return self._answers.get(operation.name, operation.answer)
 
     def _check_token(self, request: Request) -> None:
         given = request.headers.get("authorization", "").encode()
@@ -109,11 +101,11 @@ class _Api:
 
 
 def document_bytes() -> bytes:
-    """The OpenAPI document of this very program (`control/openapi.py` makes it)."""
+    """Return the OpenAPI document, as generated by `meshnode.control.openapi`."""
     return files("meshnode.control").joinpath(DOCUMENT).read_bytes()
 
 
 def _check_method(request: Request, *methods: str) -> None:
     if request.method not in methods:
-        wrong = UsageError(f"this is a {' or a '.join(methods)}, and no {request.method}")
+        wrong = UsageError(f"{request.method} is not allowed here: use {' or '.join(methods)}")
         raise RefusedError(405, wrong, {"Allow": ", ".join(methods)})

@@ -1,6 +1,6 @@
-"""The OpenAPI document of the control API, made from its operations: `python -m meshnode.control.openapi` writes it.
+"""Generates `openapi.json`: run `python -m meshnode.control.openapi`.
 
-It is written at development time and served as it stands: what fields mean is read from the comments of the source.
+The document is generated during development, because field descriptions are read from comments in the source.
 """
 
 from __future__ import annotations
@@ -11,63 +11,74 @@ from typing import Any, Final
 
 import msgspec
 
+from meshnode.api.views.metrics import CONTENT_TYPE
 from meshnode.control.app import DOCUMENT, DOCUMENT_PATH
 from meshnode.control.error_mapping import REQUEST_ERRORS, error_kinds, http_status
-from meshnode.control.operation import Call, Operation, Stream
-from meshnode.control.operations import OPERATIONS, SUBJECTS, declared
 from meshnode.control.requests import BODY_BYTES, Failure
 from meshnode.control.responses import JSON_TYPE, LINES_TYPE
+from meshnode.control.routes import METRICS, ROUTES, Route
 from meshnode.control.schemas import VALUES, add_descriptions, paragraphs
 from meshnode.errors import CorruptStateError, MeshError, StoreError, TransportError, UsageError
 
 PLACE: Final = Path(__file__).with_name(DOCUMENT)
-FAULTS: Final = (MeshError, StoreError, CorruptStateError)  # of the node itself: any operation can meet them
+FAULTS: Final = (MeshError, StoreError, CorruptStateError)  # internal faults, possible in any operation
 REF: Final = "#/components/schemas/{name}"
-ABOUT: Final = f"""What the `meshnode` program asks of a running node, for other programs of the same user.
+ABOUT: Final = f"""The API through which `meshnode` and other programs of the same user control a running node.
 
-Each operation is a POST to `/v1/NAME` with its arguments as a JSON object; one that only reads is a GET as well, with
-its arguments in the query. On the Unix socket `control.sock` in the node's home (mode 0600) whoever may open it may
-ask; where there is no such socket, `control.token` there names a loopback port and the token that every request bears.
+Each operation is a POST to `/v1/NAME` with its arguments in a JSON object. Most read-only operations also accept a GET
+with the arguments in the query string. Any process that can open the Unix socket `control.sock` (mode 0600) in the
+node's home has full access. If there is no socket, `control.token` in the home contains a loopback port and the bearer
+token that every request must carry.
 
-An answer with another status than 200 is a `Failure`, whatever was asked, and so is the last line of a stream that ends
-with an error. Its `error` is stable, as is what that means; `default` stands for those that any operation may end with.
-A path that there is not is 404 (NotFoundError), another method than those named is 405 (UsageError, with `Allow`; HEAD
-and OPTIONS too), and what is no HTTP at all is 400 (UsageError).
+Every response with a status other than 200 is a `Failure`, as is the last line of a stream that fails. The names and
+meanings of its `error` field are stable. The `default` response covers errors that any operation can return. An unknown
+path returns 404 (NotFoundError), an unlisted method, including HEAD and OPTIONS, returns 405 (UsageError, with
+`Allow`), and malformed HTTP returns 400 (UsageError).
 
-A stream is lines of JSON (`application/jsonl`), of which the schema describes one; the first line is empty and says
-that the request is in force. It lasts until either side ends it.
+A stream is JSON Lines (`application/jsonl`), and its schema describes one line. The first line is empty and confirms
+that the request was accepted. A stream lasts until either side closes it.
 
-Stable: a path under `/v1`, its arguments and the fields of its answers keep their meaning, and none goes away. What may
-be added is operations, arguments that may be left out, fields of answers, further words in fields of text, names of
-errors, and limits on what had none: a reader ignores fields that it does not know, and takes an error of an unknown
-name for a MeshError. A change of any other kind gets another prefix than `/v1`.
+Paths, arguments and response fields under `/v1` are never removed and keep their meaning. Later versions may add
+operations, optional arguments, response fields, values of text fields, error names, and limits where there were none.
+Clients should ignore unknown fields and treat an unknown error as MeshError. Any other change uses a new prefix.
 
-A request is at most {BODY_BYTES} bytes. Unknown or repeated names in it are an error."""
+A request can be at most {BODY_BYTES} bytes. Unknown or repeated argument names are an error."""
+
+TAGS: Final = {
+    "node": ("Status, discovery, settings and replication.", ()),
+    "tables": ("Tables, rows, changes and retention.", ("tables", "table_queries", "change_feed", "retention")),
+    "apps": ("Attached apps, each of which follows and writes one schema.", ("apps",)),
+    "conflicts": ("Listing and resolving conflicts.", ("conflicts", "conflict_queries")),
+    "members": ("Membership (profile §9) and clock repair.", ("members", "member_queries", "clock")),
+    "pairing": ("Adding devices (profile §10).", ("pairing",)),
+    "log": ("Retained events, notices and bundles.", ("log", "bundles")),
+}
+"""The description and the services of each tag. Unlisted services belong to `node`."""
 
 
 def document() -> dict[str, Any]:
-    """The whole document."""
-    operations = [*OPERATIONS.values()]
-    kinds = [Failure, *(each.takes for each in operations), *(each.gives for each in operations)]
+    """Build the OpenAPI document."""
+    routes = [*ROUTES.values()]
+    kinds = [Failure, *(each.takes for each in routes), *(each.gives for each in routes)]
     schemas_of, schemas = msgspec.json.schema_components(kinds, ref_template=REF)
-    given = dict(zip([each.path for each in operations], schemas_of[1 + len(operations) :], strict=True))
+    result = dict(zip([each.path for each in routes], schemas_of[1 + len(routes) :], strict=True))
     schemas = add_descriptions(schemas, kinds) | VALUES | {"ErrorName": _error_names()}
     schemas["Failure"]["properties"]["error"] = {"$ref": REF.format(name="ErrorName")}
     responses: dict[str, Any] = {"Failure": _failure("Any other error.", [])}
-    paths = {each.path: _path(each, given[each.path], schemas, responses) for each in operations}
+    paths = {each.path: _path(each, result[each.path], schemas, responses) for each in routes}
     return {
         "openapi": "3.1.0",
         "info": {"title": "meshnode control API", "version": "1", "description": paragraphs(ABOUT)},
         "servers": [
-            {"url": "http://localhost", "description": "Over the Unix socket; any host name does."},
+            {"url": "http://localhost", "description": "The Unix socket. The host name is ignored."},
             {
                 "url": "http://127.0.0.1:{port}",
-                "description": "Over loopback, where there is no Unix socket.",
-                "variables": {"port": {"default": "80", "description": "As `control.token` says."}},
+                "description": "Loopback TCP, used if there is no Unix socket.",
+                "variables": {"port": {"default": "80", "description": "The port in `control.token`."}},
             },
         ],
         "security": [{}, {"token": []}],
-        "tags": [{"name": _subject(each), "description": paragraphs(each.__doc__ or "")} for each in SUBJECTS],
+        "tags": [{"name": tag, "description": about} for tag, (about, _) in TAGS.items()],
         "paths": paths | {DOCUMENT_PATH: _own_path()},
         "components": {
             "schemas": schemas,
@@ -76,7 +87,7 @@ def document() -> dict[str, Any]:
                 "token": {
                     "type": "http",
                     "scheme": "bearer",
-                    "description": "Over loopback: see `control.token`.",
+                    "description": "The token in `control.token`. Required for loopback TCP.",
                 }
             },
         },
@@ -84,46 +95,42 @@ def document() -> dict[str, Any]:
 
 
 def text() -> str:
-    """The document as it is kept: the same for the same code."""
+    """Serialize the document deterministically."""
     return json.dumps(document(), indent=2, sort_keys=True, ensure_ascii=False) + "\n"
 
 
-def _path(
-    operation: Operation[Any, Any], given: dict[str, Any], schemas: dict[str, Any], responses: dict[str, Any]
-) -> dict[str, Any]:
-    summary, _, more = paragraphs(operation.explained()).partition("\n\n")
-    common: dict[str, Any] = {"summary": summary, "tags": [_subject_of(operation)]}
+def _path(route: Route, result: dict[str, Any], schemas: dict[str, Any], responses: dict[str, Any]) -> dict[str, Any]:
+    summary, _, more = paragraphs(route.operation.declaration.__doc__ or "").partition("\n\n")
+    common: dict[str, Any] = {"summary": summary, "tags": [_tag_of(route)]}
     if more:
         common["description"] = more
-    errors = _errors(operation, responses)
-    takes = schemas[operation.takes.__name__]
+    errors = _errors(route, responses)
+    takes = schemas[route.takes.__name__]
     body = {
         "required": bool(takes.get("required")),
-        "content": {JSON_TYPE: {"schema": {"$ref": REF.format(name=operation.takes.__name__)}}},
+        "content": {JSON_TYPE: {"schema": {"$ref": REF.format(name=route.takes.__name__)}}},
     }
-    post = common | {"operationId": operation.name, "requestBody": body}
-    found = {"post": post | {"responses": _answered(operation, given, get=False) | errors}}
-    if operation.reads:
-        get = common | {"operationId": f"read-{operation.name}", "parameters": _parameters(takes)}
-        found["get"] = get | {"responses": _answered(operation, given, get=True) | errors}
+    post = common | {"operationId": route.name, "requestBody": body}
+    found = {"post": post | {"responses": _success(route, result, get=False) | errors}}
+    if route.reads:
+        get = common | {"operationId": f"read-{route.name}", "parameters": _parameters(takes)}
+        found["get"] = get | {"responses": _success(route, result, get=True) | errors}
     return found
 
 
-def _answered(operation: Operation[Any, Any], given: dict[str, Any], *, get: bool) -> dict[str, Any]:
-    if isinstance(operation, Stream):
-        line = {"anyOf": [given, {"$ref": REF.format(name="Failure")}]}
-        return {
-            "200": {"description": "Lines of JSON, of which this is one.", "content": {LINES_TYPE: {"schema": line}}}
-        }
-    if get and isinstance(operation, Call) and operation.text is not None:
-        return {"200": _content("Done.", operation.text.content_type, {"type": "string"})}
-    return {"200": _content("Done.", JSON_TYPE, given)}
+def _success(route: Route, result: dict[str, Any], *, get: bool) -> dict[str, Any]:
+    if route.streams:
+        line = {"anyOf": [result, {"$ref": REF.format(name="Failure")}]}
+        return {"200": {"description": "JSON Lines, each of this schema.", "content": {LINES_TYPE: {"schema": line}}}}
+    if get and route is METRICS:
+        return {"200": _content("Success.", CONTENT_TYPE, {"type": "string"})}
+    return {"200": _content("Success.", JSON_TYPE, result)}
 
 
-def _errors(operation: Operation[Any, Any], responses: dict[str, Any]) -> dict[str, Any]:
-    """By status; each set of errors is a component of its own, that many operations share."""
-    kinds: set[type[MeshError]] = {UsageError, *FAULTS, *operation.raises}
-    if isinstance(operation, Call) and operation.waits:
+def _errors(route: Route, responses: dict[str, Any]) -> dict[str, Any]:
+    """Return the error responses by status, adding each set of errors to the shared `responses`."""
+    kinds: set[type[MeshError]] = {UsageError, *FAULTS, *route.operation.raises}
+    if route.operation.waits:
         kinds.add(TransportError)
     by_status: dict[int, list[str]] = {}
     found: dict[str, Any] = {"default": {"$ref": "#/components/responses/Failure"}}
@@ -150,7 +157,7 @@ def _content(about: str, content_type: str, schema: dict[str, Any]) -> dict[str,
 def _error_names() -> dict[str, Any]:
     return {
         "title": "ErrorName",
-        "description": "The names of `meshnode.errors`, with what each means and its HTTP status.",
+        "description": "The classes of `meshnode.errors`, with the meaning and HTTP status of each.",
         "type": "string",
         "oneOf": [
             {"const": kind.__name__, "description": f"{paragraphs(kind.__doc__ or '')} HTTP {http_status(kind)}."}
@@ -160,7 +167,7 @@ def _error_names() -> dict[str, Any]:
 
 
 def _parameters(takes: dict[str, Any]) -> list[dict[str, Any]]:
-    """Of a GET: null is what is not there."""
+    """Return the query parameters of a GET, in which null is expressed by omission."""
     found = []
     for name, schema in takes["properties"].items():
         inside = {
@@ -177,17 +184,15 @@ def _parameters(takes: dict[str, Any]) -> list[dict[str, Any]]:
 
 
 def _own_path() -> dict[str, Any]:
-    done = _content("Done.", JSON_TYPE, {"type": "object"})
+    done = _content("Success.", JSON_TYPE, {"type": "object"})
     responses = {"200": done, "default": {"$ref": "#/components/responses/Failure"}}
-    return {"get": {"operationId": DOCUMENT, "summary": "This document.", "tags": ["node"], "responses": responses}}
+    return {
+        "get": {"operationId": DOCUMENT, "summary": "Return this document.", "tags": ["node"], "responses": responses}
+    }
 
 
-def _subject(module: Any) -> str:
-    return str(module.__name__).rpartition(".")[2]
-
-
-def _subject_of(operation: Operation[Any, Any]) -> str:
-    return next(_subject(module) for module in SUBJECTS if any(each is operation for each in declared(module)))
+def _tag_of(route: Route) -> str:
+    return next((tag for tag, (_, services) in TAGS.items() if route.operation.service in services), "node")
 
 
 if __name__ == "__main__":

@@ -1,380 +1,104 @@
-"""What the control API takes: one struct of arguments per operation, shared by its client and its server."""
+"""The request and error bodies of the control API. Request structs are derived from the operations' signatures."""
 
 from __future__ import annotations
 
-from typing import Annotated, Any, TypeAlias
+import inspect
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, reduce
+from operator import or_
+from types import GenericAlias, UnionType
+from typing import Annotated, Any, Final, TypeAlias, cast, get_args, get_origin, get_type_hints
 
 import msgspec
 
-from meshnode.api.interface import CONFLICTS_PER_PAGE, ROWS_PER_PAGE
-from meshnode.api.views.apps import RowWrite
-from meshnode.api.views.common import RowChange, Values
-from meshnode.api.views.events import EVENTS_PER_PAGE, EventQuery
+from meshnode.api.json_values import to_json
+from meshnode.api.operation import Operation
 
 API = "/v1"
-BODY_BYTES = 64 * 1024 * 1024  # one request; against a mistaken program of the same user
-WAIT_SLICE_S = 5.0  # seconds that one `wait` call may last: a client that went away is not waited for longer
+BODY_BYTES = 64 * 1024 * 1024  # per request; guards against a faulty program of the same user
+WAIT_SLICE_S = 5.0  # longest wait in one request, which bounds the time spent on a client that has disconnected
 
-Whole: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
-"""A whole number that SQLite can keep."""
+_Int64: TypeAlias = Annotated[int, msgspec.Meta(ge=-(2**63), le=2**63 - 1)]
+_FileName: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_length=4096)]
 
-Span: TypeAlias = Annotated[int, msgspec.Meta(ge=0, le=2**53)]
-"""Milliseconds from now on, to a time that SQLite can keep."""
+_FIELD_TYPES: Final[Mapping[str, Any]] = {
+    "file": _FileName,
+    "recovery": _FileName | None,  # a path, so that the key itself never crosses this API
+    "ttl_ms": Annotated[int, msgspec.Meta(ge=0, le=2**53)],  # the expiry time must fit SQLite's integers
+    "limit": int,  # clamped instead of rejected
+    "setting": str,  # `set_policy` gives better errors for these two
+    "value": Any,
+}
+"""The parameters whose JSON type differs from their annotation."""
 
-FileName: TypeAlias = Annotated[str, msgspec.Meta(pattern=r"^[^\u0000]+$", max_length=4096)]
-"""A path that a system can be asked for."""
+# The published /v1 schemas depart from the signatures in these places. A new operation needs no entry.
+_FIELD_NAMES: Final = {"invite_id": "id", "conflict_id": "id"}
+_REQUIRED: Final = {"invite": "ttl_ms", "nearby_open": "ttl_ms", "leave": "timeout_s"}
+_STRUCT_NAMES: Final = {
+    **dict.fromkeys(["get", "explain", "remove"], "RowKey"),
+    **dict.fromkeys(["compact", "digest"], "SomeTable"),
+    **dict.fromkeys(["sync_state", "frontier"], "SomePeer"),
+    "rehydrate": "TableName",
+    "follow_notices": "Notices",
+    "acknowledge_conflict": "OneConflict",
+}
 
 
 class Arguments(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """Base of all arguments."""
-
-
-class NoArguments(Arguments, frozen=True, kw_only=True):
-    """Of operations that take none."""
-
-
-class Doctor(Arguments, frozen=True, kw_only=True):
-    """Of `doctor`."""
-
-    checks: list[str] = []
-
-
-class Check(Arguments, frozen=True, kw_only=True):
-    """`check`."""
-
-    repair: bool = False
-
-
-class AddTable(Arguments, frozen=True, kw_only=True):
-    """Of `add-table`."""
-
-    table: str
-    key: dict[str, str]
-    columns: dict[str, str]
-    own_numbers: bool = False
-    table_class: str | None = None
-
-
-class Classify(Arguments, frozen=True, kw_only=True):
-    """Of `classify`."""
-
-    table: str
-    table_class: str
-
-
-class SetPolicy(Arguments, frozen=True, kw_only=True):
-    """Of `set-policy`."""
-
-    setting: str
-    value: Any
-
-
-class SetConfig(Arguments, frozen=True, kw_only=True):
-    """Of `set-config`."""
-
-    values: dict[str, Any]
-
-
-class ApplyConfig(Arguments, frozen=True, kw_only=True):
-    """Of `apply-config`."""
-
-    text: str
-
-
-class Put(Arguments, frozen=True, kw_only=True):
-    """Of `put`."""
-
-    table: str
-    key: Values
-    columns: Values
-
-
-class RowKey(Arguments, frozen=True, kw_only=True):
-    """Of `get`, `explain` and `remove`."""
-
-    table: str
-    key: Values
-
-
-class ImportRows(Arguments, frozen=True, kw_only=True):
-    """Of `import-rows`."""
-
-    table: str
-    rows: list[RowChange]
-
-
-class Rows(Arguments, frozen=True, kw_only=True):
-    """Of `rows`."""
-
-    table: str
-    limit: int = ROWS_PER_PAGE
-    after: Values | None = None
-    before: Values | None = None
-
-
-class Evict(Arguments, frozen=True, kw_only=True):
-    """Of `evict`."""
-
-    table: str
-    before_ms: Whole
-    everything: bool = False
-
-
-class TableName(Arguments, frozen=True, kw_only=True):
-    """Of `rehydrate`."""
-
-    table: str
-
-
-class SomeTable(Arguments, frozen=True, kw_only=True):
-    """Of `compact` and `digest`: one table, or every one."""
-
-    table: str | None = None
-
-
-class Forget(Arguments, frozen=True, kw_only=True):
-    """Of `forget`."""
-
-    table: str
-    key: Values
-    undo: bool = False
-
-
-class Changes(Arguments, frozen=True, kw_only=True):
-    """Of `changes`."""
-
-    since: Whole | None = None
-    table: str | None = None
-
-
-class Project(Arguments, frozen=True, kw_only=True):
-    """Of `project`."""
-
-    schema: str
-    epoch: str = ""
-    since: Whole = 0
-
-
-class WriteSchema(Arguments, frozen=True, kw_only=True):
-    """Of `write-schema`."""
-
-    schema: str
-    writes: list[RowWrite]
-
-
-class Events(Arguments, frozen=True, kw_only=True):
-    """Of `events`."""
-
-    query: EventQuery = EventQuery()
-    after: Whole = 0
-    before: Whole | None = None
-    limit: int = EVENTS_PER_PAGE
-
-
-class ExportEvents(Arguments, frozen=True, kw_only=True):
-    """Of `export-events`; the file is named by its whole path."""
-
-    file: FileName
-    peer: str | None = None
-    force: bool = False
-
-
-class ImportEvents(Arguments, frozen=True, kw_only=True):
-    """Of `import-events`; likewise."""
-
-    file: FileName
-
-
-class Notices(Arguments, frozen=True, kw_only=True):
-    """Of `notices` and `follow-notices`."""
-
-    kind: str | None = None
-    everything: bool = False
-
-
-class Acknowledge(Arguments, frozen=True, kw_only=True):
-    """Of `acknowledge`: these, or all."""
-
-    ids: list[Whole] | None = None
-
-
-class Invite(Arguments, frozen=True, kw_only=True):
-    """Of `invite`."""
-
-    ttl_ms: Span
-    confirm: bool = False
-
-
-class Invited(Arguments, frozen=True, kw_only=True):
-    """Of `invited`."""
-
-    id: str
-    seen: str = "open"
-    timeout_s: float = 0.0
-
-
-class WithdrawInvite(Arguments, frozen=True, kw_only=True):
-    """Of `withdraw-invite`."""
-
-    id: str
-
-
-class Decide(Arguments, frozen=True, kw_only=True):
-    """Of `decide`."""
-
-    named: str
-    approve: bool
-
-
-class NearbyOpen(Arguments, frozen=True, kw_only=True):
-    """Of `nearby-open`."""
-
-    ttl_ms: Span
-
-
-class Nearby(Arguments, frozen=True, kw_only=True):
-    """Of `nearby`."""
-
-    seen: str = ""
-    timeout_s: float = 0.0
-
-
-class NearbyAnswer(Arguments, frozen=True, kw_only=True):
-    """Of `nearby-answer`."""
-
-    code: str
-    yes: bool
-
-
-class Discover(Arguments, frozen=True, kw_only=True):
-    """Of `discover`."""
-
-    seconds: float
-
-
-class Wait(Arguments, frozen=True, kw_only=True):
-    """Of `wait`."""
-
-    timeout_s: float
-    live_only: bool = False
-
-
-class SomePeer(Arguments, frozen=True, kw_only=True):
-    """Of `sync-state` and `frontier`: one peer, or every one."""
-
-    peer: str | None = None
-
-
-class Conflicts(Arguments, frozen=True, kw_only=True):
-    """Of `conflicts`."""
-
-    table: str | None = None
-    everything: bool = False
-    limit: int = CONFLICTS_PER_PAGE
-
-
-class ResolveConflict(Arguments, frozen=True, kw_only=True):
-    """Of `resolve-conflict`."""
-
-    id: str
-    prefer: str
-
-
-class OneConflict(Arguments, frozen=True, kw_only=True):
-    """Of `acknowledge-conflict`."""
-
-    id: str
-
-
-class ConflictChanges(Arguments, frozen=True, kw_only=True):
-    """Of `conflict-changes`."""
-
-    since: Whole | None = None
-
-
-class RequestSync(Arguments, frozen=True, kw_only=True):
-    """Of `request-sync`."""
-
-    peer: str | None = None
-    table: str | None = None
-
-
-class Verify(Arguments, frozen=True, kw_only=True):
-    """Of `verify`."""
-
-    peer: str
-    table: str | None = None
-    repair: bool = False
-
-
-class Vouch(Arguments, frozen=True, kw_only=True):
-    """Of `vouch`."""
-
-    subject: str
-    name: str = ""
-    recovery: FileName | None = None  # the file: a key never crosses this API
-    passphrase: str | None = None  # of that file
-
-
-class SetRole(Arguments, frozen=True, kw_only=True):
-    """Of `set-role`."""
-
-    subject: str
-    role: str
-    recovery: FileName | None = None
-    passphrase: str | None = None
-
-
-class PreviewRetirement(Arguments, frozen=True, kw_only=True):
-    """Of `preview-retirement`."""
-
-    subject: str
-    at_ms: Whole | None = None
-    alone: bool = True
-
-
-class Retire(Arguments, frozen=True, kw_only=True):
-    """Of `retire`."""
-
-    subject: str
-    at_ms: Whole | None = None
-    alone: bool = True
-    recovery: FileName | None = None
-    passphrase: str | None = None
-
-
-class RepairClock(Arguments, frozen=True, kw_only=True):
-    """Arguments of `repair-clock`."""
-
-    recovery: FileName | None = None
-    passphrase: str | None = None
-
-
-class Leave(Arguments, frozen=True, kw_only=True):
-    """Of `leave`."""
-
-    timeout_s: float
-
-
-class SetOnline(Arguments, frozen=True, kw_only=True):
-    """Of `set-online`."""
-
-    online: bool
+    """The base of all request structs."""
 
 
 class Pong(msgspec.Struct, frozen=True, kw_only=True):
-    """What `ping` is answered with: nothing."""
+    """The empty response to `ping`."""
 
 
 class Failure(msgspec.Struct, frozen=True, kw_only=True):
-    """An error in an answer, or as the last line of a stream: the name of its class and its message."""
+    """An error, as a response body or as the last line of a stream."""
 
-    error: str  # one of the names of `errors.py`
-    message: str  # what happened, to what, and what to do about it: for people, and not stable
-    code: int | None = None  # the close code of the link that it is about (profile §7)
+    error: str  # a class name from `meshnode.errors`
+    message: str  # a description for people; its wording may change
+    code: int | None = None  # the close code, if the error concerns a peer connection (profile §7)
 
 
-def arguments_builtins(arguments: Arguments) -> Any:
-    """Arguments without those that are absent."""
-    named = {name: getattr(arguments, name) for name in arguments.__struct_fields__}
-    return {name: value for name, value in named.items() if value is not None}
+def request_struct(operation: Operation) -> type[Arguments]:
+    """Return the struct that validates an operation's JSON arguments. Callbacks are left out."""
+    hints = get_type_hints(operation.declaration, include_extras=True)
+    fields = []
+    for name, parameter in inspect.signature(operation.declaration).parameters.items():
+        if name == "self" or any(get_origin(part) is Callable for part in get_args(hints[name])):
+            continue
+        required = parameter.default is parameter.empty or _REQUIRED.get(operation.name) == name
+        kind = _FIELD_TYPES.get(name) or _json_type(hints[name])
+        fields.append((name, kind, msgspec.NODEFAULT if required else parameter.default))
+    title = _STRUCT_NAMES.get(operation.name, operation.name.title().replace("_", ""))
+    return _define_struct(title if fields else "NoArguments", tuple(fields))
+
+
+def request_body(operation: Operation, *args: Any, **kwargs: Any) -> bytes:
+    """Encode the arguments of a call, omitting those that are None."""
+    bound = inspect.signature(operation.declaration).bind(None, *args, **kwargs)
+    bound.apply_defaults()
+    fields = {_FIELD_NAMES.get(name, name): value for name, value in bound.arguments.items() if value is not None}
+    return to_json({name: _json_value(value) for name, value in fields.items()}).encode()
+
+
+@cache  # operations that share a schema must share its class
+def _define_struct(title: str, fields: tuple[tuple[str, Any, Any], ...]) -> type[Arguments]:
+    struct = msgspec.defstruct(title, fields, bases=(Arguments,), kw_only=True, rename=_FIELD_NAMES)
+    return cast(type[Arguments], struct)
+
+
+def _json_type(hint: Any) -> Any:
+    """Replace abstract containers with lists and dicts, and limit integers to the range that SQLite can store."""
+    origin, parts = get_origin(hint), get_args(hint)
+    if origin is UnionType:
+        return reduce(or_, map(_json_type, parts))
+    if origin in (Sequence, Mapping):
+        return GenericAlias(list if origin is Sequence else dict, tuple(map(_json_type, parts)))
+    return _Int64 if hint is int else hint
+
+
+def _json_value(value: Any) -> Any:
+    if isinstance(value, Mapping):
+        return dict(value)
+    return list(value) if isinstance(value, Sequence) and not isinstance(value, str | bytes) else value

@@ -1,53 +1,37 @@
-"""`BlockingNode`: a node on a thread of its own, for Tk, Qt, wx and plain scripts; every call waits for its result.
-
-It may be called from any thread, callbacks included. What follows something is a plain iterator, or a callback on the
-thread that `deliver` names.
-"""
+"""`BlockingNode`: a node on its own thread, for GUI toolkits and plain scripts."""
 
 from __future__ import annotations
 
 import os
-from collections.abc import Callable, Mapping, Sequence
-from typing import Self, TypeVar, Unpack
+import threading
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+from typing import Self, Unpack
 
-from meshnode.api.policy_settings import PolicyName, PolicyValue
-from meshnode.api.views.backup import BackupView, Progress
 from meshnode.api.views.common import (
-    AcknowledgedView,
     ChangeView,
     NoticeView,
-    PeerView,
-    PolicyView,
-    Receipt,
-    RetentionReport,
-    RowView,
-    Status,
-    TableView,
-    Values,
-    WaitResult,
 )
-from meshnode.api.views.conflicts import ConflictReceipt, ConflictView
-from meshnode.api.views.members import MemberView
-from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, NearbyView, OpenInviteView
+from meshnode.api.views.conflicts import ConflictView
+from meshnode.errors import ClosedError
 from meshnode.home.directory import Home
 from meshnode.home.lock import LOCK_WAIT_S
-from meshnode.limits import INVITE_TTL_MS, NEARBY_TTL_MS
+from meshnode.node.blocking_methods import blocking, blocking_stream
 from meshnode.node.blocking_queries import BlockingTables
 from meshnode.node.callbacks import Deliver, Subscription
 from meshnode.node.node import Node
 from meshnode.node.open_options import Settings
 from meshnode.node.threaded import BlockingIterator, ErrorCallback
+from meshnode.runtime.storage import Storage
 from meshnode.util.loop_thread import LoopThread
-
-T = TypeVar("T")
 
 
 class BlockingNode(BlockingTables[Node]):
-    """A running node: `with BlockingNode.open(folder) as node:`.
+    """A running node with a synchronous API: `with BlockingNode.open(folder) as node:`.
 
-    Methods are those of `Node`, and wait; `run` reaches those that are not here. They raise errors of
-    `meshnode.errors`: ClosedError once the node was closed, from whatever thread, and in a forked process, UsageError
-    where a call would wait for itself.
+    It has every method of `Node`, and any thread or callback may call them. Streams are plain iterators, and the `on_*`
+    methods deliver them to callbacks. Methods raise ClosedError after `close` and in a forked process, and UsageError
+    if the call would deadlock.
     """
 
     @classmethod
@@ -62,67 +46,55 @@ class BlockingNode(BlockingTables[Node]):
         deliver: Deliver | None = None,
         **settings: Unpack[Settings],
     ) -> Self:
-        """Open the node of this device, as `Node.open` does, and return when it runs.
+        """Start a node with the arguments of `Node.open`, and return once it is running.
 
-        `deliver` says where callbacks run: an executor, or a function that lets a call be run soon, such as
-        `CallQueue.put`; without it, one after the other on a thread of their own. Where the program ends without
-        `close`, the node is left then.
+        `deliver` runs the callbacks: an executor, or a function that schedules a call, such as `CallQueue.put`. By
+        default they run in order on a dedicated thread. A node that is still open is closed when the program exits.
         """
         loop = LoopThread("meshnode-node")
         try:
             opened = Node.open(home, database=database, invite=invite, patience_s=patience_s, freeze=freeze, **settings)
-            node = loop.call(lambda: _entered(opened, loop))
+            node = loop.call(lambda: _start(opened, loop))
         except BaseException:
             loop.close()
             raise
         return cls(node, loop, deliver)
 
-    # --- tables
+    @property
+    def home(self) -> Home:
+        """The directory that holds the node's keys and settings."""
+        return self._node.home
 
-    def tables(self) -> list[TableView]:
-        """The registered tables, by name."""
-        return self.run(lambda node: node.tables())
+    @property
+    def storage(self) -> Storage:
+        """The open database. Its coroutines must be called through `run`."""
+        return self._node.storage
 
-    def add_table(
-        self,
-        table: str,
-        key: Mapping[str, str],
-        columns: Mapping[str, str],
-        *,
-        own_numbers: bool = False,
-        table_class: str | None = None,
-    ) -> TableView:
-        """Create and register a table, or register one that exists."""
-        return self.run(
-            lambda node: node.add_table(table, key, columns, own_numbers=own_numbers, table_class=table_class)
-        )
+    def wait_closed(self) -> None:
+        """Wait until the node is closed."""
+        with suppress(ClosedError):
+            self.run(Node.wait_closed)
 
-    def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
-        """Make tables of the node's own database sync whoever writes them by SQL, or all that it has; their names."""
-        return self.run(lambda node: node.adopt(*tables, own_numbers=own_numbers, table_class=table_class))
+    def refuse_ended(self) -> None:
+        """Raise ClosedError unless the node is open."""
+        self._loop.check_open()
 
-    def evict(self, table: str, *, before_ms: int, everything: bool = False) -> RetentionReport:
-        """Freeze a table below a time (ms since 1970) and take older events out of its log; rows stay."""
-        return self.run(lambda node: node.evict(table, before_ms=before_ms, everything=everything))
-
-    def put(self, table: str, key: Values, columns: Values) -> Receipt:
-        """Write these columns of one row."""
+    def refuse_in_transaction(self) -> None:
+        """Raise UsageError if the current thread is inside a transaction."""
         self._check_no_transaction()
-        return self.run(lambda node: node.put(table, key, columns))
 
-    def remove(self, table: str, key: Values) -> Receipt:
-        """Delete one row."""
+    @contextmanager
+    def collecting(self) -> Iterator[None]:
+        """Reject direct writes by the current thread for the duration of a block, as `transaction` does."""
         self._check_no_transaction()
-        return self.run(lambda node: node.remove(table, key))
-
-    def get(self, table: str, key: Values) -> RowView | None:
-        """One live row."""
-        return self.run(lambda node: node.get(table, key))
-
-    # --- following
+        self._collecting.add(threading.get_ident())
+        try:
+            yield
+        finally:
+            self._collecting.discard(threading.get_ident())
 
     def changes(self, *, since: int | None = None, table: str | None = None) -> BlockingIterator[ChangeView]:
-        """Changes beyond `since` as they happen; the iterator waits for the next."""
+        """Iterate over the changes after the sequence number `since`, or from now on, waiting for each."""
         since = self.beginning(since)
         return self.follow(lambda node: node.changes(since=since, table=table))
 
@@ -134,14 +106,14 @@ class BlockingNode(BlockingTables[Node]):
         table: str | None = None,
         failed: ErrorCallback | None = None,
     ) -> Subscription[ChangeView]:
-        """The same as calls of `callback`, until it is cancelled or the node ends."""
+        """Call `callback` with each change, until cancelled or closed. `failed` receives any terminating error."""
         since = self.beginning(since)
         return self.subscribe(lambda node: node.changes(since=since, table=table), callback, failed)
 
     def on_notices(
         self, callback: Callable[[NoticeView], object], *, kind: str | None = None, failed: ErrorCallback | None = None
     ) -> Subscription[NoticeView]:
-        """Notices, those there are first, then each as it arises."""
+        """Call `callback` with each existing notice, then with each new or recurring one."""
         return self.subscribe(lambda node: node.follow_notices(kind=kind), callback, failed)
 
     def on_conflicts(
@@ -151,108 +123,82 @@ class BlockingNode(BlockingTables[Node]):
         since: int | None = None,
         failed: ErrorCallback | None = None,
     ) -> Subscription[ConflictView]:
-        """Conflicts as they are recorded and change."""
+        """Call `callback` whenever a conflict is recorded or updated."""
         return self.subscribe(lambda node: node.conflict_changes(since=since), callback, failed)
 
-    # --- itself and the others
-
-    def status(self) -> Status:
-        """How the node is."""
-        return self.run(lambda node: node.status())
-
-    def backup(
-        self,
-        file: str | os.PathLike[str],
-        *,
-        passphrase: str | None = None,
-        force: bool = False,
-        progress: Progress | None = None,
-    ) -> BackupView:
-        """Write a verified backup as `meshnode.backup` does. `progress` is called on a worker thread."""
-        return self.run(lambda node: node.backup(file, passphrase=passphrase, force=force, progress=progress))
-
-    def peers(self) -> list[PeerView]:
-        """The other members, linked or not."""
-        return self.run(lambda node: node.peers())
-
-    def members(self) -> list[MemberView]:
-        """Every device that is or was a member."""
-        return self.run(lambda node: node.members())
-
-    def wait_synced(self, peer: str | None = None, *, timeout_s: float = 60.0) -> WaitResult:
-        """Until a member, or every one, and this node have all of each other."""
-        return self.run(lambda node: node.wait_synced(peer, timeout_s=timeout_s))
-
-    def set_online(self, online: bool) -> None:
-        """Cut the node off, or let it talk again."""
-        self.run(lambda node: node.set_online(online))
-
-    def set_policy(self, setting: PolicyName, value: PolicyValue) -> PolicyView:
-        """Change one setting of what may cross the mesh, in `config.toml` and at once."""
-        return self.run(lambda node: node.set_policy(setting, value))
-
-    # --- letting devices in
-
-    def invite(self, ttl_ms: int = INVITE_TTL_MS, *, confirm: bool = False) -> InviteView:
-        """Open an invite."""
-        return self.run(lambda node: node.invite(ttl_ms, confirm=confirm))
-
-    def invited(self, invite_id: str, *, seen: str = "open", timeout_s: float = 0.0) -> InvitedView:
-        """What became of an invite, as soon as its state is not `seen`, or after `timeout_s` seconds."""
-        return self.run(lambda node: node.invited(invite_id, seen=seen, timeout_s=timeout_s))
-
-    def invites(self) -> list[OpenInviteView]:
-        """The invites that somebody may still come in by."""
-        return self.run(lambda node: node.invites())
-
-    def withdraw_invite(self, invite_id: str) -> OpenInviteView:
-        """Take an open invite back."""
-        return self.run(lambda node: node.withdraw_invite(invite_id))
-
-    def decide(self, named: str, *, approve: bool) -> CandidateView:
-        """Say yes or no to a device that holds an invite and asks."""
-        return self.run(lambda node: node.decide(named, approve=approve))
-
-    def nearby_open(self, ttl_ms: int = NEARBY_TTL_MS) -> NearbyView:
-        """Let one nearby device pair without an invite, for a short time."""
-        return self.run(lambda node: node.nearby_open(ttl_ms))
-
-    def nearby(self, *, seen: str = "", timeout_s: float = 0.0) -> NearbyView:
-        """How far that is, as soon as its state is not `seen`, or after `timeout_s` seconds."""
-        return self.run(lambda node: node.nearby(seen=seen, timeout_s=timeout_s))
-
-    def nearby_answer(self, code: str, *, yes: bool) -> NearbyView:
-        """Whether these digits are on the other screen too."""
-        return self.run(lambda node: node.nearby_answer(code, yes=yes))
-
-    def nearby_close(self) -> NearbyView:
-        """Let nobody pair without an invite any more."""
-        return self.run(lambda node: node.nearby_close())
-
-    # --- what came up
-
-    def notices(self, *, kind: str | None = None, everything: bool = False) -> list[NoticeView]:
-        """Surfaced conditions, the latest first."""
-        return self.run(lambda node: node.notices(kind=kind, everything=everything))
-
-    def acknowledge(self, ids: Sequence[int] | None = None) -> AcknowledgedView:
-        """Show these notices, or all there are, no more until they arise again."""
-        return self.run(lambda node: node.acknowledge(ids))
-
-    def conflicts(self, table: str | None = None, *, everything: bool = False) -> list[ConflictView]:
-        """Concurrent writes of one cell that nobody decided yet, the latest first."""
-        return self.run(lambda node: node.conflicts(table, everything=everything))
-
-    def resolve_conflict(self, conflict_id: str, *, prefer: str) -> ConflictReceipt:
-        """Let the value of one of the two sites show."""
-        return self.run(lambda node: node.resolve_conflict(conflict_id, prefer=prefer))
-
-    def acknowledge_conflict(self, conflict_id: str) -> ConflictReceipt:
-        """Leave a conflict as it is."""
-        return self.run(lambda node: node.acknowledge_conflict(conflict_id))
+    # Generated by `python tests/node/generate_blocking.py`.
+    acknowledge = blocking(Node.acknowledge)
+    acknowledge_conflict = blocking(Node.acknowledge_conflict)
+    add_table = blocking(Node.add_table)
+    adopt = blocking(Node.adopt)
+    apply_config = blocking(Node.apply_config)
+    backup = blocking(Node.backup)
+    change_pages = blocking_stream(Node.change_pages)
+    check = blocking(Node.check)
+    classify = blocking(Node.classify)
+    clock = blocking(Node.clock)
+    compact = blocking(Node.compact)
+    config = blocking(Node.config)
+    conflict_changes = blocking_stream(Node.conflict_changes)
+    conflicts = blocking(Node.conflicts)
+    decide = blocking(Node.decide)
+    digest = blocking(Node.digest)
+    discover = blocking(Node.discover)
+    doctor = blocking(Node.doctor)
+    events = blocking(Node.events)
+    evict = blocking(Node.evict)
+    explain = blocking(Node.explain)
+    export_events = blocking_stream(Node.export_events)
+    follow_notices = blocking_stream(Node.follow_notices)
+    forget = blocking(Node.forget)
+    frontier = blocking(Node.frontier)
+    get = blocking(Node.get)
+    import_events = blocking_stream(Node.import_events)
+    import_rows = blocking(Node.import_rows)
+    invite = blocking(Node.invite)
+    invited = blocking(Node.invited)
+    invites = blocking(Node.invites)
+    leave = blocking(Node.leave)
+    members = blocking(Node.members)
+    metrics = blocking(Node.metrics)
+    nearby = blocking(Node.nearby)
+    nearby_answer = blocking(Node.nearby_answer)
+    nearby_close = blocking(Node.nearby_close)
+    nearby_open = blocking(Node.nearby_open)
+    notices = blocking(Node.notices)
+    peers = blocking(Node.peers)
+    policy = blocking(Node.policy)
+    preview_retirement = blocking(Node.preview_retirement)
+    project = blocking_stream(Node.project)
+    put = blocking(Node.put)
+    rehydrate = blocking(Node.rehydrate)
+    reload = blocking(Node.reload)
+    remove = blocking(Node.remove)
+    repair_clock = blocking(Node.repair_clock)
+    request_sync = blocking(Node.request_sync)
+    resolve_conflict = blocking(Node.resolve_conflict)
+    resume = blocking(Node.resume)
+    retire = blocking(Node.retire)
+    rows = blocking(Node.rows)
+    set_config = blocking(Node.set_config)
+    set_online = blocking(Node.set_online)
+    set_policy = blocking(Node.set_policy)
+    set_role = blocking(Node.set_role)
+    status = blocking(Node.status)
+    sync_state = blocking(Node.sync_state)
+    tables = blocking(Node.tables)
+    verify = blocking(Node.verify)
+    vouch = blocking(Node.vouch)
+    wait = blocking(Node.wait)
+    wait_synced = blocking(Node.wait_synced)
+    watch_settings = blocking(Node.watch_settings)
+    withdraw_invite = blocking(Node.withdraw_invite)
+    write_rows = blocking(Node.write_rows)
+    write_schema = blocking(Node.write_schema)
+    # End of generated methods.
 
 
-async def _entered(node: Node, loop: LoopThread) -> Node:
-    """From here on the loop's end is the node's."""
+async def _start(node: Node, loop: LoopThread) -> Node:
+    """Start the node, and have the loop close it on exit."""
     loop.last = node.close
     return await node.__aenter__()

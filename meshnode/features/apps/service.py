@@ -6,7 +6,7 @@ app: an app that is too far behind, or at a position that this database never ha
 
 from __future__ import annotations
 
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncGenerator, Sequence
 from typing import Final, NamedTuple
 
 import msgspec
@@ -44,7 +44,7 @@ class AppService:
     def __init__(self, runtime: Runtime) -> None:
         self._runtime = runtime
 
-    async def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncIterator[ProjectionPage]:
+    async def project(self, schema: str, *, epoch: str = "", since: int = 0) -> AsyncGenerator[ProjectionPage]:
         named = _Schema.named(schema)
         if self._runtime.closed:
             return

@@ -1,0 +1,65 @@
+"""The routes of the control API, one per operation. Clients load this module, so it imports no web framework."""
+
+# `@operation` supplies the method bodies.
+# mypy: disable-error-code="empty-body"
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from functools import cached_property
+from typing import Any, Final, get_args, get_type_hints
+
+from meshnode.api.interface import OPERATIONS, Operations
+from meshnode.api.operation import Operation, declared_in, operation
+from meshnode.control import requests, verify_stream
+from meshnode.control.dashboard_view import DashboardView
+from meshnode.errors import NotFoundError
+
+
+class ControlOperations(Operations):
+    """A node's operations, and those that the control server answers itself."""
+
+    @operation("server", reads=True)
+    async def ping(self) -> requests.Pong:
+        """Check that the node responds."""
+
+    @operation("server", raises=(NotFoundError,))
+    async def open_dashboard(self) -> DashboardView:
+        """Return a dashboard link for a browser on this device. It works once and expires after a minute."""
+
+
+class Route:
+    """An operation over HTTP: a POST to `path` with JSON arguments, and also a GET if it only reads."""
+
+    def __init__(self, operation: Operation) -> None:
+        self.operation = operation
+        self.name = operation.name.replace("_", "-")
+        self.path = f"{requests.API}/{self.name}"
+        self.reads = operation.reads
+        self.streams = operation.streams or self.name == "verify"  # its progress callback becomes a stream
+
+    @cached_property
+    def takes(self) -> type[requests.Arguments]:
+        """The type of the request body."""
+        return requests.request_struct(self.operation)
+
+    @cached_property
+    def gives(self) -> Any:
+        """The type of the response body, or of each line of a stream."""
+        if self.name == "verify":
+            return verify_stream.VerifyLine
+        result = get_type_hints(self.operation.declaration)["return"]
+        return get_args(result)[0] if self.streams else result
+
+
+_BY_NAME: Final = {each.name: Route(each) for each in (*declared_in(ControlOperations), *OPERATIONS)}
+ROUTES: Final[Mapping[str, Route]] = {route.path: route for route in _BY_NAME.values()}
+
+PING: Final = _BY_NAME["ping"]
+OPEN_DASHBOARD: Final = _BY_NAME["open_dashboard"]
+METRICS: Final = _BY_NAME["metrics"]  # a GET returns the Prometheus text format
+VERIFY: Final = _BY_NAME["verify"]
+
+
+def route_of(operation: Operation) -> Route:
+    return _BY_NAME[operation.name]
