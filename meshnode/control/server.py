@@ -18,7 +18,7 @@ from meshnode.control.dashboard_port import DashboardPort
 from meshnode.control.dashboard_view import login_page_path
 from meshnode.control.http_client import Exchange
 from meshnode.control.http_server import BACKLOG, loopback_listener, serve_http
-from meshnode.control.operations.node import OPEN_DASHBOARD, PING
+from meshnode.control.routes import OPEN_DASHBOARD, PING
 from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.directory import Home
 from meshnode.util.private_files import write_private

@@ -4,12 +4,12 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from typing import Any
 
 import msgspec
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
-from meshnode.control import requests as asked
 
 
 class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -19,7 +19,7 @@ class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
     report: VerifyReport | None = None
 
 
-async def lines(operations: Operations, arguments: asked.Verify) -> AsyncIterator[VerifyLine]:
+async def lines(operations: Operations, arguments: dict[str, Any]) -> AsyncIterator[VerifyLine]:
     """Ends with the report, or raises; the comparison is given up where whoever asked has gone."""
     told: asyncio.Queue[VerifyProgress] = asyncio.Queue(1)
 
@@ -28,9 +28,7 @@ async def lines(operations: Operations, arguments: asked.Verify) -> AsyncIterato
             told.get_nowait()  # who reads slowly reads the latest: nothing piles up for it
         told.put_nowait(progress)
 
-    work = asyncio.ensure_future(
-        operations.verify(arguments.peer, table=arguments.table, repair=arguments.repair, tell=tell)
-    )
+    work = asyncio.ensure_future(operations.verify(**arguments, tell=tell))
     following: asyncio.Future[VerifyProgress] | None = None
     try:
         while not work.done():

@@ -20,9 +20,8 @@ from meshnode import Node
 from meshnode.api.views.members import LeaveView
 from meshnode.control import requests
 from meshnode.control.app import control_app, document_bytes
-from meshnode.control.operation import Operation, Stream
-from meshnode.control.operations import OPERATIONS
 from meshnode.control.responses import INTERNAL
+from meshnode.control.routes import ROUTES, Route
 
 MESSAGE_CHARACTERS: Final = 5000  # of any error, however long what it is about: a path has 4096 at most
 LONG: Final = "x" * 20_000
@@ -101,7 +100,7 @@ def asking(kind: type[msgspec.Struct]) -> st.SearchStrategy[dict[str, Any]]:
     )
 
 
-async def answered(node: Node, method: str, operation: Operation[Any, Any], arguments: Mapping[str, Any]) -> Answer:
+async def answered(node: Node, method: str, operation: Route, arguments: Mapping[str, Any]) -> Answer:
     """What it is answered with, without a socket; a stream without an end is stopped after another answer."""
     stopping, begun, told = asyncio.Event(), asyncio.Event(), b""
     head: Message = {}
@@ -137,9 +136,9 @@ def _one(answer: Answer) -> Any:
     return {} if answer.headers["content-type"].startswith("text/") else answer.json
 
 
-def wrong(answer: Answer, operation: Operation[Any, Any]) -> str:
+def wrong(answer: Answer, operation: Route) -> str:
     """What is not as it has to be, besides the document."""
-    failure = (answer.lines or [{}])[-1] if isinstance(operation, Stream) else _one(answer)
+    failure = (answer.lines or [{}])[-1] if operation.streams else _one(answer)
     if not (isinstance(failure, dict) and set(failure) == {"error", "message", "code"}):
         return "" if answer.status == 200 else f"{answer.status} without an error"
     message = failure["message"]
@@ -162,10 +161,10 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Ru
         runner.run(node.__aexit__(None, None, None))
 
 
-@pytest.mark.parametrize("name", sorted(each.name for each in OPERATIONS.values()))
+@pytest.mark.parametrize("name", sorted(each.name for each in ROUTES.values()))
 def test_an_operation_answers_whatever_it_is_asked_with(name: str, asked: tuple[asyncio.Runner, Node]) -> None:
     runner, node = asked
-    operation = OPERATIONS[f"/v1/{name}"]
+    operation = ROUTES[f"/v1/{name}"]
     judge = Judge(json.loads(document_bytes()))
 
     @settings(max_examples=EXAMPLES, deadline=None)

@@ -18,9 +18,9 @@ from meshnode.control import connection, http_server, request_parser
 from meshnode.control.app import control_app, document_bytes
 from meshnode.control.connection import Connection
 from meshnode.control.error_mapping import RefusedError
-from meshnode.control.operations import OPERATIONS
 from meshnode.control.requests import BODY_BYTES
 from meshnode.control.responses import error_response
+from meshnode.control.routes import ROUTES
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -70,7 +70,7 @@ async def test_head_has_the_head_of_that_error_and_no_body(api: Api) -> None:
 
 
 async def test_no_operation_that_writes_is_a_get(api: Api) -> None:
-    for operation in OPERATIONS.values():
+    for operation in ROUTES.values():
         if not operation.reads:
             assert said(await api.ask("GET", operation.path)) == (405, "UsageError")
 

@@ -16,8 +16,7 @@ from support.nodes import PATIENCE_S, TABLE, free_port, linked, loopback, pair_o
 from meshnode import Node
 from meshnode.api.views.pairing import InvitedView
 from meshnode.control.app import document_bytes
-from meshnode.control.operation import Stream
-from meshnode.control.operations import OPERATIONS
+from meshnode.control.routes import ROUTES
 from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -35,7 +34,7 @@ class Asker:
 
     async def __call__(self, name: str, /, *, lines: int = 0, **arguments: Any) -> Any:
         """The answer, which is no error."""
-        operation = OPERATIONS[f"/v1/{name}"]
+        operation = ROUTES[f"/v1/{name}"]
         answer = await self._api.post(name, arguments, lines=lines)
         assert answer.status == 200, (name, answer)
         self.judge.check("POST", operation.path, answer)
@@ -44,7 +43,7 @@ class Asker:
             read = await self._api.get(name, arguments, lines=lines)
             assert read.status == 200, (name, read)
             self.judge.check("GET", operation.path, read)
-        found = answer.lines if isinstance(operation, Stream) else answer.json
+        found = answer.lines if operation.streams else answer.json
         assert "error" not in (found[-1] if lines else {}), found
         return found
 
@@ -96,7 +95,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await _settings(ask)
         await _pairing(ask)
         await _members(ask)
-        missing = {each.name for each in OPERATIONS.values()} - ask.asked
+        missing = {each.name for each in ROUTES.values()} - ask.asked
     assert missing == {"decide", "nearby-answer", "resume"}  # those need another person, or a copy: see below
 
 
@@ -232,7 +231,7 @@ async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:
         )
         found = {name: await ask.fails(name, **said) for name, said in wrong.items()}
         assert {status for status, _ in found.values()} == {400}, found
-        for operation in OPERATIONS.values():
+        for operation in ROUTES.values():
             assert await ask.fails(operation.name, unheard=1) == (400, "UsageError")
         assert await ask.fails("changes", table="nowhere") == (200, "NotFoundError")  # its stream had begun
         assert await ask.fails("verify", peer="nobody") == (200, "NotFoundError")

@@ -10,7 +10,7 @@ from meshnode import errors
 from meshnode.api.interface import Operations
 from meshnode.control import openapi
 from meshnode.control.error_mapping import STATUSES, error_kinds
-from meshnode.control.operations import OPERATIONS
+from meshnode.control.routes import ROUTES
 from meshnode.errors import MeshError
 
 COMMITTED = openapi.PLACE.read_text(encoding="utf-8")
@@ -27,8 +27,8 @@ def test_it_is_openapi_as_an_independent_validator_reads_it() -> None:
 
 def test_every_operation_is_in_it_those_of_a_node_among_them() -> None:
     methods = {f"/v1/{name.replace('_', '-')}" for name in vars(Operations) if not name.startswith("_")}
-    assert set(DOCUMENT["paths"]) == {*OPERATIONS, "/v1/openapi.json"}
-    assert methods - set(OPERATIONS) == set()
+    assert set(DOCUMENT["paths"]) == {*ROUTES, "/v1/openapi.json"}
+    assert methods - set(ROUTES) == set()
 
 
 def test_every_operation_says_what_it_does() -> None:

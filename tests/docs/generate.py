@@ -104,7 +104,14 @@ def describe_class(cls):
         public = name == "__init__" or not name.startswith("_")
         if public and inspect.isfunction(function) and inspect.unwrap(function).__code__.co_filename.endswith(".py"):
             yield f"#### `{cls.__name__}.{name}`"
-            yield from describe_function(function)
+            if is_derived(function):
+                yield f"The blocking form of [`Node.{name}`](#node{name})."
+            else:
+                yield from describe_function(function)
+
+
+def is_derived(function):
+    return function.__code__.co_filename.endswith("blocking_methods.py")
 
 
 def fields(cls):
@@ -112,14 +119,16 @@ def fields(cls):
     source = inspect.getsource(cls)
     lines = source.splitlines()
     for node in ast.parse(source).body[0].body:
-        if isinstance(node, ast.AnnAssign | ast.Assign) and not ast.unparse(node).startswith("_"):
+        if isinstance(node, ast.AnnAssign | ast.Assign) and not re.match(r"_|\w+ = blocking", ast.unparse(node)):
             yield textwrap.dedent("\n".join(lines[node.lineno - 1 : node.end_lineno]))
 
 
 def describe_function(function):
     # The source gives the same signature on every Python version; the repr of a default does not.
     source = textwrap.dedent(inspect.getsource(function))
-    header = source.splitlines()[: ast.parse(source).body[0].body[0].lineno - 1]
+    definition = ast.parse(source).body[0]
+    start = definition.lineno - 1 if hasattr(function, "operation") else 0
+    header = source.splitlines()[start : definition.body[0].lineno - 1]
     yield fenced("python", re.sub(r" *#.*", "", "\n".join(header)).rstrip().removesuffix(":"))
     yield prose(inspect.cleandoc(function.__doc__ or ""))
 

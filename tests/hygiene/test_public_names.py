@@ -21,7 +21,7 @@ BETWEEN_CLASSES = {
         *("change_pages", "collecting", "refuse_in_transaction", "storage", "watch_settings", "write_rows"),
         *("project", "write_schema"),  # what an attached app asks of the node of its device
     },
-    "BlockingNode": {"write"},
+    "BlockingNode": {"write", "storage", "write_rows", "project", "write_schema"},
     "Attached": {"storage", "write_rows", "change_pages"},
     "BlockingAttached": {"write"},
     "Table": {"deleting", "deleting_where", "patching", "row_type", "upserting"},

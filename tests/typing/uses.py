@@ -135,6 +135,10 @@ def blocking() -> None:
             together.upsert(notes, Note("c"))
             together.upsert(notes, Tag("c", "x"))  # error: misc
         assert_type(node.run(lambda each: each.peers()), list[PeerView])
+        assert_type(node.compact("notes"), RetentionReport)
+        assert_type(node.follow_notices(kind="twin"), BlockingIterator[NoticeView])
+        node.compact(5)  # error: arg-type
+        node.verify()  # error: call-arg
         try:
             notes.upsert(Note("a", price=Decimal("1.10")))
         except RowError as error:
