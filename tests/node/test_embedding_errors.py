@@ -84,7 +84,7 @@ def test_what_is_of_the_wrong_type_altogether(node: BlockingNode, tmp_path: Path
         Where(nothing)
     number: Any = "7"
     for changes in (lambda: node.changes(since=number), lambda: node.table("t").changes(since=number)):
-        with pytest.raises(UsageError, match="`since` is the number of a change"):
+        with pytest.raises(UsageError, match="`since` must be"):
             next(changes())
     five: Any = 5
     for given in ({"home": five}, {"home": tmp_path / "m", "database": five}, {"home": tmp_path / "m", "invite": five}):
@@ -160,8 +160,8 @@ async def test_a_database_in_which_no_node_can_live_is_told_before_a_home_is_mad
     text.write_text("no database " * 1000)
     noise.write_bytes(random_bytes(8192))  # as an encrypted one looks
     for each in (text, noise):
-        await refused(StoreError, "is no SQLite database, or an encrypted one, .*: name another", home, database=each)
-    await refused(StoreError, "no folder .*absent.*: make it first", home, database=tmp_path / "absent" / "app.db")
+        await refused(StoreError, "not a SQLite database.*`database`", home, database=each)
+    await refused(StoreError, "folder .*absent.* does not exist", home, database=tmp_path / "absent" / "app.db")
     await refused(StoreError, "it is no file", home, database=tmp_path)
     assert not (home / "config.toml").exists()
     async with Node.open(home, database=tmp_path / "app.db", **alone()):

@@ -58,11 +58,11 @@ async def test_a_node_joins_by_its_invite_once_and_both_wait_for_each_other(tmp_
 
         await until(desk, gone)
         await desk.put("t", {"id": "b"}, {"n": 2})
-        with pytest.raises(BehindError, match=r"not everything is everywhere after 0 s: lap: not linked, 1 of ours"):
+        with pytest.raises(BehindError, match=r"after 0 s: lap: not linked, 1 of ours"):
             await desk.wait_synced(timeout_s=0)
     async with Node.open(tmp_path / "c", name="other", **alone()) as other:
         elsewhere = (await other.invite()).invite
-    with pytest.raises(UsageError, match="in another mesh than that of the invite"):
+    with pytest.raises(UsageError, match="another mesh"):
         await _enter(Node.open(tmp_path / "a", invite=elsewhere, **alone()))
     with pytest.raises(InviteError):
         await _enter(Node.open(tmp_path / "d", invite="meshnode-invite:typo", **alone()))
@@ -125,7 +125,7 @@ async def test_misuse_is_told_what_to_do(tmp_path: Path) -> None:
                 node.remove("t", {"id": "a"}),
                 _enter(node.transaction()),
             ):
-                with pytest.raises(UsageError, match="in the middle of a transaction"):
+                with pytest.raises(UsageError, match="transaction is open"):
                     await wrong
             await asyncio.create_task(node.put("t", {"id": "other task"}, {}))
         assert (rows.receipt.events, await table.get("a")) == (4, {"id": "a", "n": 2})
@@ -139,7 +139,7 @@ async def test_misuse_is_told_what_to_do(tmp_path: Path) -> None:
         await node.close()
     with pytest.raises(ClosedError, match="was left"):
         await table.get("a")
-    with pytest.raises(ClosedError, match="entered once"):
+    with pytest.raises(ClosedError, match="only once"):
         await _enter(node)
     assert [row async for row in node.live("SELECT 1 AS n")] == []
 

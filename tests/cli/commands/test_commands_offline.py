@@ -92,7 +92,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
     assert live.code == 2
     assert [line[:33] for line in live.err.splitlines()] == [
         "meshnode: no node runs here yet, ",
-        "meshnode: no node runs here: star",
+        "meshnode: the node is not running",
     ]
 
 
@@ -103,7 +103,7 @@ async def test_wait_asks_a_node_that_starts_meanwhile(home: Path) -> None:
     assert b"no node runs here yet" in await waiting.stderr.readline()
     async with Process.on_loopback(home, free_port()):
         result = await ended(waiting)
-    assert (result.code, "no node runs" in result.err) == (2, False)
+    assert (result.code, "not running" in result.err) == (2, False)
 
 
 async def test_reading_takes_no_lock_and_writing_waits_for_it(home: Path) -> None:

@@ -67,7 +67,7 @@ async def test_what_cannot_be_compared_says_so(home: Home, node: MemoryNode) -> 
 async def test_without_a_running_node_there_is_no_link(tmp_path: Path) -> None:
     assert (await meshnode("init", home=tmp_path / "n")).code == 0
     result = await meshnode("verify", "desk", home=tmp_path / "n")
-    assert (result.code, "no node runs here" in result.err) == (1, True)
+    assert (result.code, "meshnode up" in result.err) == (1, True)
 
 
 async def test_progress_and_errors_come_through_the_control_api(home: Home, node: MemoryNode) -> None:

@@ -124,9 +124,9 @@ async def test_it_reads_and_writes_no_other_schema(node: Node, tmp_path: Path) -
         with pytest.raises((UsageError, NotFoundError)):
             await client.write_schema("notes", [RowWrite(table=table, intent="put", key={"id": "x"})])
     for schema in ("", "a.b", "meshnode_x", "sqlite_x"):
-        with pytest.raises(UsageError, match="no schema"):
+        with pytest.raises(UsageError, match="invalid schema name"):
             await anext(client.project(schema))
-        with pytest.raises(UsageError, match="no schema"):
+        with pytest.raises(UsageError, match="invalid schema name"):
             await client.write_schema(schema, [RowWrite(table="t", intent="put", key={"id": "x"})])
     assert [row.columns for row in await node.rows("tasks.items")] == [{"title": "secret"}]
 

@@ -46,7 +46,7 @@ async def test_a_conflict_is_told_counted_and_decided(tmp_path: Path) -> None:
         (at_a,) = await a.conflicts(TABLE)
         assert (at_a.id, at_a.status, at_a.shown, at_a.value) == (told.id, "open", "theirs", "Oat milk")
         assert ((await a.status()).conflicts.certain, (await b.status()).conflicts.certain) == (1, 1)
-        with pytest.raises(NotFoundError, match="no table is called"):
+        with pytest.raises(NotFoundError, match="no table named"):
             await a.conflicts("absent")
         for wrong, error in (("xyz", UsageError), ("0" * 32, NotFoundError)):
             with pytest.raises(error):

@@ -168,7 +168,7 @@ async def test_a_node_that_is_left_or_cut_off_is_open_no_more(desk: Node, tmp_pa
     await desk.set_online(False)
     assert "not open to pairing any more" in await refused(guest)
     assert (await desk.nearby()).state == "closed"
-    with pytest.raises(UsageError, match="cut off"):
+    with pytest.raises(UsageError, match="offline"):
         await desk.nearby_open()
 
 

@@ -94,7 +94,7 @@ async def test_a_file_that_cannot_be_used_is_a_notice_until_it_can(tmp_path: Pat
         good = path.read_text()
         path.write_text(good + "prot = 1\n")
         await until(node, stands)
-        assert "did you mean 'port'?; what was in force before stays so" in (await notices())[0]
+        assert "did you mean 'port'?; the previous settings remain" in (await notices())[0]
         with pytest.raises(ConfigError, match="prot"):
             await node.set_config({"replay_budget_days": 6})
         assert (await node.policy()).replay_budget_days == 5
@@ -182,7 +182,7 @@ async def test_only_a_running_node_reloads(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         home = node.home
     async with open_local(home, writing=False) as alone:
-        with pytest.raises(NotFoundError, match="no node runs"):
+        with pytest.raises(NotFoundError, match="not running"):
             await alone.reload()
         assert not (await alone.config()).running
         assert msgspec.structs.asdict(await alone.config())["site"] == ""

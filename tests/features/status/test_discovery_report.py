@@ -28,44 +28,44 @@ LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
 @pytest.mark.parametrize(
     ("reason", "heard", "says"),
     [
-        (DialReason(DialState.LINKED, addresses=(HERE,)), LINKED, "linked at 10.0.0.1:4747"),
+        (DialReason(DialState.LINKED, addresses=(HERE,)), LINKED, "connected at 10.0.0.1:4747"),
         (
             DialReason(DialState.LINKED, failures=2, error="old", addresses=(THERE,)),
             PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=False),
-            "linked at 10.0.0.1:4747, which dialed this node; its others are not needed",
+            "connected at 10.0.0.1:4747 (incoming); other addresses are not needed",
         ),
-        (DialReason(DialState.LINKED), PeerState(), "linked"),
-        (DialReason(DialState.DIALING, addresses=(HERE, THERE)), PeerState(), "is being dialed now, at 2 addresses"),
-        (DialReason(DialState.DIALING, addresses=(HERE,)), PeerState(), "is being dialed now, at 1 address"),
+        (DialReason(DialState.LINKED), PeerState(), "connected"),
+        (DialReason(DialState.DIALING, addresses=(HERE, THERE)), PeerState(), "dialing 2 addresses"),
+        (DialReason(DialState.DIALING, addresses=(HERE,)), PeerState(), "dialing 1 address"),
         (
             DialReason(DialState.WAITING, 11.2, 2, "10.0.0.1:4747: no answer within 10 s", (HERE,)),
             PeerState(),
-            "the next attempt is in 12 s; 2 failures so far; the last: 10.0.0.1:4747: no answer within 10 s",
+            "next attempt in 12 s; 2 failures so far; last error: 10.0.0.1:4747: no answer within 10 s",
         ),
         (
             DialReason(DialState.WAITING, 1.0, 1, "", (HERE, THERE), ((HERE, b"\xab" * 16),)),
             PeerState(),
-            "the next attempt is in 1 s; 1 failure so far; 10.0.0.1:4747 was passed over, abababab answers there",
+            "next attempt in 1 s; 1 failure so far; skipped 10.0.0.1:4747, which belongs to abababab",
         ),
-        (DialReason(DialState.YIELDING, 0.42), PeerState(), "the smaller site dials first: for 0.4 s more"),
-        (DialReason(DialState.QUEUED), PeerState(), "its turn has come, after the attempts that are under way"),
+        (DialReason(DialState.YIELDING, 0.42), PeerState(), "waiting 0.4 s: the lower site ID dials first"),
+        (DialReason(DialState.QUEUED), PeerState(), "queued behind other connection attempts"),
         (
             DialReason(DialState.NO_ADDRESS),
             PeerState(),
-            "no address is known: it is not seen here, and none worked before",
+            "no address is known: not discovered, and never reached before",
         ),
         (
             DialReason(DialState.NO_PLACE),
             PeerState(),
-            "this node has as many links as it may (max_links), and dials it when a place is free",
+            "connection limit (max_links) reached: waiting for a free slot",
         ),
         (DialReason(DialState.DOUBLED), PeerState(), "one of its addresses is being dialed already"),
         (
             DialReason(DialState.OWN, error="10.0.0.1:4747: that address is this node itself"),
             PeerState(),
-            "this very node: remove it from peers, or leave it, it does no harm",
+            "this node's own address: harmless, and can be removed from peers",
         ),
-        (DialReason(DialState.NO_TARGET), PeerState(), "it is not dialed yet: it was let in just now"),
+        (DialReason(DialState.NO_TARGET), PeerState(), "not dialed yet: the device has just joined"),
     ],
     ids=lambda value: value.state.value if isinstance(value, DialReason) else "",
 )
@@ -86,7 +86,7 @@ def test_without_a_node_everybody_is_a_stranger() -> None:
     found = discover_view(DiscoverySnapshot("on", Selection(()), (seen,)), None, "nobody looks")
     assert (found.members, found.peers) == ((), ())
     (stranger,) = found.strangers
-    assert stranger.reason.startswith("this device is in no mesh yet")
+    assert stranger.reason.startswith("cannot be verified")
     assert (stranger.instance, stranger.short, stranger.mesh_tag) == ("desk-01.", "01" * 4, "02" * 8)
     assert stranger.addresses == ("10.0.0.1:4747", "[fe80::1%2]:4747")
 
@@ -109,7 +109,7 @@ async def test_a_running_node_explains_each_member_and_each_address_of_its_setti
             assert found.deaf == (await a.status()).discovery_off == DISABLED_AT_START
             assert {each.reason for each in found.interfaces if each.up} == {"mDNS is off"}
             assert (member.name, member.linked, member.dial.state) == ("b", True, "linked")
-            assert f"linked at 127.0.0.1:{ports[1]}" in member.dial.why
+            assert f"connected at 127.0.0.1:{ports[1]}" in member.dial.why
             by_address = {peer.address: peer for peer in found.peers}
             assert by_address[f"127.0.0.1:{ports[1]}"].site == site_of_b
             assert by_address[f"127.0.0.1:{dead}"].dial.state == "dialing"
@@ -125,7 +125,7 @@ async def test_a_running_node_explains_each_member_and_each_address_of_its_setti
         assert (ended.retired, ended.dial.state) == (True, "retired")
         await a.set_online(False)
         cut = await a.discover(seconds=0)
-        assert (cut.running, cut.discovery) == (True, "this node is cut off from others on purpose")
+        assert (cut.running, cut.discovery) == (True, "this node is offline")
 
 
 async def test_where_no_node_runs_that_is_the_reason_and_mdns_that_is_off_stays_off(
@@ -167,6 +167,6 @@ async def test_an_address_of_the_node_itself_is_told_as_such_and_left_alone(tmp_
 
         async def told() -> bool:
             (peer,) = (await node.discover(seconds=0)).peers
-            return peer.dial.state == "own" and peer.dial.why.startswith("this very node")
+            return peer.dial.state == "own" and peer.dial.why.startswith("this node's own")
 
         await until(node, told)
