@@ -35,6 +35,7 @@ from meshnode.home.move_marker import check_not_moved
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import SiteKey
 from meshnode.node.local import LocalNode
+from meshnode.node.network_setup import create_network
 from meshnode.node.open_options import OpenOptions, Settings, check_same_mesh, use_database
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage, wall_ms
@@ -237,7 +238,7 @@ class Node(LocalNode):
         self._start_tasks()
         if self._network is not None and not self._mesh.settings.publishing:  # profile §8.8
             text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"
-            await self._network.jobs.record_notice("incarnation", None, text)
+            await self._network.record_notice("incarnation", None, text)
 
     def _start_tasks(self) -> None:
         runtime, storage = self._runtime, self.storage
@@ -288,7 +289,7 @@ class Node(LocalNode):
 
     async def _connect(self) -> None:
         self._mesh.settings = replace(self._mesh.settings, publishing=await self._may_publish())
-        network = Network(self._mesh.settings, self.storage)
+        network = create_network(self._mesh.settings, self.storage)
         await network.start()
         self._mesh.attach(network)
 

@@ -1,4 +1,4 @@
-"""A record is signed exactly where it has effect, and an error says who could (profile §9)."""
+"""A record is signed only if it would take effect, and the error names who could sign it (profile §9)."""
 
 from __future__ import annotations
 
@@ -35,7 +35,7 @@ def device(tmp_path: Path) -> Iterator[Device]:
 
 @st.composite
 def bodies(draw: st.DrawFn) -> RecordBody:
-    """A record that somebody is about to sign."""
+    """Generate a record body to sign."""
     subject: SiteKey = draw(st.sampled_from(SITES))
     match draw(st.sampled_from(["vouch", "role", "retire"])):
         case "vouch":
@@ -47,7 +47,7 @@ def bodies(draw: st.DrawFn) -> RecordBody:
 
 
 def standing(membership: Membership) -> dict[bytes, object]:
-    """What anybody can tell of who is in."""
+    """Return the observable state of a membership."""
     return {
         site: (each.public_key, each.role, each.cutoff, each.path is None, each.spans())
         for site, each in membership.by_site.items()
@@ -56,7 +56,7 @@ def standing(membership: Membership) -> dict[bytes, object]:
 
 @settings(max_examples=400, deadline=None, derandomize=True)
 @given(record_sets(), st.sampled_from(SITES), bodies())
-def test_an_objection_is_raised_exactly_where_a_record_is_without_effect(
+def test_a_record_is_refused_exactly_when_it_would_have_no_effect(
     records: list[Record], signer: SiteKey, body: RecordBody
 ) -> None:
     before = evaluate_membership(records, FOUNDER.public_key)
@@ -76,14 +76,14 @@ def test_an_objection_is_raised_exactly_where_a_record_is_without_effect(
         assert by_them.record_id in evaluate_membership([*records, by_them], FOUNDER.public_key).counted
 
 
-def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> None:
+def test_a_refusal_names_the_eligible_signers(device: Device) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2, "second"), role(FIRST, SECOND, 2), vouch(FIRST, THIRD, 2, "third"))
     for attempt, says in (
         (lambda tx: issue_role(context, tx, FIRST.site, "reader", signer=SECOND), "senior to 'second'"),
         (lambda tx: issue_retirement(context, tx, FIRST.site, signer=SECOND), "recovery key"),
-        (lambda tx: issue_vouch(context, tx, FOURTH.public_key, "x", signer=THIRD), "'third'.* is no authority"),
-        (lambda tx: issue_role(context, tx, FOURTH.site, "reader"), "is no member"),
+        (lambda tx: issue_vouch(context, tx, FOURTH.public_key, "x", signer=THIRD), "'third'.*not an authority"),
+        (lambda tx: issue_role(context, tx, FOURTH.site, "reader"), "not a member"),
         (lambda tx: issue_retirement(context, tx, FOUNDER.site), "recovery key"),
     ):
         with pytest.raises(MembershipError, match=says) as refused:
@@ -91,13 +91,13 @@ def test_what_may_not_be_signed_is_refused_and_says_who_may(device: Device) -> N
         assert str(refused.value).startswith("nothing was signed")
     device.run(lambda tx: issue_retirement(context, tx, THIRD.site))
     for signer in (None, FOUNDER):
-        with pytest.raises(MembershipError, match="joins as a new one"):
+        with pytest.raises(MembershipError, match=r"retired.*new device"):
             device.run(lambda tx, signer=signer: issue_vouch(context, tx, THIRD.public_key, "x", signer=signer))  # type: ignore[misc]
         with pytest.raises(MembershipError, match="already"):
             device.run(lambda tx, signer=signer: issue_retirement(context, tx, THIRD.site, signer=signer))  # type: ignore[misc]
 
 
-def test_a_retirement_honours_what_came_before_its_cutoff_as_far_as_it_fits(device: Device) -> None:
+def test_a_retirement_honours_earlier_records_up_to_the_size_limit(device: Device) -> None:
     context = device.context
     now = device.time.now_ms
     device.add(vouch(FIRST, SECOND, now - 100), role(FIRST, SECOND, now - 100))
@@ -108,7 +108,7 @@ def test_a_retirement_honours_what_came_before_its_cutoff_as_far_as_it_fits(devi
     assert FOURTH.site not in context.membership.by_site
 
 
-def test_a_flood_by_the_one_that_is_retired_still_fits_a_record(device: Device) -> None:
+def test_a_retirement_fits_even_if_the_site_flooded_records(device: Device) -> None:
     context = device.context
     device.add(vouch(FIRST, SECOND, 2), role(FIRST, SECOND, 2))
     first = vouch(SECOND, THIRD, 3)

@@ -71,7 +71,7 @@ class PairingService:
         async with self._mesh.lock:
             await self.stop_nearby("pairing was opened again")
             network = self._mesh.require_network()
-            self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage.changed.ring)
+            self._nearby = PairingMode(self._mesh.settings, founder, network, self._runtime.storage)
             await self._nearby.open(ttl_ms)
             return self._nearby.view
 

@@ -1,4 +1,4 @@
-"""The running node's network: the endpoint, the finder, and one driver per link (profile §7, §8, §10)."""
+"""A running node's network: the endpoint, peer discovery and one session driver per link (profile §7, §8, §10)."""
 
 from __future__ import annotations
 
@@ -7,27 +7,26 @@ import errno
 import logging
 import secrets
 import time
-from collections.abc import Callable, Coroutine, Iterable
+from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 
 from meshnode.api.views.common import IDENTITY_CHOICE_HINT
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery import incarnation, session_setup
 from meshnode.engine.delivery.policy import PolicyChange
+from meshnode.engine.members.membership import load_introduction
 from meshnode.errors import CloseCode, TransportError
 from meshnode.features.clock.monitor import ClockMonitor
 from meshnode.features.discovery.dial_state import Attempt
 from meshnode.features.discovery.peer_discovery import PeerDiscovery
-from meshnode.features.pairing.invite_handshake import UnknownInvites, run_inviter
-from meshnode.features.pairing.proofs import NONCE_BYTES, PairingParties
 from meshnode.features.progress.report_exchange import ReportExchange
-from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+from meshnode.features.replication.handlers import ComparisonHandler, PairingHandler
 from meshnode.features.replication.history_recovery import HistoryRecovery
 from meshnode.features.replication.peer_status import PeerState
 from meshnode.features.replication.retirement_notification import RetirementNotifier
 from meshnode.features.replication.session_driver import Hooks, SessionDriver, SessionEnd, live_peer_state
-from meshnode.features.replication.store_jobs import StoreJobs
-from meshnode.features.replication.stored_peers import load_stored_peers
 from meshnode.home.config import Config
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.limits import INTRODUCE_BYTES, LEAVING_LINKS
@@ -44,17 +43,20 @@ from meshnode.net.quic.endpoint import (
     Link,
 )
 from meshnode.runtime.storage import Storage, wall_ms
+from meshnode.store.delivery import peers
+from meshnode.store.log import notices
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
 from meshnode.sync.handshake import HelloInfo
 from meshnode.sync.session import Session
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.tasks import BackgroundTasks
 from meshnode.wire.frames import FEATURES
-from meshnode.wire.stream_state import CommitResult
+from meshnode.wire.stream_state import PATH, CommitResult
 
-BOOT_BYTES = 8  # profile §8
-REPLACED_S = 10.0  # seconds that a link waits for the jobs of the one it replaces
-_ITEM_HEAD = 8  # bytes, more than CBOR puts around one record
+BOOT_BYTES = 8  # profile §8.2
+REPLACED_S = 10.0  # how long a new link waits for the jobs of the link that it replaces
+_ITEM_HEAD = 8  # upper bound on the CBOR overhead per record, in bytes
 
 logger = logging.getLogger("meshnode.network")
 
@@ -62,15 +64,17 @@ PORT_TAKEN = "port-taken"
 
 
 class Network:
-    """Everything that has a socket. Made at start and when the owner lets a node talk again; `stop` ends it."""
+    """Owns the node's sockets and sessions. A new instance is created each time the node goes online."""
 
-    def __init__(self, settings: NetworkSettings, storage: Storage) -> None:
+    def __init__(
+        self, settings: NetworkSettings, storage: Storage, *, pairing: PairingHandler, comparisons: ComparisonHandler
+    ) -> None:
         self.settings = settings
-        self.jobs = StoreJobs(storage)
         self.publishing = settings.publishing
         self._storage = storage
         self._boot = secrets.token_bytes(BOOT_BYTES)
-        self.comparisons = ComparisonCoordinator(storage)
+        self.comparisons = comparisons
+        self._pairing = pairing
         self._reports = ReportExchange(storage, lambda: self.publishing)
         self._hooks = Hooks(
             self._started,
@@ -80,21 +84,20 @@ class Network:
             self._ended,
             self._rolled_back,
             self.comparisons.on_frame_untrusted,
-            self._own_end,
+            self._on_retirement_proof,
             self._reports.receive_untrusted,
         )
         self._drivers: dict[Link, SessionDriver] = {}
-        self._leaving: set[SessionDriver] = set()  # their links ended, jobs of theirs may still be under way
-        self._heard: dict[bytes, PeerState] = {}
-        self._met: set[bytes] = set()  # sites that know us: no introduction for them
-        self._unknown_to: set[bytes] = set()  # sites that turned us away as strangers: an old copy of them was restored
+        self._leaving: set[SessionDriver] = set()  # disconnected, but their jobs may still be running
+        self._peer_states: dict[bytes, PeerState] = {}
+        self._met: set[bytes] = set()  # sites that know this node and need no introduction
+        self._unknown_to: set[bytes] = set()  # sites that refused us as a non-member, as they may after a restore
         self._introduction: tuple[bytes, ...] = ()
-        self._answer_until = 0  # pairing is answered until then
+        self._pairing_until = 0  # Unix ms until which pairing connections are accepted
         self._generation = -1
         self.turned_away_by: set[bytes] = set()  # peers that closed because this device is retired
         self._own_history = HistoryRecovery(time.monotonic)
         self._clock = ClockMonitor(storage, self.clock_changed)
-        self._unknown = UnknownInvites(wall_ms)
         self._background = BackgroundTasks()
         self._spawn = self._background.spawn
         self._finder = PeerDiscovery(
@@ -105,25 +108,25 @@ class Network:
             on_worked=self._dial_worked,
             on_failed=self._dial_failed,
             on_notice=self._notice,
-            on_over=self._over,
+            on_over=lambda kind: self._spawn(self._end_notice(kind)),
         )
         self._endpoint: Endpoint
 
-    # --- life
+    # --- lifecycle
 
     async def start(self) -> None:
-        """Listen, announce, dial. TransportError where the port cannot be used; then nothing runs."""
+        """Start listening, announcing and dialing. Raises TransportError, with nothing started, if binding fails."""
         self._endpoint = await self._listen()
-        kept = await self._storage.read(load_stored_peers)
-        self._met = set(kept.met)
-        self._answer_until = kept.answer_until
+        self._met, addresses, self._pairing_until = await self._storage.read(
+            lambda tx: (set(peers.read_all(tx)), peers.addresses(tx), self._pairing.open_until(tx))
+        )
         await self.membership_changed()
         self._spawn(self._reports.run())
-        self._finder.start(self._endpoint, self._members(), kept.addresses)
+        self._finder.start(self._endpoint, self._members(), addresses)
         self._spawn(self._clock.run())
 
     async def _listen(self) -> Endpoint:
-        """On the chosen port; where another program has it, on any, which announcements and dials make up for."""
+        """Bind the configured port, or any port if it is in use. Peers learn it from announcements and dials."""
         port = self.settings.config.port
         try:
             endpoint = await self._create_endpoint(port)
@@ -131,9 +134,9 @@ class Network:
             cause = error.__cause__
             if self.settings.port_asked or not isinstance(cause, OSError) or cause.errno != errno.EADDRINUSE:
                 raise
-            await self.jobs.record_notice(PORT_TAKEN, None, f"{error}: listening on another one until the next start")
+            await self.record_notice(PORT_TAKEN, None, f"{error}: listening on another port until the next start")
             return await self._create_endpoint(0)
-        await self.jobs.over(PORT_TAKEN)
+        await self._end_notice(PORT_TAKEN)
         return endpoint
 
     async def _create_endpoint(self, port: int) -> Endpoint:
@@ -150,19 +153,19 @@ class Network:
         )
 
     async def stop(self, code: CloseCode, reason: str) -> None:
-        """Say goodbye to everybody and give the port back; jobs under way finish."""
+        """Close all connections, release the port and wait for running jobs."""
         await self._reports.flush()
         for driver in list(self._drivers.values()):
             driver.send_bye(code, reason)
         await self._finder.stop()
         await self.comparisons.stop()
-        drivers = [*self._drivers.values(), *self._leaving]  # one may have come meanwhile
+        drivers = [*self._drivers.values(), *self._leaving]  # includes any that connected during the awaits
         await self._endpoint.close(code, reason)
         await self._background.stop()
         for driver in drivers:
             await driver.stopped()
 
-    # --- what the node asks
+    # --- state
 
     @property
     def port(self) -> int:
@@ -171,38 +174,38 @@ class Network:
 
     @property
     def finder(self) -> PeerDiscovery:
-        """Discovery and dialing."""
+        """Peer discovery and dialing."""
         return self._finder
 
     @property
     def handshaking(self) -> int:
-        """Connections of strangers."""
+        """The number of connections from peers that are not yet admitted."""
         return self._endpoint.reception.handshaking
 
     @property
     def heard(self) -> dict[bytes, PeerState]:
-        """What is known of each peer beyond the database, as it is now: any thread may read it."""
+        """A snapshot of each peer's in-memory state, which may be passed to any thread."""
         for driver in self.live():
-            self._remember(driver)
+            self._update_peer_state(driver)
         current = self._reports.gossip.current_sites()
-        return self._heard | {
-            site: replace(self._heard.get(site, PeerState()), report_current=True) for site in current
+        return self._peer_states | {
+            site: replace(self._peer_states.get(site, PeerState()), report_current=True) for site in current
         }
 
-    # --- what the node tells
+    # --- notifications from the node
 
     def log_grew(self) -> None:
-        """This node wrote something: offer it."""
+        """Offer newly committed events to all peers."""
         for driver in self.live():
             driver.log_grew()
 
     def hurry(self) -> None:
-        """Somebody waits for everybody to have everything: what was gathered for a peer goes out."""
+        """Send delayed offers now, because a caller is waiting for sync to complete."""
         for driver in self.live():
             driver.hurry()
 
-    def _tell_links(self) -> None:
-        """Peers offer us at once what we do not hear of from its author (profile §14)."""
+    def _broadcast_links(self) -> None:
+        """Tell peers which sites we are connected to, so they relay other authors' events promptly (profile §14.5)."""
         linked = self._linked_to()
         for driver in self.live():
             driver.linked(linked)
@@ -211,25 +214,25 @@ class Network:
         return [driver.peer for driver in self.live() if driver.session.hello is not None]
 
     def invite_opened(self, until_ms: int) -> None:
-        """Answer pairing until then."""
-        self._answer_until = max(self._answer_until, until_ms)
+        """Accept pairing connections until at least `until_ms`."""
+        self._pairing_until = max(self._pairing_until, until_ms)
 
     @property
     def linked(self) -> frozenset[bytes]:
-        """The sites with a link whose session hears of what changes."""
+        """The sites that have a session, and so are notified of changes."""
         return frozenset(driver.peer for driver in self._drivers.values())
 
     async def follow(self, config: Config) -> None:
-        """Other settings say whom to dial, and where this node shows itself."""
+        """Apply changed dialing and discovery settings."""
         await self._finder.follow(config)
 
     def driver_to(self, site: bytes) -> SessionDriver | None:
-        """The link to a site, once it greeted."""
+        """Return the driver for a site, or None unless it is connected and has sent its hello."""
         found = [each for each in self.live() if each.peer == site and each.session.hello is not None]
         return found[0] if found else None
 
     async def policy_changed(self, change: PolicyChange) -> None:
-        """Another policy is in force: what hellos say of it takes a new link (profile §8), the rest is told here."""
+        """Apply a new policy. A scope change reconnects, because the scope is part of the hello (profile §8.7)."""
         for driver in list(self._drivers.values()):
             if change.scope:
                 driver.send_bye(CloseCode.DONE, "its scope is another now: a new link follows")
@@ -249,16 +252,16 @@ class Network:
         self.log_grew()
 
     async def membership_changed(self) -> None:
-        """Judge links, dials and sightings again, and ask for what a new standing makes acceptable (profile §9)."""
+        """Recheck links, dial targets and announcements, and request newly acceptable events (profile §9)."""
         self._generation = self._storage.engine.context.generation
-        shown = await self.jobs.introduction()
+        shown = await self._storage.transact(lambda context, tx: tuple(load_introduction(context, tx, context.site)))
         self._introduction = shown if sum(map(len, shown)) + _ITEM_HEAD * len(shown) < INTRODUCE_BYTES else ()
         self._endpoint.recheck()
         self._finder.members(self._members())
         await self.ask()
 
     async def wake(self, sites: Iterable[bytes]) -> None:
-        """A cycle with these sites now: ask, offer again, look at what stands still, dial whoever is not linked."""
+        """Sync with these sites now: dial the disconnected, retry stalled streams and resend offers and requests."""
         wanted = set(sites)
         for driver in self.live():
             if driver.peer in wanted:
@@ -269,19 +272,24 @@ class Network:
         await self.ask()
 
     async def ask(self) -> None:
-        """Send every linked peer what this node asks of it by now (profile §8, "Requests")."""
+        """Send each connected peer this node's outstanding requests (profile §8.6)."""
         for driver in self.live():
-            driver.requests(await self.jobs.outstanding(driver.peer))
+            driver.requests(await self._outstanding_requests(driver.peer))
+
+    async def _outstanding_requests(self, peer: bytes) -> tuple[bytes, ...]:
+        return await self._storage.write(
+            lambda engine: session_setup.outstanding_requests(engine.context, peer, PATH), peer
+        )
 
     # --- links
 
     def _admit(self, site: bytes, public_key: bytes, alpn: str) -> Admission:
-        """Profile §7: in the keyring with that key and not retired; for pairing, only while an invite is open."""
+        """Classify a site by its keyring entry (profile §7.2). Pairing requires an open invite."""
         membership = self._membership
         if membership.retired(site) is not None:
             return Admission.RETIRED
         if alpn == ALPN_PAIRING:
-            return Admission.UNKNOWN if wall_ms() <= self._answer_until else Admission.REFUSED
+            return Admission.UNKNOWN if wall_ms() <= self._pairing_until else Admission.REFUSED
         known = membership.key_of(site)
         if known is None:
             return Admission.UNKNOWN
@@ -289,10 +297,10 @@ class Network:
 
     def _linked(self, link: Link) -> None:
         if link.alpn == ALPN_PAIRING:
-            self._spawn(self._pair(link, self._ceremony(link)))
+            self._spawn(self._pair(link, self._pairing.accept(link)))
             return
         if self._membership.retired(link.site) is not None:
-            self._spawn(RetirementNotifier(link).say(self.jobs.retirement_proof))
+            self._spawn(RetirementNotifier(link).notify(self._storage))
             return
         if sum(driver.peer == link.site for driver in self._leaving) >= LEAVING_LINKS:
             link.close(CloseCode.LIMIT, "work of earlier links is still under way here")
@@ -308,16 +316,16 @@ class Network:
         )
         session = Session(greeting, link.site, admitted=link.admitted)
         session.counts = self._storage.meter.frames
-        driver = SessionDriver(link, session, self.jobs, self._hooks, wall_ms)
+        driver = SessionDriver(link, session, self._storage, self._hooks, wall_ms)
         driver.publish(self.publishing)
-        driver.linked(self._linked_to())  # known before the first word on this link
+        driver.linked(self._linked_to())  # must be set before the first frame is sent
         self._drivers[link] = driver
-        link.on_moved = partial(self._came_from, driver)
+        link.on_moved = partial(self._save_inbound_address, driver)
         if link.live:
             driver.start()
 
     def _is_known_to(self, peer: bytes) -> bool:
-        """Whether a peer surely has our records: it greeted us since, or one of us let the other in."""
+        """Return whether a peer has our records: it has sent us a hello, or one of us vouched for the other."""
         if peer in self._unknown_to:
             return False
         by_site, own = self._membership.by_site, self.settings.key.site
@@ -325,9 +333,9 @@ class Network:
         return peer in self._met or any(one in by_site and by_site[one].vouched_by == other for one, other in pairs)
 
     async def _started(self, driver: SessionDriver) -> None:
-        """Let the jobs of a link that this one replaces end first: two sessions of one stream only cost reconnects."""
+        """Wait for the jobs of replaced links, because two sessions on one stream would cause reconnects."""
         if driver.link.closed:
-            return  # it ended before this ran: it is one of those that leave, and is no longer a link to anybody
+            return  # `_ended` has already run, so the peer must not be marked as connected
         self._finder.linked(driver.peer)
         leaving = [other.stopped() for other in self._leaving if other.peer == driver.peer]
         if leaving:
@@ -341,14 +349,14 @@ class Network:
         self._met.add(driver.peer)
         self._unknown_to.discard(driver.peer)
         if not driver.link.opened_by_us:
-            self._came_from(driver)
-        self._heard[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
-        self._tell_links()
+            self._save_inbound_address(driver)
+        self._peer_states[driver.peer] = PeerState(newest=hello.max_hlc.get(driver.peer))
+        self._broadcast_links()
         self._reports.connected(driver)
         self._moved(driver)
 
-    def _came_from(self, driver: SessionDriver) -> None:
-        """Its datagrams come from there, since it dialed or since it moved: there it can be dialed too."""
+    def _save_inbound_address(self, driver: SessionDriver) -> None:
+        """Remember the peer's source address, at which it can also be dialed."""
         address = parse_address(driver.link.remote_address)
         self._finder.record_inbound_address(driver.peer, address)
         self._dial_worked(driver.peer, address)
@@ -368,73 +376,74 @@ class Network:
         self._storage.changed.ring()
 
     def _ended(self, driver: SessionDriver, ending: SessionEnd) -> None:
-        self._remember(driver)
+        self._update_peer_state(driver)
         self.comparisons.ended(driver)
         self._reports.disconnected(driver)
         self._storage.meter.link_ends.add(ending.name, ending.by)
         self._drivers.pop(driver.link, None)
         self._leaving.add(driver)
-        self._spawn(self._left(driver))
+        self._spawn(self._finish_session(driver))
         if not any(other.peer == driver.peer for other in self.live()):
-            self._heard[driver.peer] = replace(
-                self._heard[driver.peer], linked=False, links=frozenset(), note=ending.why
+            self._peer_states[driver.peer] = replace(
+                self._peer_states[driver.peer], linked=False, links=frozenset(), note=ending.why
             )
             self._finder.unlinked(driver.peer, ending.code, ending.why, ours=ending.local)
-        self._tell_links()
+        self._broadcast_links()
         self._own_history.left(driver.peer)
         if ending.code is CloseCode.NOT_A_MEMBER and not ending.local:
             self._unknown_to.add(driver.peer)
         if ending.code is CloseCode.TWIN and not ending.local:
             self._stop_publishing(driver.peer)
         if ending.code is CloseCode.RETIRED and not ending.local:
-            self._turned_away(driver.peer)
+            self._on_retirement_claim(driver.peer)
         self._storage.changed.ring()
 
-    def _turned_away(self, peer: bytes) -> None:
-        """A peer says that this device was retired. That alone proves nothing: it shows the records on a new link."""
+    def _on_retirement_claim(self, peer: bytes) -> None:
+        """Record a peer's unproven claim that this device is retired, and reconnect to receive the proof."""
         first = peer not in self.turned_away_by
         self.turned_away_by.add(peer)
         if self._membership.retired(self.settings.key.site) is None and first:
-            text = f"{short_text(peer)} says that this device was retired, and has not shown by whom"
-            self._spawn(self.jobs.record_retirement_claim(peer, text))
+            text = f"{short_text(peer)} says that this device was retired, but has not sent proof"
+            self._spawn(self._record_retirement_claim(peer, text))
             self._finder.again(peer)
 
-    def _own_end(self, _driver: SessionDriver) -> None:
-        """It has shown them."""
+    def _on_retirement_proof(self, _driver: SessionDriver) -> None:
         self._spawn(self.membership_changed())
 
-    async def _left(self, driver: SessionDriver) -> None:
+    async def _finish_session(self, driver: SessionDriver) -> None:
         await driver.stopped()
         self._leaving.discard(driver)
         if driver.session.hello is not None and not self._background.stopped:
-            await self.jobs.seen(driver.peer)
+            await self._storage.transact(
+                lambda context, tx: peers.update_last_seen(tx, driver.peer, context.env.wall_ms()), driver.peer
+            )
 
     def _rolled_back(self, driver: SessionDriver) -> None:
-        """A peer knows later events of this device than are here: nothing is authored until it answered (§8)."""
+        """Block local writes until the peer returns this site's missing events (profile §8.8)."""
         self._own_history.claimed(driver.peer)
 
     @property
     def recovering(self) -> bool:
-        """Whether this node waits for its own history and must not author yet."""
+        """Whether local writes are blocked while this node fetches its own history."""
         return self._own_history.awaited
 
     def answered(self) -> None:
-        """A peer answered a request of ours, on its link or in a bundle: that is enough (§8)."""
+        """Unblock local writes after a peer answered a request, on a link or in a bundle (profile §8.8)."""
         self._own_history.answered()
 
     def _stop_publishing(self, peer: bytes) -> None:
-        """Somebody saw this site live twice: neither copy offers anything until its owner chose (profile §8)."""
+        """Stop sending events until the user resolves a duplicate identity (profile §8.8)."""
         self.publishing = False
         for driver in self.live():
             driver.publish(False)
         text = (
-            f"{short_text(peer)} saw another copy of this node alive, so neither offers anything: "
+            f"{short_text(peer)} detected another running copy of this node, so both have stopped sending: "
             f"{IDENTITY_CHOICE_HINT}"
         )
-        self._spawn(self.jobs.record_duplicate_identity(text))
+        self._spawn(self._record_duplicate_identity(text))
 
     async def resumed(self) -> None:
-        """The owner said that this copy is the device: publish, but author nothing before its own history came back."""
+        """Resume sending after the user chose this copy. Local writes wait until its own history is fetched."""
         self.publishing = True
         for driver in self.live():
             driver.publish(True)
@@ -443,35 +452,18 @@ class Network:
 
     # --- pairing
 
-    def _ceremony(self, link: Link) -> Coroutine[None, None, bytes | None]:
-        """Attached before this returns: the joiner's first frame may already be on its way."""
-        ends = PairingParties(
-            mesh_id=self.settings.mesh_id,
-            inviter=self.settings.key.site,
-            inviter_spki=link.own_spki,
-            joiner_public_key=link.public_key,
-            joiner_spki=link.spki,
-        )
-        nonce = secrets.token_bytes(NONCE_BYTES)
-        return run_inviter(link, ends, self.jobs, name=self.settings.name, nonce=nonce, unknown=self._unknown)
-
-    async def _pair(self, link: Link, ceremony: Coroutine[None, None, bytes | None]) -> None:
-        if await ceremony is not None:
+    async def _pair(self, link: Link, handshake: Awaitable[bytes | None]) -> None:
+        if await handshake is not None:
             log_event(logger, logging.INFO, LogEvent.MEMBER_JOINED, peer=short_text(link.site))
             await self.joined()
 
     async def joined(self) -> None:
-        """Somebody was vouched for here: take it in, and tell the others."""
+        """Accept a newly vouched member and send its records to the other peers."""
         await self.membership_changed()
         self.log_grew()
 
-    @property
-    def desk(self) -> StoreJobs:
-        """The store, for a ceremony of nearby devices."""
-        return self.jobs
-
     def announce_nearby(self, port: int) -> str:
-        """Say on the local network where nearby devices may pair, 0: nowhere any more."""
+        """Announce the nearby pairing port, or withdraw it if `port` is 0. Return the discovery state."""
         self._finder.announce_nearby(port)
         return self._finder.state
 
@@ -486,12 +478,16 @@ class Network:
         except TransportError as error:
             peer = error.site or expect_site
             if error.code is CloseCode.RETIRED and peer is not None and self._membership.retired(peer) is None:
-                self._turned_away(peer)  # it refuses in the handshake, and shows nothing
+                self._on_retirement_claim(peer)  # a refusal during the handshake carries no proof
             raise
         return link.site
 
     def _dial_worked(self, site: bytes, address: Address) -> None:
-        self._spawn(self.jobs.worked(site, address.text()))
+        self._spawn(
+            self._storage.transact(
+                lambda context, tx: peers.save_address(tx, site, address.text(), context.env.wall_ms()), site
+            )
+        )
 
     def _dial_failed(self, attempt: Attempt, reason: str) -> None:
         site = attempt.expect_site
@@ -500,9 +496,9 @@ class Network:
             logger, logging.INFO, LogEvent.DIAL_FAILED, peer=short_text(site or b""), address=address, reason=reason
         )
         if site is not None:
-            self._heard[site] = replace(self._heard.get(site, PeerState()), note=reason)
+            self._peer_states[site] = replace(self._peer_states.get(site, PeerState()), note=reason)
 
-    # --- the rest
+    # --- members
 
     @property
     def _membership(self) -> Membership:
@@ -512,16 +508,37 @@ class Network:
         return [member.site for member in self._membership.members() if member.cutoff is None]
 
     def live(self) -> list[SessionDriver]:
-        """One for each site that there is a link to."""
+        """Return the driver of each live link, one per site."""
         return [driver for link, driver in self._drivers.items() if link.live and not link.closed]
 
-    def _remember(self, driver: SessionDriver) -> None:
-        self._heard[driver.peer] = live_peer_state(driver, self._heard.get(driver.peer, PeerState()))
+    def _update_peer_state(self, driver: SessionDriver) -> None:
+        self._peer_states[driver.peer] = live_peer_state(driver, self._peer_states.get(driver.peer, PeerState()))
+
+    # --- notices
+
+    async def record_notice(self, kind: str, peer: bytes | None, text: str) -> None:
+        """Store a notice about a peer, or about this node if `peer` is None."""
+        await self._storage.transact(lambda context, tx: context.record_notice(tx, kind, peer, text), peer)
 
     def _notice(self, kind: str, site: bytes | None, text: str) -> None:
         if kind == "twin" and site == self.settings.key.site and self.publishing:
-            self._stop_publishing(site)  # it answered a dial of this very node
-        self._spawn(self.jobs.record_notice(kind, site, text))
+            self._stop_publishing(site)  # this node dialed a copy of itself
+        self._spawn(self.record_notice(kind, site, text))
 
-    def _over(self, kind: str) -> None:
-        self._spawn(self.jobs.over(kind))
+    async def _end_notice(self, kind: str) -> None:
+        def end(_context: Context, tx: Tx) -> None:
+            if notices.is_active(tx, kind):
+                notices.end(tx, kind)
+
+        await self._storage.transact(end)
+
+    async def _record_retirement_claim(self, peer: bytes, text: str) -> None:
+        def store(context: Context, tx: Tx) -> None:
+            if context.membership.retired(context.site) is None:  # the proof may have arrived in the meantime
+                context.record_notice(tx, "retired-claim", peer, text)
+
+        await self._storage.transact(store, peer)
+
+    async def _record_duplicate_identity(self, text: str) -> None:
+        await self._storage.write(lambda engine: incarnation.record_duplicate_identity(engine.context))
+        await self.record_notice("twin", None, text)

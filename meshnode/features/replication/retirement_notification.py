@@ -1,42 +1,45 @@
-"""What a retired site is told before its link ends with code 4: the records that retired it (profile §7, §13)."""
+"""Send a retired site the records that retired it, then close with code 4 (profile §7.4, §9.5)."""
 
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
 
 from meshnode.codec.framing import frame
+from meshnode.engine.members.membership import load_retirement_proof
 from meshnode.errors import CloseCode, TransportError
 from meshnode.limits import INTRODUCE_BYTES
 from meshnode.net.quic.link import Link
+from meshnode.runtime.storage import Storage
 from meshnode.wire.frames import Introduce, encode_frame
 
-READ_S = 2.0  # seconds that the retired site gets to read it
+READ_S = 2.0  # how long the retired site has to acknowledge the records
 WHY = "the site is retired"
 
 
 class RetirementNotifier:
-    """Attached to a link when it is made: its first word says that the other side listens."""
+    """Attaches to a new link and treats its first control bytes as the sign that the peer is reading."""
 
     def __init__(self, link: Link) -> None:
         self._link = link
-        self._listens = asyncio.Event()
-        link.on_control = lambda _data: self._listens.set()
-        link.on_closed = lambda _code, _reason, _local: self._listens.set()
+        self._peer_ready = asyncio.Event()
+        link.on_control = lambda _data: self._peer_ready.set()
+        link.on_closed = lambda _code, _reason, _local: self._peer_ready.set()
 
-    async def say(self, proof: Callable[[bytes], Awaitable[Sequence[bytes]]]) -> None:
-        """Show the records once the site listens, and close. The endpoint closes a link on which nothing is said."""
-        await self._listens.wait()
+    async def notify(self, storage: Storage) -> None:
+        """Send the records once the peer is reading, then close. The endpoint times out a silent link."""
+        await self._peer_ready.wait()
         if not self._link.closed:
-            shown = encode_frame(Introduce(records=tuple(await proof(self._link.site))))
-            if len(shown) <= INTRODUCE_BYTES:
-                self._link.send_control(frame(shown))
-                await self._read()
+            site = self._link.site
+            proof = await storage.transact(lambda context, tx: tuple(load_retirement_proof(context, tx, site)), site)
+            encoded = encode_frame(Introduce(records=proof))
+            if len(encoded) <= INTRODUCE_BYTES:
+                self._link.send_control(frame(encoded))
+                await self._drain()
         self._link.close(CloseCode.RETIRED, WHY)
 
-    async def _read(self) -> None:
+    async def _drain(self) -> None:
         try:
             async with asyncio.timeout(READ_S):
                 await self._link.drained(0)
         except (TimeoutError, TransportError):
-            return  # it is told again when it comes again
+            return  # the records are sent again on its next connection
