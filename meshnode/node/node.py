@@ -217,7 +217,9 @@ class Node(LocalNode):
             await self._create_mesh()
         key = self._prepare_home() if self.home.passphrase.may_ask else await run_in_thread_shielded(self._prepare_home)
         config = await self._services.live_config.load(self._options.settings_of(self.home))
-        self._runtime.opened_storage = await asyncio.to_thread(lambda: Storage.open(database_of(self.home, key), key))
+        self._runtime.opened_storage = await asyncio.to_thread(
+            lambda: Storage.open(database_of(self.home, key), key, lambda: self._runtime.peers.recovering)
+        )
         engine = self.storage.engine
         if self._options.invite:
             check_same_mesh(self._options.invite, engine.context.mesh_id)
@@ -234,7 +236,6 @@ class Node(LocalNode):
         self._runtime.started_ms = wall_ms()
         if online:
             await self._connect()
-        engine.context.silent = lambda: self._runtime.peers.recovering
         self._start_tasks()
         if self._network is not None and not self._mesh.settings.publishing:  # profile §8.8
             text = f"the database may be a copy, so this node is not sending changes: {IDENTITY_CHOICE_HINT}"

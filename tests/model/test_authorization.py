@@ -88,7 +88,7 @@ def test_a_refusal_names_the_eligible_signers(device: Device) -> None:
     ):
         with pytest.raises(MembershipError, match=says) as refused:
             device.run(attempt)
-        assert str(refused.value).startswith("nothing was signed")
+        assert str(refused.value).startswith("membership not changed")
     device.run(lambda tx: issue_retirement(context, tx, THIRD.site))
     for signer in (None, FOUNDER):
         with pytest.raises(MembershipError, match=r"retired.*new device"):

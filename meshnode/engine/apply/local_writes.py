@@ -1,4 +1,4 @@
-"""Local writes: checked, stamped, signed, and then through the same door as everybody's (profile §4, §6)."""
+"""Check, timestamp and sign local writes, then pass them to the ingest pipeline (profile §4, §6)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,6 @@ from meshnode.codec import cbor
 from meshnode.engine.apply.commit import Batch
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
-from meshnode.engine.schema.registry import require_table
 from meshnode.errors import MembershipError, NotFoundError, UsageError
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
@@ -20,17 +19,18 @@ from meshnode.model.scope import Scope
 from meshnode.model.site import SiteKey
 from meshnode.model.verdict import Verdict
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
 
 UNSIGNED: Final = "unsigned"
-"""The notice of rows that an application wrote and that this device may not sign."""
+"""The notice kind for captured SQL writes that this device could not sign."""
 
-_WHY = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # what the reasons of a judgement mean here
+_DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
 
 class LocalChange(msgspec.Struct, frozen=True, gc=False):
-    """One row to write: these columns get these values, the others stay; None deletes the row."""
+    """A write to one row. Only the given columns change; `columns=None` deletes the row."""
 
     schema: str
     table: str
@@ -39,10 +39,10 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
 
 
 def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[Event]:
-    """Author one event per change, in order; all of them or, with an error that names what is wrong, none."""
+    """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed."""
     key = context.key
     if key is None:
-        raise UsageError("this device's site key is not loaded: nothing can be written")
+        raise UsageError("cannot write: this device's site key is not loaded")
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
@@ -50,7 +50,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     destinations = [tables[name] for name in names]
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
-    _settle(context, tx, changes, destinations)
+    _sign_pending(context, tx, changes, destinations)
     now_ms = context.env.wall_ms()
     events = [_author(context, key, change, now_ms) for change in changes]
     if any(change.columns is None for change in changes):
@@ -60,11 +60,11 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.reason == "forgotten":
             raise UsageError(
-                f"row {key_text(event.key)} of table {event.table!r} is forgotten on this device: end that with "
+                f"row {key_text(event.key)} of table {event.table!r} is forgotten on this device: run "
                 "`meshnode forget … --undo` first"
             )
         if judgement.verdict is not Verdict.APPLIED:
-            why = _WHY.get(judgement.reason or "", judgement.text())
+            why = _DROP_MESSAGES.get(judgement.reason or "", judgement.text())
             raise MembershipError(f"this device may not write to {event.table!r}: {why}")
     for entry, row in batch.rows.withheld:
         if row.reason_before is None:
@@ -73,8 +73,18 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
     return events
 
 
+def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
+    """Return a registered table. Raises NotFoundError if it is unregistered or unusable."""
+    entry = context.tables.entry(tx, schema, name)
+    destination = context.destination(tx, entry)
+    if destination is None:
+        state = "cannot be used: see `meshnode notices`" if entry.registered else "is not registered: add it first"
+        raise NotFoundError(f"table {entry.text!r} {state}")
+    return entry, destination
+
+
 def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:
-    """Author what somebody wrote to adopted tables: SQL shows it, and goes on where it cannot be signed."""
+    """Sign writes that are already in adopted tables. A write that cannot be signed stays and gets a notice."""
     key = context.key
     if key is None or not changes:
         return
@@ -84,12 +94,14 @@ def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) ->
     judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
     for event, judgement in zip(events, judgements, strict=True):
         if judgement.verdict is not Verdict.APPLIED:
-            sample = f"row {str(event.key)[:100]} was written here and could not be signed: {judgement.text()}"
+            sample = f"row {str(event.key)[:100]} was written locally but could not be signed: {judgement.text()}"
             entry = context.tables.entry(tx, event.schema, event.table)
             context.record_notice(tx, UNSIGNED, None, sample, table=entry.text)
 
 
-def _settle(context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]) -> None:
+def _sign_pending(
+    context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]
+) -> None:
     if not context.adopted:
         return
     keys: dict[int, list[bytes]] = {}
@@ -111,12 +123,12 @@ def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) ->
 
 
 def _check(change: LocalChange, destination: ReplicatedTable) -> None:
-    """A peer's unknown column is ignored; one's own is a mistake to be told about."""
+    """Reject a bad key, column or value. An unknown column is ignored in a peer's event, but is an error here."""
     if not destination.resolves(change.key):
         named = ", ".join(f"{column.name} {column.declared}".rstrip() for column in destination.key)
         raise UsageError(
-            f"{key_text(change.key) or 'nothing'} is no key of table {destination.text!r}: it has exactly the key "
-            f"columns {named}, each a value of that type"
+            f"invalid key for table {destination.text!r}: expected exactly the key columns {named}, "
+            f"got {key_text(change.key) or 'an empty key'}"
         )
     if change.columns is None or destination.accepted(change.columns) is change.columns:
         return
@@ -130,14 +142,14 @@ def _check(change: LocalChange, destination: ReplicatedTable) -> None:
         if not destination.accepts(name, value):
             declared = destination.columns[name].declared
             raise UsageError(
-                f"column {quoted(name)} of table {destination.text!r} is {declared} and takes no such value"
+                f"column {quoted(name)} of table {destination.text!r} is {declared} and cannot store this value"
             )
 
 
 def _check_deleted(
     tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable], events: Sequence[Event]
 ) -> None:
-    """Deleting what is not there is a mistake of the caller, except right after writing it in the same call."""
+    """Raise NotFoundError for a delete of a row that does not exist at that point in the batch."""
     exists: dict[tuple[int, bytes], bool] = {}
     for change, destination, event in zip(changes, destinations, events, strict=True):
         row = (destination.no, event.key_bytes)

@@ -1,9 +1,9 @@
-"""What a peer is offered again, put into its re-offer set one bounded step at a time (profile §8, "Requests").
+"""Fill a peer's resend queue from the log in bounded steps (profile §8.6).
 
-A request is answered with every position that it names. What this node opted in, and what a peer that opted in asks
-for, is a *covering set*: of each row the events that its state can need, whatever the peer's schema is, chosen on the
-clocks and never on the values (SSP/1 §13.1; proof in merge/covering_set.py). That takes the events of a table together
-by row, which the log does not: they are gathered in a temporary table first, shared by the streams that need it.
+A full backfill queues every matching event. After a policy is widened on either side, a *covering set* is enough: the
+events that each row's state can depend on under any schema, chosen by clock and never by value (SSP/1 §13.1; proof in
+merge/covering_set.py). That needs the events grouped by row, so they are first indexed in a temporary table that the
+streams share.
 """
 
 from __future__ import annotations
@@ -13,6 +13,7 @@ from collections.abc import Iterator
 from typing import Final
 
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
@@ -25,20 +26,20 @@ from meshnode.store.log.row_index import FIRST, RowIndex, RowIndexEntry
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables.affinity import acceptance
 
-GATHER_ROWS: Final = 512  # log rows looked at in one step while events are brought together
+GATHER_ROWS: Final = 512  # log rows indexed per step
 _NAME_BYTES: Final = 8
 _POSITION: Final = struct.Struct(">Q")
 
 
 def step(context: Context, tx: Tx, stream: Stream) -> bool:
-    """One step of the oldest backfill of a stream; whether any is left. Called when nothing else is due."""
+    """Advance a stream's oldest backfill once its resend queue is idle. Return whether any backfill remains."""
     found = backfills.pending(tx, stream, 2)
     if not found:
         return False
     first = found[0]
     tables = _Tables(tx, first)
     place = None
-    if tables:  # of a table that nobody named there is nothing to look for
+    if tables:  # an unknown table has no events
         place = (_cover if first.wanted.covering else _scan)(context, tx, stream, first, tables)
     if place is None:
         backfills.finish(tx, first.no)
@@ -48,27 +49,27 @@ def step(context: Context, tx: Tx, stream: Stream) -> bool:
 
 
 class Coverage:
-    """The events of some tables, brought together by row, and how far each backfill has walked through them.
+    """An index of some tables' events by row, with each backfill's cursor into it.
 
-    Lives in memory and in the writer's temporary tables: after a restart, or a transaction that failed, it is made
-    again. A walk that goes on in the middle of a row takes the rest of that row as if nothing stood above it.
+    It lives in memory and in a temporary table, and is rebuilt after a restart or a rollback. A cursor that resumes
+    within a row treats the row's remaining events as if nothing superseded them.
     """
 
     def __init__(self, context: Context) -> None:
         self.scanned = 0
-        self._walks: dict[int, _Walk] = {}
+        self._cursors: dict[int, _Cursor] = {}
         self._gathered = RowIndex(context.env.random_bytes(_NAME_BYTES).hex())
         self._created = False
 
     def gather(self, tx: Tx, tables: _Tables, up_to: int) -> None:
-        """Look at some more of the log."""
+        """Index the next part of the log."""
         if not self._created:
             self._gathered.create(tx)
             self._created = True
         self._gathered.add(tx, self._events(tx, tables, up_to))
 
     def _events(self, tx: Tx, tables: _Tables, up_to: int) -> Iterator[tuple[int, int, Event]]:
-        """The next events, one in memory at a time."""
+        """Yield the next events, holding one in memory at a time."""
         outline = event_log.outline_after(tx, self.scanned, up_to, GATHER_ROWS)
         size = 0
         for position, table_no, _, state in outline:
@@ -83,39 +84,52 @@ class Coverage:
         if len(outline) < GATHER_ROWS:
             self.scanned = up_to
 
-    def walk(self, backfill: Backfill) -> _Walk:
-        """Where a backfill is."""
-        walk = self._walks.get(backfill.no)
-        if walk is None or walk.stored != backfill.place:
-            walk = self._walks[backfill.no] = _Walk(backfill.place)
-        return walk
+    def cursor(self, backfill: Backfill) -> _Cursor:
+        """Return a backfill's cursor."""
+        cursor = self._cursors.get(backfill.no)
+        if cursor is None or cursor.stored != backfill.place:
+            cursor = self._cursors[backfill.no] = _Cursor(backfill.place)
+        return cursor
 
     def after(self, tx: Tx, place: RowIndexEntry) -> list[RowIndexEntry]:
-        """The next events in the order by row."""
+        """Return the next page of the index."""
         return self._gathered.after(tx, place, BATCH_EVENTS) if self._created else []  # the log was empty
 
-    def left(self, backfill: Backfill) -> bool:
-        """A backfill is at its end; whether nobody walks here any more."""
-        del self._walks[backfill.no]
-        return not self._walks
+    def release(self, backfill: Backfill) -> bool:
+        """Remove a finished backfill's cursor. Return whether the index is now unused."""
+        del self._cursors[backfill.no]
+        return not self._cursors
 
     def drop(self, tx: Tx) -> None:
-        """Take away what was gathered."""
+        """Drop the temporary table."""
         self._gathered.drop(tx)
 
 
-class _Walk:
-    """Lives as long as its backfill, unless that begins again."""
+class Coverages(Cache):
+    """The indexes in use, by schema and table."""
+
+    def __init__(self) -> None:
+        self.by_name: dict[tuple[str, str], Coverage] = {}
+
+    def discard(self, tx: Tx) -> None:
+        """Drop the indexes, which may be ahead of the database after a rollback."""
+        for coverage in self.by_name.values():
+            coverage.drop(tx)
+        self.by_name.clear()
+
+
+class _Cursor:
+    """One backfill's position in the index. It is replaced if the backfill restarts."""
 
     def __init__(self, stored: bytes) -> None:
         self.stored = stored
         self.place = _unpack(stored)
         self.needed: dict[tuple[int, bytes], CoveringSet] = {}  # of the rows at `place`
-        self.thinned: set[int] = set()  # tables of which an event was left out
+        self.thinned: set[int] = set()  # tables from which an event was omitted
 
 
 class _Tables:
-    """Which tables, by number, a backfill is about; looked up within one transaction."""
+    """The numbers of the tables that a backfill selects. Valid for one transaction."""
 
     def __init__(self, tx: Tx, backfill: Backfill) -> None:
         wanted = backfill.wanted
@@ -134,7 +148,7 @@ class _Tables:
 
 
 def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
-    """The history: the next part of the log, in order. None at its end."""
+    """Queue the next part of the full history. Return the new cursor, or None at the end."""
     scanned = _POSITION.unpack(backfill.place)[0] if backfill.place else 0
     wanted = backfill.wanted
     author = context.sites.find(tx, wanted.author) if wanted.author else None
@@ -144,41 +158,42 @@ def _scan(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: 
     for position, table_no, site_no, state in event_log.outline_after(tx, scanned, backfill.last, offers.SCAN_ROWS):
         scanned, seen = position, seen + 1
         wants = author in (None, site_no) and table_no in tables and state != event_log.UNRESOLVED
-        if wants and _comes_again(backfill, stream, own_no, position, site_no):
+        if wants and _needs_resend(backfill, stream, own_no, position, site_no):
             found.append(position)
     resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
     return _POSITION.pack(scanned) if seen == offers.SCAN_ROWS else None
 
 
 def _cover(context: Context, tx: Tx, stream: Stream, backfill: Backfill, tables: _Tables) -> bytes | None:
-    """The covering sets of the next rows. None after the last one."""
+    """Queue the covering sets of the next rows. Return the new cursor, or None at the end."""
     name = (backfill.wanted.schema, backfill.wanted.name)
-    coverage = context.coverages.get(name)
+    coverages = context.cache(Coverages).by_name
+    coverage = coverages.get(name)
     if coverage is None:
-        coverage = context.coverages[name] = Coverage(context)
-    walk = coverage.walk(backfill)
+        coverage = coverages[name] = Coverage(context)
+    cursor = coverage.cursor(backfill)
     if coverage.scanned < backfill.last:
         coverage.gather(tx, tables, backfill.last)
         return backfill.place
-    places = coverage.after(tx, walk.place)
+    places = coverage.after(tx, cursor.place)
     own_no = context.sites.number(tx, context.site)
-    found = [place.position for place in places if _is_needed(context, tx, stream, backfill, walk, place, own_no)]
+    found = [place.position for place in places if _is_needed(context, tx, stream, backfill, cursor, place, own_no)]
     resend_queue.add(tx, stream, resend_queue.EVENT, found, waiting=False)
     if len(places) == BATCH_EVENTS:
-        walk.stored = _pack(walk.place)
-        return walk.stored
-    if coverage.left(backfill):
-        del context.coverages[name]
+        cursor.stored = _pack(cursor.place)
+        return cursor.stored
+    if coverage.release(backfill):
+        del coverages[name]
         coverage.drop(tx)
     return None
 
 
 def _is_needed(
-    context: Context, tx: Tx, stream: Stream, backfill: Backfill, walk: _Walk, place: RowIndexEntry, own_no: int
+    context: Context, tx: Tx, stream: Stream, backfill: Backfill, cursor: _Cursor, place: RowIndexEntry, own_no: int
 ) -> bool:
-    if place.row != walk.place.row:
-        walk.needed.clear()
-    walk.place = place
+    if place.row != cursor.place.row:
+        cursor.needed.clear()
+    cursor.place = place
     outline = event_log.outline_after(tx, place.position - 1, place.position, 1)
     if not outline:
         return False  # it was removed meanwhile
@@ -188,18 +203,18 @@ def _is_needed(
     if context.membership.judge(event.site, event.hlc) is not None:
         return False  # revoked and about to be purged, so it supersedes nothing
     key = (table_no, event.key_bytes)
-    if key not in walk.needed:
-        walk.needed[key] = CoveringSet(acceptance)
-    if not walk.needed[key].needs(event.columns):
-        if table_no not in walk.thinned:
-            walk.thinned.add(table_no)
+    if key not in cursor.needed:
+        cursor.needed[key] = CoveringSet(acceptance)
+    if not cursor.needed[key].needs(event.columns):
+        if table_no not in cursor.thinned:
+            cursor.thinned.add(table_no)
             gaps.note_sent_covering(tx, table_no)
         return False
-    return _comes_again(backfill, stream, own_no, place.position, site_no)
+    return _needs_resend(backfill, stream, own_no, place.position, site_no)
 
 
-def _comes_again(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
-    """What the stream has passed, and in answer to a request the peer's own events, which it never carries."""
+def _needs_resend(backfill: Backfill, stream: Stream, own_no: int, position: int, site_no: int) -> bool:
+    """Return whether only a resend can deliver the event: the stream is past it, or the peer requested its own."""
     if site_no == stream.no:
         return backfill.wanted.own
     return position <= (backfill.passed if site_no == own_no else backfill.passed_others)

@@ -1,4 +1,4 @@
-"""Which tables take part: created or checked, registered, brought up to what was held or withheld (profile §5, §6)."""
+"""Create, check and register replicated tables, and apply their held events (profile §5, §6)."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.engine.apply.materialize import Materializer
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.policy import NO_PEERS, set_class
 from meshnode.engine.schema import schema_changes
-from meshnode.errors import NotFoundError, RegistrationError
+from meshnode.errors import RegistrationError
 from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUMNS
 from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
@@ -32,18 +32,18 @@ _CONSTRAINTS: Final = frozenset(
 
 @dataclass(frozen=True, slots=True)
 class TableSpec:
-    """A table to create and register; without a key, one that exists is registered as it is."""
+    """A table to create and register. If `key` is empty, an existing table is registered unchanged."""
 
     schema: str
     name: str
     key: Mapping[str, str] = field(default_factory=dict)  # column name to SQLite type
     columns: Mapping[str, str] = field(default_factory=dict)
     own_numbers: bool = False  # the application chooses INTEGER PRIMARY KEY values itself
-    table_class: TableClass | None = None  # what it is to the mesh; None leaves what was said before
+    table_class: TableClass | None = None  # None keeps the current class
 
     @property
     def text(self) -> str:
-        """The destination's name in SQL."""
+        """The table's name in SQL."""
         return self.name if self.schema == "main" else f"{self.schema}.{self.name}"
 
 
@@ -55,10 +55,9 @@ def register(
     linked: Collection[bytes] = NO_PEERS,
     adopt: Callable[[ReplicatedTable], None] = lambda _destination: None,
 ) -> ReplicatedTable:
-    """Make a table a destination and apply what was held for it; RegistrationError where it cannot be one.
+    """Register a table and apply its held events. Raises RegistrationError if it cannot be replicated.
 
-    `linked` is for the case that its class becomes another (`engine.delivery.policy`). What `adopt` does comes before
-    what was held: that may be about rows that the table has already.
+    `linked` is passed to `set_class`. `adopt` runs before the held events, which may affect existing rows.
     """
     _check_spec(spec)
     entry = context.tables.entry(tx, spec.schema, spec.name)
@@ -72,7 +71,7 @@ def register(
         context.tables.mark_registered(tx, entry, own_numbers=spec.own_numbers)
     if spec.table_class is not None:
         set_class(context, tx, entry, spec.table_class, linked=linked)
-    context.invalidate_tables()
+    context.schema.definitions.clear()
     ready = context.destination(tx, entry)
     assert ready is not None
     if not was_registered:
@@ -84,7 +83,7 @@ def register(
 
 
 def refresh(context: Context, tx: Tx) -> None:
-    """Look at every destination again, at start and after the schema changed (profile §5)."""
+    """Recheck every replicated table, at startup and after a schema change (profile §5)."""
     schema_changes.detect_schema_changes(context, tx)
     for entry in context.tables.registered(tx):
         destination = context.destination(tx, entry)
@@ -93,23 +92,13 @@ def refresh(context: Context, tx: Tx) -> None:
 
 
 def bring_up(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
-    """Judge what was held again, from `unresolved-key` on, and try withheld rows again (profile §5, §6)."""
+    """Apply a table's held events, if their keys resolve, and retry its withheld rows (profile §5, §6)."""
     _release(context, tx, entry, destination)
     withheld = row_states.withheld(tx, destination.no)
     if withheld:
         materializer = Materializer(context, tx)
         materializer.retry(entry, destination, withheld)
         materializer.write(context.env.wall_ms())
-
-
-def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
-    """The registered table of this name; NotFoundError says what to do."""
-    entry = context.tables.entry(tx, schema, name)
-    destination = context.destination(tx, entry)
-    if destination is None:
-        state = "cannot be used as it stands: see its notice" if entry.registered else "is not registered: add it first"
-        raise NotFoundError(f"table {entry.text!r} {state}")
-    return entry, destination
 
 
 def _release(context: Context, tx: Tx, entry: TableEntry, destination: ReplicatedTable) -> None:
@@ -126,13 +115,13 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
                 applied.append(at)
             else:
                 unresolved.append(at)
-                sample = f"the held event {event.event_id.hex()[:16]} names no row: {key_mismatch_message(entry.text)}"
+                sample = f"held event {event.event_id.hex()[:16]} matches no row: {key_mismatch_message(entry.text)}"
                 context.record_notice(tx, "unresolved-key", event.site, sample, table=entry.text)
         event_log.set_states(tx, event_log.APPLIED, applied)
         event_log.set_states(tx, event_log.UNRESOLVED, unresolved)
         materializer.write(context.env.wall_ms())
     if released:
-        context.work.clear()  # a rebuild under way has read past them while they were held: it begins again
+        context.pending.jobs.clear()  # restart any rebuild, since it skipped these events while they were held
         held.release_table(tx, destination.no)
         watermarks.advance_table(tx, destination.no)
 
@@ -140,41 +129,41 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
 def _check_spec(spec: TableSpec) -> None:
     for name in (spec.schema, spec.name, *spec.key, *spec.columns):
         if not name or "\0" in name or len(name.encode("utf-8", "replace")) > NAME_BYTES:
-            raise RegistrationError(f"{name[:40]!r} cannot be a name: it has 1 to {NAME_BYTES} bytes and no NUL")
+            raise RegistrationError(f"invalid name {name[:40]!r}: must be 1 to {NAME_BYTES} bytes, without NUL")
     if is_reserved(spec.schema, spec.name):
         raise RegistrationError(
-            f"{spec.schema}.{spec.name} is reserved: a name holds no dot and does not begin with sqlite_ or meshnode_"
+            f"{spec.schema}.{spec.name} is reserved: names cannot contain a dot or start with sqlite_ or meshnode_"
         )
     if len(spec.key) > KEY_COLUMNS or len(spec.columns) > PAYLOAD_COLUMNS:
-        raise RegistrationError(f"a table has at most {KEY_COLUMNS} key columns and {PAYLOAD_COLUMNS} others")
+        raise RegistrationError(f"a table can have at most {KEY_COLUMNS} key columns and {PAYLOAD_COLUMNS} others")
     if spec.columns and not spec.key:
-        raise RegistrationError(f"table {spec.text!r} needs a key: --key id:TEXT")
+        raise RegistrationError(f"table {spec.text!r} needs a key, for example --key id:TEXT")
     for name, declared in (*spec.key.items(), *spec.columns.items()):
         if declared and (not _TYPE.match(declared) or not _CONSTRAINTS.isdisjoint(declared.upper().split())):
             raise RegistrationError(
-                f"column {quoted(name)}: {declared[:40]!r} is no SQLite type name; for constraints, CREATE the "
-                "table in SQL and register it as it is"
+                f"column {quoted(name)}: {declared[:40]!r} is not a SQLite type name; for constraints, CREATE the "
+                "table in SQL and then add it without listing columns"
             )
     folded = [name.lower() for name in (*spec.key, *spec.columns)]
     if len(set(folded)) != len(folded):
-        raise RegistrationError(f"two columns of table {spec.text!r} have the same name, letter case aside")
+        raise RegistrationError(f"two columns of table {spec.text!r} have the same name (ignoring case)")
 
 
 def _create_sql(spec: TableSpec) -> str:
-    """WITHOUT ROWID: rows are found by their key in one step, and no key is numbered by SQLite."""
+    """Build the CREATE TABLE statement. WITHOUT ROWID gives direct key lookups and no auto-assigned keys."""
     columns = [f"{quote(name)} {declared}".rstrip() for name, declared in (*spec.key.items(), *spec.columns.items())]
     key = ", ".join(quote(name) for name in spec.key)
     return f"CREATE TABLE main.{quote(spec.text)} ({', '.join(columns)}, PRIMARY KEY ({key})) WITHOUT ROWID"
 
 
 def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
-    """Adding a table again changes nothing, so it must be the same table."""
+    """Raise RegistrationError unless the existing table matches the spec. Registration never alters a table."""
     found = _shape((column.name, column.declared) for column in destination.key)
     others = _shape((column.name, column.declared) for column in destination.columns.values())
     if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:
         raise RegistrationError(
             f"table {spec.text!r} exists with other columns: key {sorted(dict(found))}, others {sorted(dict(others))}; "
-            "register it as it is by naming no columns, or ALTER TABLE first"
+            "add it without listing columns, or run ALTER TABLE first"
         )
 
 

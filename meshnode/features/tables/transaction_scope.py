@@ -29,4 +29,4 @@ class TransactionScope:
     def check_outside(self) -> None:
         """Raise UsageError if the current task is inside a transaction."""
         if self._tasks and asyncio.current_task() in self._tasks:
-            raise UsageError("a transaction is open: write through the object that `transaction()` returned")
+            raise UsageError("cannot write directly inside a transaction; use the object returned by `transaction()`")

@@ -1,18 +1,18 @@
-"""Concurrent writes of one cell, found where a batch decides it: one of the two by this node (the conflict ledger).
+"""Detect and record conflicts between this node's writes and the events of a batch (profile §5.9).
 
-Which value shows was decided by the ranks (SSP/1 §13); this only keeps that somebody's write was replaced, or lost, to
-one that did not know it. Looked at are rows that hold a write of this node, and those with a conflict that is not over:
-`features/conflicts/row_detection.py` has what is found there.
+Ranks alone decide which value wins (SSP/1 §13); a conflict only records that a write lost to a concurrent one. Only
+rows with a local write or a watched conflict are examined. `row_detection` has the rules.
 """
 
 from __future__ import annotations
 
+from meshnode.engine.conflicts import conflict_store
+from meshnode.engine.conflicts.causality import Concurrency
+from meshnode.engine.conflicts.conflict_store import Conflict
+from meshnode.engine.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.engine.core.context import Context
+from meshnode.engine.core.writer_state import Cache
 from meshnode.errors import CorruptStateError, EnvelopeError
-from meshnode.features.conflicts import conflict_store
-from meshnode.features.conflicts.causality import Concurrency
-from meshnode.features.conflicts.conflict_store import Conflict
-from meshnode.features.conflicts.row_detection import Applied, DetectedConflict, RowConflicts
 from meshnode.limits import AGREED_PER_BATCH, CONFLICTS_PER_SITE
 from meshnode.merge.rows import RowState
 from meshnode.model.conflict import SITE_OF_RANK, Relation, Status, conflict_id
@@ -22,73 +22,85 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 
 
+class _WatchedRows(Cache):
+    def __init__(self) -> None:
+        self._rows: set[tuple[int, int]] | None = None
+
+    def rows(self, tx: Tx) -> set[tuple[int, int]]:
+        """Return the table number and key hash of each row that may have a watched conflict."""
+        if self._rows is None:
+            self._rows = {(table_no, hash(key)) for table_no, key in conflict_store.watched_rows(tx)}
+        return self._rows
+
+
 class ConflictDetector:
-    """Collects the rows of one batch that may be contested; `finish` looks at them once the batch is in the log."""
+    """Collects a batch's candidate rows. `finish` examines them once the batch is in the log."""
 
     def __init__(self, context: Context, tx: Tx, *, local: bool) -> None:
         self._context = context
         self._tx = tx
-        self._local = local  # written here
+        self._local = local  # whether the batch was written on this device
         self._own = context.site
+        self._watched = context.cache(_WatchedRows)
         self._rows: list[tuple[TableEntry, bytes, RowState, Applied]] = []
         self._recorded: dict[int, int] = {}  # by the number of the other site
         self._dropped: dict[int, int] = {}
         self._agreed = 0
 
     def may_conflict(self, table_no: int, key_bytes: bytes, before: RowState) -> bool:
-        """Whether a row has to be looked at, by its state before the batch."""
+        """Return whether a row needs examining, given its state before the batch."""
         mine = not self._local and _has(before, self._own)
-        return mine or (table_no, hash(key_bytes)) in self._context.contested(self._tx)
+        return mine or (table_no, hash(key_bytes)) in self._watched.rows(self._tx)
 
     def add(self, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied) -> None:
-        """A row as it was, and its events in the order of their arrival."""
+        """Queue a row with its previous state and its events in arrival order."""
         if entry.table_class is not TableClass.PRIVATE:
             self._rows.append((entry, key_bytes, before, applied))
 
     def finish(self) -> None:
-        """Record, go on, end; and keep the ledger within its bounds."""
+        """Record new conflicts, close superseded ones and enforce the size limits."""
         evidence = Concurrency(self._context, self._tx)
         for entry, key_bytes, before, applied in self._rows:
             try:
-                self._look(evidence, entry, key_bytes, before, applied)
-            except (CorruptStateError, EnvelopeError) as error:  # what cannot be read here stops no event
+                self._examine(evidence, entry, key_bytes, before, applied)
+            except (CorruptStateError, EnvelopeError) as error:  # must not block the events
                 self._context.record_notice(self._tx, "unreadable-state", None, str(error), table=entry.text)
         if self._recorded:
             self._trim()
 
-    def _look(
+    def _examine(
         self, evidence: Concurrency, entry: TableEntry, key_bytes: bytes, before: RowState, applied: Applied
     ) -> None:
         assert entry.no is not None
-        contested = (entry.no, hash(key_bytes)) in self._context.contested(self._tx)
+        contested = (entry.no, hash(key_bytes)) in self._watched.rows(self._tx)
         known = conflict_store.watched(self._tx, entry.no, key_bytes) if contested else []
         row = RowConflicts(self._context, self._tx, entry, before, known, evidence, local=self._local)
         for rank, columns in applied:
-            row.meet(rank, columns)
+            row.add_event(rank, columns)
         self._keep(entry, key_bytes, row)
 
     def _keep(self, entry: TableEntry, key_bytes: bytes, row: RowConflicts) -> None:
         assert entry.no is not None
         for found in row.found:
             number = self._context.sites.number(self._tx, found.theirs.site)
-            if self._is_beyond(number, found):
+            if self._is_over_limit(number, found):
                 continue
             if conflict_store.add(self._tx, self._conflict(entry, entry.no, key_bytes, number, found)):
                 self._agreed += found.agreed
                 self._recorded[number] = self._recorded.get(number, 0) + 1
-                self._context.contested(self._tx).add((entry.no, hash(key_bytes)))
-        for site in row.beyond:
+                self._watched.rows(self._tx).add((entry.no, hash(key_bytes)))
+        for site in row.overflow:
             self._drop(self._context.sites.number(self._tx, site))
         for conflict, reason in row.ended:
             conflict_store.end(self._tx, conflict, Status.RESOLVED, reason)
 
-    def _is_beyond(self, number: int, found: DetectedConflict) -> bool:
-        """Whether this is more than one batch may record: a member may make them without end."""
+    def _is_over_limit(self, number: int, found: DetectedConflict) -> bool:
+        """Return whether the batch has reached its limit. A member could otherwise create unlimited conflicts."""
         if found.agreed:
             return self._agreed >= AGREED_PER_BATCH
         if self._recorded.get(number, 0) < CONFLICTS_PER_SITE:
             return False
-        if found.over is None:
+        if found.closed_reason is None:
             self._drop(number)
         return True
 
@@ -99,7 +111,7 @@ class ConflictDetector:
         self, entry: TableEntry, table_no: int, key_bytes: bytes, number: int, found: DetectedConflict
     ) -> Conflict:
         pair: tuple[Rank, Rank] = found.ours.rank, found.theirs.rank
-        status = Status.AGREED if found.agreed else Status.OPEN if found.over is None else Status.RESOLVED
+        status = Status.AGREED if found.agreed else Status.OPEN if found.closed_reason is None else Status.RESOLVED
         return Conflict(
             conflict_id(entry.schema, entry.name, key_bytes, found.column, *pair),
             table_no,
@@ -111,8 +123,8 @@ class ConflictDetector:
             number,
             certain=found.relation is Relation.CONCURRENT,
             status=status,
-            reason=found.over or "",
-            watched=found.over is None,
+            reason=found.closed_reason or "",
+            watched=found.closed_reason is None,
             recorded_ms=self._context.env.wall_ms(),
         )
 
@@ -120,14 +132,14 @@ class ConflictDetector:
         gone = conflict_store.trim(self._tx, list(self._recorded))
         for number in gone.keys() | self._dropped.keys():
             count = gone.get(number, 0) + self._dropped.get(number, 0)
-            sample = f"conflicts with this site are more than are kept: {count} were dropped that nobody had looked at"
+            sample = f"too many conflicts with this device: dropped {count} unresolved from the list"
             self._context.record_notice(
                 self._tx, "conflicts-dropped", self._context.sites.site_of(self._tx, number), sample
             )
 
 
 def _has(state: RowState, site: bytes) -> bool:
-    """Whether any of the row's clocks is of this site."""
+    """Return whether any rank in the row state belongs to this site."""
     for rank in (state.tombstone, state.upsert):
         if rank is not None and rank[SITE_OF_RANK] == site:
             return True
