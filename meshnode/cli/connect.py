@@ -1,4 +1,4 @@
-"""Reaches a node for one verb: the running one through its control socket, else its store directly."""
+"""Connects a command to the running node through its control socket, or else opens the database directly."""
 
 from __future__ import annotations
 
@@ -28,40 +28,40 @@ T = TypeVar("T")
 
 
 def home_path(options: argparse.Namespace) -> Path:
-    """`--home`, else the default."""
+    """Return `--home` or the default home."""
     if options.home == "":
-        raise UsageError("--home is empty: name a folder, or leave it out")
+        raise UsageError("--home is empty: specify a folder or omit the option")
     return Path(options.home) if options.home else default_home()
 
 
 def resolve_home(options: argparse.Namespace) -> Home:
-    """That home, whether or not a node lives there."""
+    """Return the home, which may not contain a node yet."""
     return Home(
         home_path(options), passphrase=passphrase_from_options(options), encrypt=getattr(options, "encrypt", False)
     )
 
 
 def loaded_home(options: argparse.Namespace) -> Home:
-    """That home, with a node."""
+    """Load the home of an existing node."""
     return Home.load(home_path(options), passphrase=passphrase_from_options(options))
 
 
-def _unread_home(options: argparse.Namespace) -> Home:
-    """That home, with a node, whatever its settings say: a running one answers though they cannot be used any more."""
+def _home_without_config(options: argparse.Namespace) -> Home:
+    """Return an existing home without reading its config, so that an invalid file does not hide a running node."""
     home = Home(home_path(options), Config())
     home.refuse_empty()
     return home
 
 
 def run(work: Coroutine[Any, Any, T]) -> T:
-    """Run a verb's coroutine to its end; what the package warns of meanwhile goes to standard error."""
+    """Run a command's coroutine, sending logged warnings to standard error."""
     with _warnings_on_stderr():
         return asyncio.run(work)
 
 
 @contextmanager
 def _warnings_on_stderr() -> Iterator[None]:
-    """As Python does it where nobody says otherwise; `up` says otherwise."""
+    """Use Python's last-resort log handler unless logging is configured, as it is by `up`."""
     logger, handler = logging.getLogger("meshnode"), logging.lastResort
     if handler is None or logging.getLogger().handlers:
         yield
@@ -75,8 +75,8 @@ def _warnings_on_stderr() -> Iterator[None]:
 
 @asynccontextmanager
 async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[ControlClient | ReadOnlyNode]:
-    """A node to read from: takes no lock."""
-    running = await _running(_unread_home(options))
+    """Yield the running node or a read-only one. Takes no lock."""
+    running = await _running(_home_without_config(options))
     if running is not None:
         yield running
         return
@@ -88,8 +88,8 @@ async def open_for_reading(options: argparse.Namespace) -> AsyncIterator[Control
 
 @asynccontextmanager
 async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Operations]:
-    """The same, where more than the store is read."""
-    running = await _running(_unread_home(options))
+    """Yield a node for read operations that need more than the database. Takes no lock."""
+    running = await _running(_home_without_config(options))
     if running is not None:
         yield running
         return
@@ -101,13 +101,13 @@ async def open_for_inspection(options: argparse.Namespace) -> AsyncIterator[Oper
 
 @asynccontextmanager
 async def open_for_writing(
-    options: argparse.Namespace, verb: str, *, taking_back: bool = False
+    options: argparse.Namespace, command: str, *, taking_back: bool = False
 ) -> AsyncIterator[Operations]:
-    """A node to write to: waits for the home's lock, looking for the control socket of a starting node meanwhile."""
+    """Yield a writable node. While waiting for the home's lock, watch for the control socket of a starting node."""
     from meshnode.control.client import ControlClient
 
-    home = _unread_home(options)
-    found = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    home = _home_without_config(options)
+    found = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
     if isinstance(found, ControlClient):
         yield found
         await _warn_about_clock(found)
@@ -127,7 +127,7 @@ async def _warn_about_clock(operations: Operations) -> None:
 
 
 async def _running(home: Home) -> ControlClient | None:
-    """The node that runs here; nothing is loaded for asking where none left an address."""
+    """Connect to the running node, if any. The client is imported only if a control address exists."""
     if control_address(home) is None:
         return None
     from meshnode.control.client import ControlClient
@@ -137,20 +137,20 @@ async def _running(home: Home) -> ControlClient | None:
 
 @asynccontextmanager
 async def open_for_config(
-    options: argparse.Namespace, verb: str | None
+    options: argparse.Namespace, command: str | None
 ) -> AsyncIterator[tuple[Home, Operations | None]]:
-    """A home for its settings, which may be what has to be mended, and its node if one runs.
+    """Yield the home, without reading its possibly invalid config, and the running node if there is one.
 
-    With a verb, whoever else changes something here is waited for.
+    If `command` is given and no node is running, take the home's lock.
     """
     from meshnode.control.client import ControlClient
 
-    home = _unread_home(options)
+    home = _home_without_config(options)
     found = await _running(home)
-    if verb is None or found is not None:
+    if command is None or found is not None:
         yield home, found
         return
-    taken = await acquire_lock_or(home.lock_path, verb, lambda: ControlClient.connect(home))
+    taken = await acquire_lock_or(home.lock_path, command, lambda: ControlClient.connect(home))
     if isinstance(taken, ControlClient):
         yield home, taken
         return
@@ -159,19 +159,19 @@ async def open_for_config(
 
 
 @asynccontextmanager
-async def lock_stopped_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
-    """A home, locked: no node runs there, and none starts meanwhile."""
+async def lock_stopped_home(options: argparse.Namespace, command: str) -> AsyncIterator[Home]:
+    """Lock the home so that no node can run during the block."""
     home = loaded_home(options)
-    with await acquire_lock(home.lock_path, verb):
+    with await acquire_lock(home.lock_path, command):
         yield home
 
 
 @asynccontextmanager
-async def new_home(options: argparse.Namespace, verb: str) -> AsyncIterator[Home]:
-    """A home in which no node lives yet, locked while a mesh is founded or joined in it."""
+async def new_home(options: argparse.Namespace, command: str) -> AsyncIterator[Home]:
+    """Lock an empty home while a node is created in it."""
     home = resolve_home(options)
     home.refuse_founded()
     home.prepare()
-    with await acquire_lock(home.lock_path, verb):
-        home.refuse_founded()  # somebody else may have been faster
+    with await acquire_lock(home.lock_path, command):
+        home.refuse_founded()  # another process may have won the race
         yield home

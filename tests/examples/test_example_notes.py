@@ -1,4 +1,4 @@
-"""The notes example as a person uses it: two windows on one screen, paired, written in, and a conflict decided."""
+"""The notes example: two windows pair, sync edits and resolve a conflict."""
 
 from __future__ import annotations
 
@@ -88,7 +88,7 @@ def _below(widget: tk.Misc) -> Iterator[tk.Misc]:
         yield from _below(child)
 
 
-def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any]) -> None:
+def test_two_windows_pair_and_stay_in_sync(windows: Callable[[str], Any]) -> None:
     desk = windows("desk")
     press(desk, "Begin")
     until(desk, lambda: hasattr(desk, "node"))
@@ -101,11 +101,11 @@ def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any])
     lap = windows("lap")
     write(shown(lap, "Welcome").invite, "nonsense")
     press(lap, "Begin")
-    until(lap, lambda: "invite" in shown(lap, "Welcome").said["text"] and not hasattr(lap, "node"))
+    until(lap, lambda: "invite" in shown(lap, "Welcome").message["text"] and not hasattr(lap, "node"))
     shown(lap, "Welcome").invite.delete(0, "end")
     shown(lap, "Welcome").invite.insert(0, shown(desk, "Pairing").invite.get())
     press(lap, "Begin")
-    until(lap, lambda: desk.said["text"] == "linked with lap" and hasattr(lap, "node") and titles(lap) == ["Milk"])
+    until(lap, lambda: desk.message["text"] == "connected to lap" and hasattr(lap, "node") and titles(lap) == ["Milk"])
     press(desk, "Close")
     assert (shown(desk, "Pairing"), shown(lap, "Welcome")) == (None, None)
 
@@ -119,10 +119,15 @@ def test_two_windows_are_paired_and_show_the_same(windows: Callable[[str], Any])
         write(window.text, letter)
     for window in (desk, lap):
         window.node.set_online(True)
-    until(desk, lambda: desk.twice["text"] == lap.twice["text"] == "Written twice: 1")
-    press(desk, "Written twice")
+    until(desk, lambda: desk.conflicts_button["text"] == lap.conflicts_button["text"] == "Conflicts: 1")
+    press(desk, "Conflicts")
     press(shown(desk, "Conflict"), "desk: ")
-    until(desk, lambda: desk.twice["text"] == lap.twice["text"] == "Written twice: 0" and text(desk) == text(lap))
+    until(
+        desk,
+        lambda: (
+            desk.conflicts_button["text"] == lap.conflicts_button["text"] == "Conflicts: 0" and text(desk) == text(lap)
+        ),
+    )
     assert "a" in text(lap)
 
     press(lap, "Delete")

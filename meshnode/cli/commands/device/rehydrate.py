@@ -1,4 +1,4 @@
-"""Drop the horizon that `evict` set, and ask the other devices for the table's history; it comes as they answer."""
+"""Undo `evict` and request the table's history from peers. The events arrive as peers respond."""
 
 from __future__ import annotations
 
@@ -10,12 +10,11 @@ from meshnode.cli.output import print_one
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
-    """Declare the flags."""
     parser.add_argument("table", metavar="TABLE", help="the table: NAME, or SCHEMA.NAME")
 
 
 def run(options: argparse.Namespace) -> int:
-    """Ask."""
+    """Request the history."""
     parse_table(options.table)
     print_one(connect.run(_rehydrate(options)), options.output)
     return 0
