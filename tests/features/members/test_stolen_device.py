@@ -1,7 +1,6 @@
-"""The first device is stolen: another one retires it with the recovery key, in real processes (profile §9).
+"""Retiring a stolen first device with the recovery key, in real processes (profile §9).
 
-What the thief writes then is taken back everywhere, on a node that was cut off at the time too; what the owner wrote
-before stays. The device that is found again comes back as another site, with its rows.
+Every node purges the thief's writes and keeps earlier ones. The recovered device rejoins as a new site with its rows.
 """
 
 from __future__ import annotations
@@ -125,12 +124,12 @@ async def comes_back_as_another(
 ) -> None:
     before = (await a.client.status()).site
     nobody = await meshnode("status", home=homes[1])
-    assert "no device can let others in" in nobody.out
+    assert "no device can add or retire members" in nobody.out
     made = await meshnode("role", "b", "authority", "--recovery", recovery, home=homes[1])
     assert (made.code, made.out.startswith("'b'")) == (0, True), made
     warned = await meshnode("status", home=homes[1])
     assert "'b'" in warned.out
-    assert "is the only device that can let others in" in warned.out
+    assert "is the only device that can add or retire members" in warned.out
     invite = (await b.client.invite()).invite
     await a.stop()
     renewed = await meshnode("identity", "renew", "-", "--name", "found", home=homes[0], stdin=invite.encode())
