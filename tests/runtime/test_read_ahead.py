@@ -71,7 +71,7 @@ async def test_writes_of_cancelled_callers_are_sent_immediately(pair: tuple[Node
         written = asyncio.create_task(a.put(TABLE, {"id": "n"}, {}))
         await asyncio.sleep(0)
         written.cancel()
-        a._log_grew = grew.set  # type: ignore[method-assign]
+        a._network.log_grew = grew.set  # type: ignore[method-assign]
     await asyncio.wait_for(grew.wait(), PATIENCE_S)
     assert await a.get(TABLE, {"id": "n"}) is not None
 

@@ -92,7 +92,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
     assert live.code == 2
     assert [line[:33] for line in live.err.splitlines()] == [
         "meshnode: waiting for a node to s",
-        "meshnode: no node runs here: star",
+        "meshnode: the node is not running",
     ]
 
 

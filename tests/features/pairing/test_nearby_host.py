@@ -168,7 +168,7 @@ async def test_closing_or_going_offline_ends_pairing_mode(desk: Node, tmp_path: 
     await desk.set_online(False)
     assert "no longer open" in await refused(guest)
     assert (await desk.nearby()).state == "closed"
-    with pytest.raises(UsageError, match="cut off"):
+    with pytest.raises(UsageError, match="offline"):
         await desk.nearby_open()
 
 

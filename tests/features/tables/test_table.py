@@ -18,7 +18,7 @@ from support.embedded import embedded
 from meshnode.errors import NotFoundError, RegistrationError, RowError, UsageError
 from meshnode.features.tables.table import Table
 from meshnode.features.tables.where import Where
-from meshnode.node.embedded_api import EmbeddedOperations
+from meshnode.node.local import LocalNode
 
 NOON = datetime(2026, 12, 1, 12, 0, tzinfo=UTC)
 
@@ -42,13 +42,13 @@ class Tag(msgspec.Struct):
 
 
 @pytest.fixture
-async def node(tmp_path: Path) -> AsyncIterator[EmbeddedOperations]:
+async def node(tmp_path: Path) -> AsyncIterator[LocalNode]:
     async with embedded(tmp_path / "n") as node:
         yield node
 
 
 @pytest.fixture
-async def notes(node: EmbeddedOperations) -> Table[Note]:
+async def notes(node: LocalNode) -> Table[Note]:
     return await node.table("notes", Note).create(key="id")
 
 
@@ -56,12 +56,12 @@ async def all_of(table: Table[Any], where: Any = None) -> list[Any]:
     return [row async for row in table.rows(where)]
 
 
-def sql(node: EmbeddedOperations, text: str, *parameters: Any) -> list[tuple[Any, ...]]:
+def sql(node: LocalNode, text: str, *parameters: Any) -> list[tuple[Any, ...]]:
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         return connection.execute(text, parameters).fetchall()
 
 
-async def test_every_type_round_trips_and_is_stored_as_specified(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_every_type_round_trips_and_is_stored_as_specified(node: LocalNode, notes: Table[Note]) -> None:
     tokyo = timezone(timedelta(hours=9))
     row = Note("a", "Mühe", True, NOON.astimezone(tokyo), Decimal("1.10"), b"\0\xff", 2**63 - 1, 0.1)
     receipt = await notes.upsert(row)
@@ -116,7 +116,7 @@ async def test_an_invalid_value_names_table_and_column(notes: Table[Note]) -> No
     assert await all_of(notes) == [Note("a")]
 
 
-async def test_unsupported_field_and_row_types_are_rejected(node: EmbeddedOperations) -> None:
+async def test_unsupported_field_and_row_types_are_rejected(node: LocalNode) -> None:
     @dataclass
     class Day:
         id: str
@@ -138,9 +138,7 @@ async def test_unsupported_field_and_row_types_are_rejected(node: EmbeddedOperat
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]
 
 
-async def test_upsert_writes_changed_columns_and_patch_writes_named_ones(
-    node: EmbeddedOperations, notes: Table[Note]
-) -> None:
+async def test_upsert_writes_changed_columns_and_patch_writes_named_ones(node: LocalNode, notes: Table[Note]) -> None:
     first = await notes.upsert(Note("a", "one", price=Decimal(1)), Note("b"))
     assert first.events == 2
     changes = notes.changes(since=0)
@@ -165,7 +163,7 @@ async def test_upsert_writes_changed_columns_and_patch_writes_named_ones(
     assert [row.id for row in await all_of(notes)] == ["b"]
 
 
-async def test_composite_keys_and_struct_rows(node: EmbeddedOperations) -> None:
+async def test_composite_keys_and_struct_rows(node: LocalNode) -> None:
     tags = await node.table("app.tags", Tag).create(key=["note", "no"])
     assert tags.name == "app.tags"
     await tags.upsert(*(Tag("a", number) for number in (3, -1, 2)), Tag("B", 1, "x"))
@@ -177,7 +175,7 @@ async def test_composite_keys_and_struct_rows(node: EmbeddedOperations) -> None:
         await tags.get("a")
 
 
-async def test_rows_without_a_type_are_dicts(node: EmbeddedOperations) -> None:
+async def test_rows_without_a_type_are_dicts(node: LocalNode) -> None:
     await node.add_table("t", {"id": "TEXT"}, {"at": "TEXT", "n": "INTEGER"})
     table = node.table("t")
     await table.upsert({"id": "a", "at": NOON}, {"id": "b", "n": True})
@@ -210,9 +208,7 @@ async def test_rows_are_filtered_and_paged(notes: Table[Note]) -> None:
         Where("due = ?", datetime(2026, 1, 1))  # noqa: DTZ001
 
 
-async def test_a_mismatched_row_raises_or_goes_to_the_misfit_handler(
-    node: EmbeddedOperations, notes: Table[Note]
-) -> None:
+async def test_a_mismatched_row_raises_or_goes_to_the_misfit_handler(node: LocalNode, notes: Table[Note]) -> None:
     await notes.upsert(Note("a"), Note("c"))
     await node.put("notes", {"id": "b"}, {"due": "tomorrow"})
     with pytest.raises(RowError, match="column 'due' of table 'notes': 'tomorrow' is not an ISO-8601"):
@@ -226,7 +222,7 @@ async def test_a_mismatched_row_raises_or_goes_to_the_misfit_handler(
         _ = change.row
 
 
-async def test_unwritten_and_null_columns_use_the_default_or_raise(node: EmbeddedOperations) -> None:
+async def test_unwritten_and_null_columns_use_the_default_or_raise(node: LocalNode) -> None:
     @dataclass
     class Whole:
         id: str
@@ -245,7 +241,7 @@ async def test_unwritten_and_null_columns_use_the_default_or_raise(node: Embedde
         await whole.get("b")
 
 
-async def test_a_schema_mismatch_is_reported_on_use(node: EmbeddedOperations) -> None:
+async def test_a_schema_mismatch_is_reported_on_use(node: LocalNode) -> None:
     @dataclass
     class Priced:
         id: str
@@ -264,7 +260,7 @@ async def test_a_schema_mismatch_is_reported_on_use(node: EmbeddedOperations) ->
         await node.table("u", Priced).upsert(Priced("a", Decimal(1)))
 
 
-async def test_a_change_has_old_and_new_values(node: EmbeddedOperations, notes: Table[Note]) -> None:
+async def test_a_change_has_old_and_new_values(node: LocalNode, notes: Table[Note]) -> None:
     await notes.upsert(Note("a", "one", due=NOON))
     await notes.delete("a")
     await node.put("notes", {"id": "a"}, {"title": "two"})

@@ -33,7 +33,7 @@ from meshnode.limits import CONFIG_BYTES
 
 if TYPE_CHECKING:
     from meshnode.api.interface import Operations
-    from meshnode.features.settings.service import ConfigOperations
+    from meshnode.features.settings.service import SettingsService
     from meshnode.home.directory import Home
 
 INVALID = 1
@@ -139,11 +139,11 @@ async def _view(options: argparse.Namespace) -> ConfigView:
         return await (node or _offline_config(home)).config()
 
 
-def _offline_config(home: Home) -> ConfigOperations:
-    """Return the config operations of a stopped node."""
-    from meshnode.features.settings.service import ConfigOperations
+def _offline_config(home: Home) -> SettingsService:
+    """Return the settings service of a stopped node."""
+    from meshnode.features.settings.service import file_settings
 
-    return ConfigOperations(home, None)
+    return file_settings(home)
 
 
 def _line(each: SettingView) -> dict[str, Any]:
