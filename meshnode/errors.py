@@ -1,4 +1,4 @@
-"""The one tree of errors. Each message says what happened, to what, and what to do about it."""
+"""The exception hierarchy. Each message names what failed, why, and how to fix it."""
 
 from __future__ import annotations
 
@@ -25,72 +25,72 @@ class CloseCode(IntEnum):
 
 
 class MeshError(Exception):
-    """Base of every error that meshnode raises on purpose."""
+    """The base class of all meshnode errors."""
 
 
 class UsageError(MeshError):
-    """The caller asked for something that cannot be: wrong flag, name, value or order of calls."""
+    """An argument, flag, name or call sequence is invalid."""
 
 
 class ConfigError(UsageError):
-    """A configuration file or setting that cannot be used as it stands."""
+    """A configuration file or setting is invalid."""
 
 
 class ClosedError(UsageError):
-    """The node was left, is not entered yet, or belongs to another process."""
+    """The node is closed, not yet open, or owned by another process."""
 
 
 class RowError(UsageError):
-    """A row that does not fit, on its way in or out; the message names the table and the column."""
+    """A row being read or written does not fit its table or row type. `table` and `column` say where."""
 
     def __init__(self, table: str, column: str, reason: str) -> None:
         super().__init__(f"column {column!r} of table {table!r}: {reason}" if column else f"table {table!r}: {reason}")
         self.table = table
-        self.column = column  # empty where no single one is meant
+        self.column = column  # empty if the error concerns the whole row
 
 
 class BehindError(MeshError):
-    """Somebody did not have everything in time, or something waited for did not come; the message says who or what."""
+    """A wait timed out. The message names the members or the condition that it was waiting for."""
 
 
 class NotFoundError(MeshError):
-    """What was named (a table, a row, a site, an invite) is not here."""
+    """The named table, row, site, invite or file does not exist."""
 
 
 def unreadable_file(path: object, error: OSError) -> MeshError:
-    """For a file that somebody named: NotFoundError where there is none, UsageError where it cannot be read."""
+    """Convert an error reading a user's file to NotFoundError if it is missing, or else UsageError."""
     if isinstance(error, FileNotFoundError):
         return NotFoundError(f"there is no file {path}")
     return UsageError(f"cannot read {path}: {reason_of(error)}")
 
 
 def reason_of(error: Exception) -> str:
-    """Why, without the number and the path that Python adds: whoever says it has named the path."""
+    """Return an error's message without the errno and path that Python adds to an OSError."""
     return error.strerror or str(error) if isinstance(error, OSError) else str(error)
 
 
 class IdentityError(MeshError):
-    """A site key, site id or the file that keeps it is unusable."""
+    """A site key, site id or key file is unusable."""
 
 
 class LockedError(IdentityError):
-    """A key is under a passphrase that nobody said."""
+    """A key is protected by a passphrase that was not given."""
 
 
 class MembershipError(UsageError):
-    """This device, or the key that was to sign, may not do that: retired, no authority, a junior, a reader (§9)."""
+    """The signing device or key lacks permission: it is retired, a reader, not an authority, or junior (profile §9)."""
 
 
 class InviteError(MeshError):
-    """An invite string that was mistyped, damaged or has expired."""
+    """An invite is mistyped, damaged or expired."""
 
 
 class PairingError(MeshError):
-    """The pairing ceremony ended without membership."""
+    """Pairing ended without the device becoming a member."""
 
 
 class UnansweredError(PairingError):
-    """The ceremony is not decided: the link was lost, or a person is asked. The same key may try again."""
+    """Pairing is undecided because the connection was lost or approval is pending. The same key may retry."""
 
     def __init__(self, message: str, *, asked: bool) -> None:
         super().__init__(message)
@@ -98,7 +98,7 @@ class UnansweredError(PairingError):
 
 
 class BundleError(MeshError):
-    """A bundle that cannot be taken in, or not to its end: damaged, cut short, of another mesh, for somebody else."""
+    """A bundle cannot be fully imported: it is damaged, truncated, or meant for another mesh or device."""
 
 
 class BackupError(MeshError):
@@ -106,25 +106,25 @@ class BackupError(MeshError):
 
 
 class CodecError(MeshError):
-    """Bytes that are not the deterministic encoding, or a value that has none (profile §2)."""
+    """Bytes are not deterministic CBOR, or a value cannot be encoded as such (profile §2)."""
 
 
 class ClockExhaustedError(MeshError):
-    """The hybrid logical clock cannot go further: refuse to author (profile §4)."""
+    """The hybrid logical clock cannot advance, so no event can be written (profile §4)."""
 
 
 class EnvelopeError(MeshError):
-    """A signed structure that must not be used; `reason` is its verdict's reason (profile §6)."""
+    """A signed event or record was rejected. `reason` is the verdict's reason (profile §6)."""
 
     reason = "malformed"
 
 
 class MalformedError(EnvelopeError):
-    """Bytes that are no event or record of this profile."""
+    """The bytes are not a valid event or record."""
 
 
 class UnknownSignerError(EnvelopeError):
-    """The kid is not in the keyring (SSP/1 §4)."""
+    """The signer's key id is not in the keyring (SSP/1 §4)."""
 
     reason = "unknown-signer"
 
@@ -136,7 +136,7 @@ class BadSignatureError(EnvelopeError):
 
 
 class ProtocolError(MeshError):
-    """A peer broke the protocol: the link closes with `code` and nothing it sent is used."""
+    """A peer violated the protocol. The connection closes with `code` and the offending data is discarded."""
 
     def __init__(self, message: str, code: CloseCode = CloseCode.PROTOCOL_ERROR) -> None:
         super().__init__(message)
@@ -144,9 +144,9 @@ class ProtocolError(MeshError):
 
 
 class TransportError(MeshError):
-    """A link could not be made or was lost; `code` is the close code and `site` the peer, where they are known.
+    """A connection failed or was lost.
 
-    `ours` says that this side ended it.
+    `code` is the close code and `site` is the peer, if known. `ours` is True if this side closed the connection.
     """
 
     def __init__(
@@ -163,24 +163,24 @@ class StoreError(MeshError):
 
 
 class NoRoomError(StoreError):
-    """The disk that the database is on is full."""
+    """The database's disk is full."""
 
 
 class NotAllowedError(StoreError):
-    """This user may not write the database, or the folder that it is in."""
+    """This user may not write to the database or its folder."""
 
 
 class DamagedError(StoreError):
-    """The file is no database, or one with pages that are not what they should be."""
+    """The file is corrupt or is not a database."""
 
 
 class BusyError(StoreError):
-    """Another process holds the node; the message names it."""
+    """Another process is using the node, or the node is too busy. The message says which."""
 
 
 class CorruptStateError(StoreError):
-    """Stored delivery state that cannot be read: never replaced by an empty one (NEOTH commit contract)."""
+    """Stored delivery state is unreadable. It is never silently reset (NEOTH commit contract)."""
 
 
 class RegistrationError(UsageError):
-    """A table that cannot be a destination; the message names the table, the column and the reason (profile §5)."""
+    """A table cannot be replicated. The message names the table, the column and the reason (profile §5)."""

@@ -1,7 +1,7 @@
-"""Views and row values in JSON: the one form that the CLI prints and reads and that the control API speaks.
+"""The JSON encoding of views and row values, shared by the CLI and the control API.
 
-JSON has every value of profile §4 but byte strings: those are `{"$bytes": "<lowercase hex>"}`. Booleans are kept as
-JSON's own. An object of any other shape is no value.
+Byte strings are written as `{"$bytes": "<lowercase hex>"}`. All other values of profile §4, including booleans, use
+their JSON types. No other object is a valid column value.
 """
 
 from __future__ import annotations
@@ -23,42 +23,42 @@ T = TypeVar("T")
 
 
 def to_json_builtins(value: Any) -> Any:
-    """A view, or anything made of views and row values, as what `json` can write."""
+    """Convert views and row values to objects that `json` can serialize."""
     return _wrapped(msgspec.to_builtins(value, builtin_types=(bytes,)))
 
 
 def to_json(value: Any) -> str:
-    """One line of JSON."""
+    """Serialize a value as one line of JSON."""
     return json.dumps(to_json_builtins(value), ensure_ascii=False, separators=(",", ":"))
 
 
 def from_json_builtins(raw: Any, kind: type[T]) -> T:
-    """What `json` read, as the given type; raises UsageError that says where it does not fit."""
+    """Convert parsed JSON to `kind`. Raises UsageError with the location of a mismatch."""
     try:
         return msgspec.convert(_unwrapped(raw), kind)
     except msgspec.ValidationError as error:
         raise UsageError(str(error)) from error
     except RecursionError as error:
-        raise UsageError("nested too deep") from error
+        raise UsageError("the value is nested too deeply") from error
 
 
 def parse_json(text: str | bytes) -> Any:
-    """Strict JSON with byte strings unwrapped: no NaN, no name twice in an object. Raises UsageError."""
+    """Parse JSON and decode byte strings. Raises UsageError for invalid JSON, NaN or duplicate keys."""
     try:
         return _unwrapped(json.loads(text, parse_constant=_no_constant, object_pairs_hook=_object))
     except RecursionError as error:
-        raise UsageError("not JSON: nested too deep") from error
+        raise UsageError("invalid JSON: nested too deeply") from error
     except ValueError as error:
-        raise UsageError(f"not JSON: {error}") from error
+        raise UsageError(f"invalid JSON: {error}") from error
 
 
 def parse_value(text: str | bytes) -> Any:
-    """One column value written in JSON; raises UsageError."""
+    """Parse one column value from JSON. Raises UsageError."""
     return validate_value(parse_json(text))
 
 
 def validate_value(value: Any) -> Any:
-    """The value, if it exists in the profile (§4); raises UsageError."""
+    """Return the value if it is a valid column value (profile §4), or raise UsageError."""
     if isinstance(value, str):
         _check_text(value)
         return value
@@ -68,25 +68,25 @@ def validate_value(value: Any) -> Any:
         return value
     if isinstance(value, float):
         if math.isnan(value):
-            raise UsageError("NaN is no number that can be kept (SSP/1 §2): use null where there is none")
+            raise UsageError("NaN cannot be stored (SSP/1 §2); use null instead")
         if math.isinf(value):
-            raise UsageError("infinity, or a number too large for a 64-bit float: write it as text")
+            raise UsageError("the number is infinite or too large for a 64-bit float: write it as text")
         return value
     if value is None or isinstance(value, bytes):
         return value
     kind = "an array" if isinstance(value, list) else "an object"
     if not isinstance(value, list | dict):
         raise UsageError(
-            f"a value of type {type(value).__name__} is none of a column: rows of `node.table(…)` may have datetime "
-            "and Decimal, all else is written as text"
+            f"a value of type {type(value).__name__} cannot be stored in a column: write it as text, or use "
+            "`node.table(…)` for datetime and Decimal"
         )
-    raise UsageError(f'{kind} is no column value: write it as text, and bytes as {{"{BYTES_NAME}": "<hex>"}}')
+    raise UsageError(f'{kind} is not a column value: write it as text, and bytes as {{"{BYTES_NAME}": "<hex>"}}')
 
 
 def validate_values(values: Mapping[str, Any]) -> dict[str, Any]:
-    """Columns with their values, each checked; raises UsageError."""
+    """Validate a mapping of column names to values and return a copy. Raises UsageError."""
     if not isinstance(values, (dict, Mapping)):
-        raise UsageError(f"columns are given as a mapping of names to values, not as {type(values).__name__}")
+        raise UsageError(f"columns must be a mapping of names to values, got {type(values).__name__}")
     checked = {}
     for name, value in values.items():
         try:
@@ -100,7 +100,7 @@ def _check_text(value: str) -> None:
     try:
         value.encode("utf-8")
     except UnicodeEncodeError as error:
-        raise UsageError("text that is not Unicode: bytes that are no UTF-8, or half a surrogate pair") from error
+        raise UsageError("text is not valid Unicode: it contains invalid UTF-8 or a lone surrogate") from error
 
 
 def _wrapped(value: Any) -> Any:
@@ -134,10 +134,10 @@ def _object(pairs: list[tuple[str, Any]]) -> dict[str, Any]:
     found: dict[str, Any] = {}
     for name, value in pairs:
         if name in found:
-            raise ValueError(f"the name {quoted(name)} comes twice in one object")
+            raise ValueError(f"key {quoted(name)} appears twice in one object")
         found[name] = value
     return found
 
 
 def _no_constant(name: str) -> NoReturn:
-    raise ValueError(f"{name} is no JSON number")
+    raise ValueError(f"{name} is not a JSON number")

@@ -1,1 +1,1 @@
-"""The local control API: a server beside the running node, a client for the CLI."""
+"""The local control API: the running node's HTTP server and its client."""

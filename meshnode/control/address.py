@@ -1,4 +1,4 @@
-"""Where a running node's control API is: its socket, or loopback port and token."""
+"""Locates a running node's control API."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from pathlib import Path
 
 from meshnode.home.directory import Home
 
-_UNIX_PATH_BYTES = 103  # the shortest sun_path of the systems we know (macOS), less its NUL
-_SUFFIX_BYTES = 12  # a dot and a process id, under which the socket is made
-_TOKEN_FILE_BYTES = 4096  # far more than port and token take
+_UNIX_PATH_BYTES = 103  # the shortest known sun_path (macOS), without its NUL
+_SUFFIX_BYTES = 12  # room for the ".PID" suffix of the socket's temporary name
+_TOKEN_FILE_BYTES = 4096  # far more than a port and token need
 
 
 @dataclass(frozen=True, slots=True)
 class ControlAddress:
-    """A Unix socket's path, or a loopback port with the token that it asks for."""
+    """A Unix socket path, or a loopback port and its bearer token."""
 
     path: Path | None = None
     port: int | None = None
@@ -25,12 +25,12 @@ class ControlAddress:
 
 
 def unix_socket_usable(path: Path) -> bool:
-    """Whether this system has Unix sockets and the path is short enough for one."""
+    """Return whether this system has Unix sockets and the path is short enough for one."""
     return hasattr(socket, "AF_UNIX") and len(os.fsencode(path)) + _SUFFIX_BYTES <= _UNIX_PATH_BYTES
 
 
 def control_address(home: Home) -> ControlAddress | None:
-    """Where to look for the node of this home; None where nothing was left to look at."""
+    """Return the control address recorded in a home, or None if there is none."""
     if unix_socket_usable(home.socket_path):
         return ControlAddress(path=home.socket_path) if home.socket_path.exists() else None
     try:

@@ -1,8 +1,7 @@
-"""One HTTP connection of this machine: uvicorn's, with bounds on how many there are and how long one says nothing.
+"""Uvicorn's HTTP protocol, extended with a connection limit and timeouts.
 
-What it answers by itself, before there is a request, is an error as of any operation. The bounds are against a mistaken
-program of the same user, or of any where it is a port: file descriptors that it takes are missing to the links and the
-database.
+The limits keep a faulty local program from using up file descriptors that peers and the database need. Errors sent
+before a request is parsed have the same JSON form as operation errors.
 """
 
 from __future__ import annotations
@@ -22,28 +21,28 @@ from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.control")
 
-CONNECTIONS: Final = 64  # at a time, streams among them; against a program that opens them and never ends
-HEAD_S: Final = 10.0  # seconds in which the head of a request has to be here, from when nothing else is under way
-KNOWN: Final = "meshnode.known"  # in a request's scope, where some are strangers: whether this one is not
-STALLED_S: Final = 60.0  # seconds for which an answer was not read, from which its connection makes room for others
+CONNECTIONS: Final = 64  # concurrent connections, including streams
+HEAD_S: Final = 10.0  # time for an idle connection to send a complete request head
+KNOWN: Final = "meshnode.known"  # scope key: whether the client is authenticated; True if absent
+STALLED_S: Final = 60.0  # a client that has not read for this long can be evicted
 
 
 class ServerLogger(logging.Logger):
-    """What uvicorn has to say of a connection: what strangers send is answered and no line, a fault of ours is one.
+    """Forwards uvicorn's internal errors to our log. Malformed requests are answered but not logged.
 
-    It is no logger that another part of the program could have, or silence: uvicorn's own may be in use beside us.
+    It is not registered with `logging`, because the host application may configure uvicorn's logger for itself.
     """
 
     def handle(self, record: logging.LogRecord) -> None:
-        """Say it as an event."""
+        """Log the record as a fault event."""
         error = record.exc_info[1] if record.exc_info else None
         if isinstance(error, asyncio.CancelledError):
-            return  # the node stops
-        log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=error or False, work="an answer over HTTP")
+            return  # the node is stopping
+        log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=error or False, work="an HTTP response")
 
 
 class Connection(H11Protocol):
-    """Counts, and keeps time."""
+    """An HTTP connection that enforces the limit and timeouts."""
 
     _late: asyncio.TimerHandle | None = None
     _since = 0.0  # when it began to wait for a request
@@ -57,7 +56,7 @@ class Connection(H11Protocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         if len(self.connections) > CONNECTIONS and not self._make_room():
-            self._turn_away(503, BusyError(f"{CONNECTIONS} connections are open already: end some, or try again"))
+            self._turn_away(503, BusyError(f"too many connections (limit {CONNECTIONS}); close some or try again"))
         else:
             self._await_head()
 
@@ -85,7 +84,7 @@ class Connection(H11Protocol):
         self._stalled_from = None
 
     def shutdown(self) -> None:
-        """The node stops: what was not asked to its end is not begun any more, what was is answered."""
+        """Finish a fully received request; otherwise close the connection."""
         if self.cycle is None or self.cycle.response_complete:
             self._stop_waiting()
             self.transport.close()
@@ -95,20 +94,20 @@ class Connection(H11Protocol):
             self.cycle.keep_alive = False
 
     def give_up(self) -> None:
-        """It took too long: say so where nothing was said yet, and hang up whoever reads."""
+        """Send 503 if no response has started, then abort the connection."""
         self._turn_away(503, TransportError(STOPPED))
         self.transport.abort()
 
     def send_400_response(self, msg: str) -> None:
-        """What came is no HTTP."""
-        self._turn_away(400, UsageError("this is no HTTP request, or its head is too large"))
+        """Reject input that is not HTTP."""
+        self._turn_away(400, UsageError("the HTTP request is malformed or its headers are too large"))
 
     def _await_head(self) -> None:
-        """The time runs while no request is under way; bytes that come do not lengthen it."""
+        """Run the timeout while no request is active. Incoming bytes do not extend it."""
         if self.cycle is not None and not self.cycle.response_complete:
             self._stop_waiting()
         elif self._late is None and not self.transport.is_closing():
-            late = UsageError(f"no request was here within {HEAD_S:.0f} seconds")
+            late = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
             self._since = self.loop.time()
             self._late = self.loop.call_later(HEAD_S, self._turn_away, 408, late)
 
@@ -118,16 +117,16 @@ class Connection(H11Protocol):
             self._late = None
 
     def _patience_s(self) -> float:
-        """For how long it may leave an answer unread that others wait for: a stranger's is small, and kept by none."""
+        """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
         return STALLED_S if self.scope is None or self.scope.get(KNOWN, True) else 0.0
 
     def _make_room(self) -> bool:
-        """End who asks for nothing for longest, else who has not read for longest, if that is long."""
+        """Evict the longest-idle connection, or else the longest-stalled one. Return whether one was evicted."""
         idle = [each for each in self.connections if isinstance(each, Connection) and each._late is not None]
         if idle:
             oldest = min(idle, key=lambda each: each._since)
             oldest._stop_waiting()
-            self.connections.discard(oldest)  # it counts no more, whenever its end is noticed
+            self.connections.discard(oldest)  # free the slot now, before `connection_lost` runs
             oldest.transport.abort()
             return True
         stalled = [(each._stalled_from, each) for each in self.connections if isinstance(each, Connection)]
@@ -138,7 +137,7 @@ class Connection(H11Protocol):
         return True
 
     def _turn_away(self, status: int, error: MeshError) -> None:
-        """Say why, where nothing was said yet, and hang up."""
+        """Send the error if no response has started, then close."""
         self._stop_waiting()
         if self.transport.is_closing():
             return

@@ -1,4 +1,4 @@
-"""The dashboard's door: nothing listens, and nothing of it is loaded, before somebody asks for it the first time."""
+"""Imports and starts the dashboard on first use."""
 
 from __future__ import annotations
 
@@ -16,11 +16,10 @@ if TYPE_CHECKING:
 
 
 class DashboardPort:
-    """`open` gives a way in; what it began to serve goes on until `close`.
+    """Serves the dashboard from the first `open` until `close`.
 
-    `port` 0 takes the one that `last` keeps, where it is free: a page left open finds the node again that was started
-    anew. Else the system chooses one. `page` is the file that a verb may have left, which is of no use once no way
-    in is open.
+    If `port` is 0, the port recorded in `last` is reused when free, so that open pages find a restarted node. `page` is
+    the login file written by the CLI, which is deleted when its ticket expires.
     """
 
     def __init__(self, operations: Operations, port: int, page: Path, last: Path) -> None:
@@ -34,14 +33,14 @@ class DashboardPort:
         self._clearing: asyncio.TimerHandle | None = None
 
     async def open(self) -> DashboardView:
-        """ConfigError where the port cannot be used."""
+        """Return a single-use login URL. Raises ConfigError if the port is unavailable."""
         async with self._opening:
             if self._dashboard is None:
                 from meshnode.control.web.dashboard import serve_dashboard
 
                 served = serve_dashboard(self._operations, self._port, last=_port_in(self._last))
                 self._dashboard = await self._entered.enter_async_context(served)
-                with suppress(OSError):  # a full disk closes no door
+                with suppress(OSError):  # the dashboard must open even if the disk is full
                     write_private(self._last, f"{self._dashboard.port}\n".encode())
         if self._clearing is not None:
             self._clearing.cancel()
@@ -50,20 +49,20 @@ class DashboardPort:
         return view
 
     async def close(self) -> None:
-        """End what is served, open pages too."""
+        """Stop serving and disconnect open pages."""
         if self._clearing is not None:
             self._clearing.cancel()
         self.clear()
         await self._entered.aclose()
 
     def clear(self) -> None:
-        """Take the file away, also one that a killed node left behind."""
+        """Delete the login file, including one left by a killed node."""
         with suppress(OSError):
             self._page.unlink(missing_ok=True)
 
 
 def _port_in(path: Path) -> int:
-    """What was kept; 0 where that is no port."""
+    """Return the recorded port, or 0 if it is missing or invalid."""
     try:
         port = int(path.read_text(encoding="ascii"))
     except (OSError, ValueError):

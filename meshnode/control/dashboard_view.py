@@ -1,4 +1,4 @@
-"""What `open-dashboard` answers, and where its verb leaves the way in for the browser."""
+"""The result of `open-dashboard` and the location of the login file."""
 
 from __future__ import annotations
 
@@ -7,16 +7,16 @@ from typing import Final
 
 from meshnode.api.views.common import View
 
-WAY_IN: Final = "dashboard.html"  # in the home: a page of mode 0600, since a command line is seen by other users
+WAY_IN: Final = "dashboard.html"  # a file of mode 0600, because other users could see a URL in the browser's argv
 
 
 class DashboardView(View, frozen=True, kw_only=True):
-    """A way into the dashboard that works once, until a time in ms since 1970."""
+    """A single-use dashboard login URL and its expiry time in Unix milliseconds."""
 
     url: str
     expires_ms: int
 
 
 def login_page_path(home: Path) -> Path:
-    """The page that takes the browser there."""
+    """Return the path of the file that forwards the browser to the login URL."""
     return home / WAY_IN

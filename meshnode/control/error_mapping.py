@@ -30,21 +30,21 @@ STATUSES: Final[Mapping[type[MeshError], int]] = {
     TransportError: 503,
     MeshError: 500,
 }
-"""The HTTP status of an error and of those derived from it, unless they have one of their own."""
+"""The HTTP status of each error class. Subclasses inherit it unless they are listed."""
 
 
 REQUEST_ERRORS: Final[Mapping[int, type[MeshError]]] = {
     401: UsageError,  # no token, or a wrong one
     408: UsageError,  # the request took too long to arrive
     413: UsageError,  # it is too large
-    415: UsageError,  # its body is not said to be JSON
-    503: BusyError,  # too much is asked at once
+    415: UsageError,  # its Content-Type is not JSON
+    503: BusyError,  # too many concurrent requests
 }
-"""Why a request for an operation is turned away before it reaches it."""
+"""The errors that can occur before a request reaches its operation."""
 
 
 class RefusedError(Exception):
-    """A request that is turned away before it reaches its operation: HTTP has a status of its own for why."""
+    """A request was rejected with a specific HTTP status before reaching its operation."""
 
     def __init__(self, status: int, error: MeshError, headers: Mapping[str, str] | None = None) -> None:
         super().__init__(str(error))
@@ -54,13 +54,13 @@ class RefusedError(Exception):
 
 
 def encode_error(error: MeshError) -> Failure:
-    """What the server sends."""
+    """Convert an error to its response body."""
     code = getattr(error, "code", None)
     return Failure(error=type(error).__name__, message=str(error), code=None if code is None else int(code))
 
 
 def decode_error(failure: Failure) -> MeshError:
-    """What the client raises: a class that it does not know becomes its base."""
+    """Rebuild an error from a response body. An unknown class becomes MeshError."""
     kind = getattr(errors, failure.error, None)
     if not (isinstance(kind, type) and issubclass(kind, MeshError)):
         return MeshError(failure.message)
@@ -71,10 +71,10 @@ def decode_error(failure: Failure) -> MeshError:
 
 
 def http_status(kind: type[MeshError]) -> int:
-    """The HTTP status of an error, for people with curl: programs look at its name."""
+    """Return an error's HTTP status. Programs should use the error's name, which is more specific."""
     return next(STATUSES[base] for base in kind.__mro__ if base in STATUSES)
 
 
 def error_kinds() -> list[type[MeshError]]:
-    """Every error that there is, in the order of the module that has them."""
+    """Return all error classes in definition order."""
     return [each for each in vars(errors).values() if isinstance(each, type) and issubclass(each, MeshError)]

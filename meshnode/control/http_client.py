@@ -1,4 +1,4 @@
-"""One HTTP request over the control address: h11 on asyncio streams, so that a wait can be cancelled."""
+"""A minimal HTTP client for the control API, built on h11 and asyncio streams so that it can be cancelled."""
 
 from __future__ import annotations
 
@@ -10,12 +10,12 @@ import h11
 from meshnode.control.address import ControlAddress
 from meshnode.errors import TransportError
 
-READ_BYTES = 64 * 1024  # bytes asked of the socket at once
-LOST = "the node went away while it was asked"
+READ_BYTES = 64 * 1024  # per socket read
+LOST = "lost the connection to the node during the request"
 
 
 class Exchange:
-    """A connection that carries one request and its answer."""
+    """A connection that carries one request and its response."""
 
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter, token: str | None) -> None:
         self._reader = reader
@@ -25,7 +25,7 @@ class Exchange:
 
     @classmethod
     async def open(cls, address: ControlAddress) -> Exchange | None:
-        """Connect; None where nobody listens (any more)."""
+        """Connect, or return None if nothing is listening."""
         try:
             if address.path is not None:
                 reader, writer = await asyncio.open_unix_connection(str(address.path))
@@ -36,7 +36,7 @@ class Exchange:
         return cls(reader, writer, address.token)
 
     async def ask(self, target: str, body: bytes) -> int:
-        """Send the request; returns the answer's status once its head is here."""
+        """Send a POST request and return the response status."""
         headers = [("Host", "meshnode"), ("Content-Type", "application/json"), ("Content-Length", str(len(body)))]
         if self._token is not None:
             headers.append(("Authorization", f"Bearer {self._token}"))
@@ -53,21 +53,21 @@ class Exchange:
         return event.status_code
 
     async def chunks(self) -> AsyncIterator[bytes]:
-        """The answer's body as it comes."""
+        """Yield the response body as it arrives."""
         while isinstance(event := await self._event(), h11.Data):
             yield bytes(event.data)
 
     async def body(self) -> bytes:
-        """The whole body."""
+        """Read the whole response body."""
         return b"".join([chunk async for chunk in self.chunks()])
 
     async def close(self) -> None:
-        """Hang up."""
+        """Close the connection."""
         self._writer.close()
         try:
             await self._writer.wait_closed()
         except OSError:
-            return  # the other side was faster
+            return  # the server closed first
 
     def _send(self, event: h11.Request | h11.Data | h11.EndOfMessage) -> None:
         self._writer.write(self._http.send(event) or b"")

@@ -1,4 +1,4 @@
-"""Runs an HTTP application on a socket that listens already, inside the event loop of the node."""
+"""Serves an ASGI application on a listening socket, in the node's event loop."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from meshnode.errors import ConfigError
 
 SHUTDOWN_S = 2  # seconds that requests get to finish when the node stops
 BACKLOG = 64  # connections waiting to be accepted
-TICK_S = 1.0  # seconds between two ticks of the server: the `Date` of its answers is one of seconds
+TICK_S = 1.0  # the `Date` header has a resolution of one second
 
 
 @asynccontextmanager
 async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Event) -> AsyncIterator[None]:
-    """While it is entered requests are answered; `stopping` is set when it is left, for answers that take long."""
+    """Serve requests inside the context. Sets `stopping` on exit so that long responses can end."""
     config = uvicorn.Config(
         app,
         interface="asgi3",
@@ -40,8 +40,8 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
     await asyncio.wait({task, started}, return_when=asyncio.FIRST_COMPLETED)
     if not started.done():
         started.cancel()
-        await task  # raises what went wrong
-        raise ConfigError("a server ended while it was starting")
+        await task  # raises the startup error
+        raise ConfigError("the HTTP server exited during startup")
     try:
         yield
     finally:
@@ -51,10 +51,7 @@ async def serve_http(app: ASGIApp, listener: socket.socket, stopping: asyncio.Ev
 
 
 def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
-    """A TCP socket that this machine alone reaches, on any port with 0; ConfigError where it cannot be had.
-
-    `setting` is what names the port.
-    """
+    """Listen on a loopback TCP port, or any free one if `port` is 0. Raises ConfigError, naming `setting` if given."""
     listener = socket.socket(socket.AF_INET, socket.SOCK_STREAM)
     try:
         if os.name == "posix":  # elsewhere it would let another program take the port
@@ -65,7 +62,7 @@ def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
         where = f"TCP port {port}" if port else "TCP"
         why = f"cannot listen on {where} of the loopback interface: {error.strerror or error}"
         if setting:
-            why += f"; stop the program that has it, or choose another: `meshnode config set {setting} N`"
+            why += f"; stop the program using it, or choose another port with `meshnode config set {setting} N`"
         raise ConfigError(f"{setting}: {why}" if setting else why) from error
     listener.listen(BACKLOG)
     listener.setblocking(False)
@@ -73,9 +70,9 @@ def loopback_listener(port: int = 0, setting: str = "") -> socket.socket:
 
 
 class _Server(uvicorn.Server):
-    """Leaves the process's signals to whoever runs the node, and says when it is ready.
+    """A uvicorn server that reports readiness and leaves signal handling to the application.
 
-    uvicorn itself looks ten times a second whether it is to end, which was a third of what an idle node did.
+    It waits on an event to stop. Uvicorn's polling, ten times a second, would be a third of an idle node's work.
     """
 
     def __init__(self, config: uvicorn.Config) -> None:
@@ -84,12 +81,12 @@ class _Server(uvicorn.Server):
         self._leaving = asyncio.Event()
 
     def leave(self) -> None:
-        """End, at once."""
+        """Begin shutdown immediately."""
         self.should_exit = True
         self._leaving.set()
 
     async def main_loop(self) -> None:
-        while not await self.on_tick(0):  # each tick says what time it is
+        while not await self.on_tick(0):  # a counter of 0 refreshes the `Date` header
             with suppress(TimeoutError):
                 async with asyncio.timeout(TICK_S):
                     await self._leaving.wait()
@@ -103,9 +100,9 @@ class _Server(uvicorn.Server):
         self.ready.set()
 
     async def shutdown(self, sockets: list[socket.socket] | None = None) -> None:
-        """Answer what was asked, for SHUTDOWN_S, and hang up on the rest.
+        """Give active requests SHUTDOWN_S to finish, then close their connections.
 
-        Uvicorn's own cancels what is left without an answer, and logs each as a fault.
+        Uvicorn's version cancels them without a response and logs each as an error.
         """
         for server in self.servers:
             server.close()

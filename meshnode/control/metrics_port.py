@@ -1,7 +1,7 @@
-"""Serves metrics on a TCP port of the loopback interface, where `metrics_port` of the settings names one.
+"""Serves metrics on the loopback TCP port set by `metrics_port`.
 
-No token: whoever may open a socket on this machine may read them, and there is nothing secret in them. A web page may
-not: a browser names in `Host` what the page's owner made to point here, and only this machine's own names are answered.
+Metrics contain no secrets, so any local program may read them without a token. The `Host` check keeps web pages from
+reading them through DNS rebinding.
 """
 
 from __future__ import annotations
@@ -29,7 +29,7 @@ HOSTS = ("127.0.0.1", "localhost")
 
 
 def metrics_app(operations: Operations) -> Starlette:
-    """`GET /metrics`, and nothing else."""
+    """Build an application that serves only `GET /metrics`."""
 
     async def scrape(_request: Request) -> Response:
         try:
@@ -43,9 +43,9 @@ def metrics_app(operations: Operations) -> Starlette:
 
 @asynccontextmanager
 async def metrics_port(operations: Operations, port: int) -> AsyncIterator[None]:
-    """While it is entered; with port 0 nothing listens, nor where the port is taken, which is logged.
+    """Serve metrics inside the context, unless `port` is 0.
 
-    Rows go on crossing the mesh whoever may look on: a node stops for no exporter that was there first.
+    A port that is in use is only logged, because it must not keep the node from syncing.
     """
     try:
         listener = loopback_listener(port, "metrics_port") if port else None

@@ -1,7 +1,6 @@
-"""A request's arguments, from its body or a GET's query; whatever is wrong with them is one typed error.
+"""Parses an operation's arguments from a JSON body or a GET query, raising typed errors.
 
-The socket is its owner's alone: the bounds here are against a mistaken program of the same user, which must not take
-the node's memory, or its event loop, by accident.
+Only the owner can use the socket. The limits keep a faulty client from exhausting memory or blocking the event loop.
 """
 
 from __future__ import annotations
@@ -20,22 +19,22 @@ from meshnode.control.requests import BODY_BYTES, Arguments
 from meshnode.errors import BusyError, UsageError
 from meshnode.model.formatting import quoted
 
-BODIES_BYTES: Final = 2 * BODY_BYTES  # of all requests that are read or answered; against many large ones at once
-BODY_S: Final = 60.0  # seconds in which a request has to be here; against one that never ends
+BODIES_BYTES: Final = 2 * BODY_BYTES  # total size of the bodies of concurrent requests
+BODY_S: Final = 60.0  # timeout for receiving a body
 _JSON: Final = "application/json"
 
 A = TypeVar("A", bound=Arguments)
 
 
 class BodyBudget:
-    """Holds what the requests under way have in their bodies to one budget."""
+    """Limits the total size of the request bodies in memory."""
 
     def __init__(self) -> None:
         self._taken = 0
 
     @contextmanager
     def share(self) -> Iterator[Share]:
-        """The part of one request, given back when it is left."""
+        """Yield one request's share of the budget and release it on exit."""
         share = Share(self)
         try:
             yield share
@@ -43,41 +42,41 @@ class BodyBudget:
             self._taken -= share.taken
 
     def take(self, count: int) -> None:
-        """Count some bytes in, or refuse them."""
+        """Reserve bytes. Raises RefusedError if they exceed the budget."""
         if self._taken + count > BODIES_BYTES:
-            busy = BusyError("more is being sent to the node at once than it takes: try again, one request at a time")
+            busy = BusyError("too much request data at once; try again, one request at a time")
             raise RefusedError(503, busy, {"Retry-After": "1", "Connection": "close"})
         self._taken += count
 
 
 class Share:
-    """Reads one request."""
+    """Reads one request and charges its body to the budget."""
 
     def __init__(self, bodies: BodyBudget) -> None:
         self._bodies = bodies
         self.taken = 0
 
     async def arguments(self, request: Request, kind: type[A]) -> A:
-        """What the request asks for; raises UsageError, or RefusedError."""
+        """Parse the request's arguments. Raises UsageError or RefusedError."""
         if request.method == "GET":
             return _of_query(request, kind)
         if request.url.query:
-            raise UsageError("a POST has its arguments in its body, as JSON, and none in its address")
+            raise UsageError("a POST takes its arguments in a JSON body, not in the URL")
         try:
             async with asyncio.timeout(BODY_S):
                 body = await self._body(request)
         except TimeoutError as error:
-            late = UsageError(f"the request was not here within {BODY_S:.0f} seconds")
+            late = UsageError(f"the request was not received within {BODY_S:.0f} seconds")
             raise RefusedError(408, late, {"Connection": "close"}) from error
         if not body:
             return from_json_builtins({}, kind)
         if request.headers.get("content-type", "").partition(";")[0].strip().lower() != _JSON:
-            raise RefusedError(415, UsageError(f"a request's body is JSON: say so with `Content-Type: {_JSON}`"))
+            raise RefusedError(415, UsageError(f"the request body must be JSON, with `Content-Type: {_JSON}`"))
         return from_json_builtins(_parsed(body), kind)
 
     async def _body(self, request: Request) -> bytes:
         length = request.headers.get("content-length", "")
-        if length.isdigit() and int(length) > BODY_BYTES:  # not read at all
+        if length.isdigit() and int(length) > BODY_BYTES:  # refuse without reading
             raise _too_large()
         body = bytearray()
         async for chunk in request.stream():
@@ -90,12 +89,12 @@ class Share:
 
 
 def _too_large() -> RefusedError:
-    return RefusedError(413, UsageError(f"a request is at most {BODY_BYTES} bytes"), {"Connection": "close"})
+    return RefusedError(413, UsageError(f"a request must be at most {BODY_BYTES} bytes"), {"Connection": "close"})
 
 
 def _parsed(body: bytes) -> Any:
     raw = parse_json(body)
-    if b"\\ud" in body.lower():  # half a surrogate pair is in JSON, and in no text that can be kept or told
+    if b"\\ud" in body.lower():  # JSON allows lone surrogates, but they cannot be encoded as UTF-8
         _refuse_halves(raw)
     return raw
 
@@ -105,7 +104,7 @@ def _refuse_halves(raw: Any) -> None:
         try:
             raw.encode()
         except UnicodeEncodeError as error:
-            raise UsageError("text that is not Unicode: half a surrogate pair") from error
+            raise UsageError("text is not valid Unicode: it contains a lone surrogate") from error
     elif isinstance(raw, dict):
         for name, value in raw.items():
             _refuse_halves(name)
@@ -122,7 +121,7 @@ def _of_query(request: Request, kind: type[A]) -> A:
         if name in lists:
             raw.setdefault(name, []).append(text)
         elif name in raw:
-            raise UsageError(f"{quoted(name)} is there twice")
+            raise UsageError(f"query parameter {quoted(name)} appears twice")
         else:
             raw[name] = text
     try:

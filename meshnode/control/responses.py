@@ -1,4 +1,4 @@
-"""Answers of the control API: JSON, lines of JSON, and errors, which are JSON whatever was asked."""
+"""Control API responses: JSON, JSON Lines, and errors, which are always JSON."""
 
 from __future__ import annotations
 
@@ -15,8 +15,8 @@ from meshnode.errors import MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.control")
-STOPPED: Final = "the node was stopped while it was asked"
-INTERNAL: Final = "the node failed in a way it does not know: its log says more"
+STOPPED: Final = "the node was stopped during the request"
+INTERNAL: Final = "internal error; see the node's log for details"
 JSON_TYPE: Final = "application/json"
 LINES_TYPE: Final = "application/jsonl"
 
@@ -24,17 +24,17 @@ T = TypeVar("T")
 
 
 def json_response(value: Any) -> Response:
-    """A view, or anything made of views and row values."""
+    """Return views and row values as JSON."""
     return Response(_line(value), media_type=JSON_TYPE)
 
 
 def jsonl_response(views: AsyncIterator[Any], stopping: asyncio.Event) -> Response:
-    """Views as they come, a line each."""
+    """Stream views as JSON Lines."""
     return StreamingResponse(_lines(views, stopping), media_type=LINES_TYPE)
 
 
 def error_response(error: Exception) -> Response:
-    """The answer to a request that failed."""
+    """Return the response for a failed request."""
     if isinstance(error, RefusedError):
         return Response(_line(encode_error(error.error)), error.status, dict(error.headers), JSON_TYPE)
     told = _known(error)
@@ -42,7 +42,7 @@ def error_response(error: Exception) -> Response:
 
 
 async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
-    """What takes long by intention: whoever waits for it is told that the node stops, and nobody waits for that."""
+    """Await a long operation. If the node stops first, cancel it and raise TransportError."""
     stop, answer = asyncio.ensure_future(stopping.wait()), asyncio.ensure_future(operation)
     try:
         await asyncio.wait({stop, answer}, return_when=asyncio.FIRST_COMPLETED)
@@ -56,7 +56,7 @@ async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Ev
 
 
 async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIterator[bytes]:
-    """An error is the last line. An empty first line tells the client that it is subscribed."""
+    """Yield an empty line to confirm the subscription, then one line per view. An error is the last line."""
     stop = asyncio.ensure_future(stopping.wait())
     following: asyncio.Future[Any] | None = None
     try:
@@ -82,12 +82,12 @@ async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIte
 
 
 def _line(value: Any) -> bytes:
-    """A lone surrogate, which a file's name can have, is no reason to answer nothing."""
+    """Encode one line, replacing lone surrogates, which file names can contain."""
     return to_json(value).encode("utf-8", "replace") + b"\n"
 
 
 def _known(error: Exception) -> MeshError:
-    """The error as it may be told: of a fault of this program only that there was one, and its log has the rest."""
+    """Return a MeshError unchanged. Log any other error and hide its details from the client."""
     if isinstance(error, MeshError):
         return error
     log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=error, work="a control request")

@@ -1,4 +1,4 @@
-"""Serves the control API on a Unix socket of mode 0600, or on loopback TCP with a token where there is none."""
+"""Serves the control API on a Unix socket of mode 0600, or else on loopback TCP with a token."""
 
 from __future__ import annotations
 
@@ -23,13 +23,13 @@ from meshnode.errors import BusyError, ConfigError, MeshError
 from meshnode.home.directory import Home
 from meshnode.util.private_files import write_private
 
-ANSWER_S = 2.0  # seconds that whoever may serve this home already has to answer
+ANSWER_S = 2.0  # timeout for probing an existing server
 
 
 class ControlServer:
-    """An async context manager: while it is entered, other processes of the same user reach the node.
+    """An async context manager that exposes the node to the same user's other processes.
 
-    Whoever enters it holds the home's lock, so what an earlier process left behind may be replaced.
+    The caller must hold the home's lock, which makes it safe to replace files left by an earlier process.
     """
 
     def __init__(self, operations: Operations, home: Home, *, dashboard_port: int = 0) -> None:
@@ -64,9 +64,9 @@ class ControlServer:
         await self._entered.aclose()
 
     async def _refuse_second(self) -> None:
-        """BusyError where another one answers for this home: its socket is not to be taken away from it.
+        """Raise BusyError if another server is running for this home.
 
-        What a killed node left behind is nobody's, and a port that it had may be another program's by now.
+        A killed node leaves a stale address, and its TCP port may now belong to another program, so a port is pinged.
         """
         address = control_address(self._home)
         exchange = await Exchange.open(address) if address is not None else None
@@ -80,11 +80,11 @@ class ControlServer:
         finally:
             await exchange.close()
         if answers:
-            raise BusyError(f"the node in {self._home.path} is served already: stop the other one first")
+            raise BusyError(f"a control server is already running for {self._home.path}; stop it first")
 
 
 def _unix_listener(path: Path) -> socket.socket:
-    """Bound under another name, made private, and only then listening: at no moment can others connect."""
+    """Bind under a temporary name and restrict the mode before listening, so that other users can never connect."""
     draft = path.with_name(f"{path.name}.{os.getpid()}")
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
@@ -96,6 +96,6 @@ def _unix_listener(path: Path) -> socket.socket:
     except OSError as error:
         listener.close()
         draft.unlink(missing_ok=True)
-        raise ConfigError(f"cannot make the control socket {path}: {error}") from error
+        raise ConfigError(f"cannot create the control socket {path}: {error}") from error
     listener.setblocking(False)
     return listener

@@ -1,4 +1,4 @@
-"""`verify` over the control API: a line as often as there is progress, and the report as the last one."""
+"""Streams `verify` over the control API as progress lines followed by the report."""
 
 from __future__ import annotations
 
@@ -13,19 +13,19 @@ from meshnode.control import requests as asked
 
 
 class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
-    """Either how far a comparison is, or, in the last line, its report."""
+    """A progress update or, in the last line, the report."""
 
     progress: VerifyProgress | None = None
     report: VerifyReport | None = None
 
 
 async def lines(operations: Operations, arguments: asked.Verify) -> AsyncIterator[VerifyLine]:
-    """Ends with the report, or raises; the comparison is given up where whoever asked has gone."""
+    """Yield progress and then the report. Closing the generator cancels the comparison."""
     told: asyncio.Queue[VerifyProgress] = asyncio.Queue(1)
 
     def tell(progress: VerifyProgress) -> None:
         if told.full():
-            told.get_nowait()  # who reads slowly reads the latest: nothing piles up for it
+            told.get_nowait()  # a slow client gets only the latest update
         told.put_nowait(progress)
 
     work = asyncio.ensure_future(

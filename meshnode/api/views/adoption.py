@@ -1,4 +1,4 @@
-"""What the verbs `adopt` and `release` say they did."""
+"""Result types of `adopt` and `release`."""
 
 from __future__ import annotations
 
@@ -6,16 +6,16 @@ from meshnode.api.views.common import View
 
 
 class AdoptedView(View, frozen=True, kw_only=True):
-    """What `adopt` made sync."""
+    """The database and tables that were adopted."""
 
     database: str
     tables: list[str]
-    signed: int  # events made of the rows that were there
-    readable_by_others: bool = False  # other users of this device can read the file, and with it what the node keeps
+    signed: int  # events created from existing rows
+    readable_by_others: bool = False  # other local users can read the file, including the node's data
 
 
 class ReleasedView(View, frozen=True, kw_only=True):
-    """What `release` gave back."""
+    """The database and tables that were released."""
 
     database: str
-    tables: list[str]  # that take part no longer
+    tables: list[str]  # no longer replicated

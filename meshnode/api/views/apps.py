@@ -1,4 +1,4 @@
-"""What an app that is attached to a node is told of its schema, and what it writes into it."""
+"""The messages exchanged between a node and an attached app."""
 
 from __future__ import annotations
 
@@ -8,18 +8,18 @@ import msgspec
 
 from meshnode.api.views.common import ChangeView, Receipt, RowView, Values, View
 
-WRITES_PER_CALL: Final = 10_000  # rows that one call of `write_schema` takes: one transaction
+WRITES_PER_CALL: Final = 10_000  # most rows per `write_schema` call, which is one transaction
 
 
 class ColumnShape(View, frozen=True, kw_only=True):
-    """One column, by all that decides which values it keeps."""
+    """A column's name and the type that determines how it stores values."""
 
     name: str
-    type: str  # its affinity, of a STRICT table its type
+    type: str  # the affinity, or the declared type in a STRICT table
 
 
 class TableShape(View, frozen=True, kw_only=True):
-    """One table of the schema as a projection makes it."""
+    """The definition of a table in an attached app's copy."""
 
     name: str  # without the schema
     key: list[ColumnShape]
@@ -29,36 +29,36 @@ class TableShape(View, frozen=True, kw_only=True):
 
 
 class ProjectedChange(View, frozen=True, kw_only=True):
-    """One change, its table without the schema, and the row as it is now."""
+    """A change and the row's current state. The table name has no schema prefix."""
 
     change: ChangeView
-    row: RowView | None = None  # null: it is not there
+    row: RowView | None = None  # None if the row does not exist
 
 
 class ProjectionPage(View, frozen=True, kw_only=True):
-    """What is applied together, in one transaction, and where the projection then is."""
+    """A batch to apply in one transaction, and the copy's position afterwards."""
 
     mesh: str  # id of the mesh
     site: str  # id of this device
-    epoch: str  # of this run of the node: a position is an epoch with a number
-    seq: int  # of the change sequence; counts only where no rows are told, or these are the last ones
-    rows: Literal["", "first", "more", "last", "all"] = ""  # rows are told instead of changes: which part of them
-    current: bool = False  # there was nothing beyond it
-    tables: list[TableShape] | None = None  # all there are, where that is news
+    epoch: str  # identifies this run of the node; a position is (epoch, seq)
+    seq: int  # change feed position; in a full copy, valid only on the last page
+    rows: Literal["", "first", "more", "last", "all"] = ""  # which part of a full copy this is; empty for changes
+    current: bool = False  # no further changes were pending
+    tables: list[TableShape] | None = None  # all tables, sent when they change
     changes: list[ProjectedChange] = msgspec.field(default_factory=list)
 
 
 class RowWrite(View, frozen=True, kw_only=True):
-    """One row to write, its table without the schema."""
+    """One row to write. The table name has no schema prefix."""
 
     table: str
     intent: Literal["put", "upsert", "patch", "delete"]
     columns: Values = msgspec.field(default_factory=dict)
-    key: Values | None = None  # null: the key columns are among `columns`
+    key: Values | None = None  # None if the key columns are in `columns`
 
 
 class WrittenView(View, frozen=True, kw_only=True):
-    """What was written; a projection shows it that is at the `seq` of the receipt in this epoch, or beyond."""
+    """A completed write. A copy contains it once it reaches the receipt's `seq` in this epoch."""
 
     receipt: Receipt
     epoch: str

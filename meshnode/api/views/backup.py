@@ -21,7 +21,7 @@ class BackupView(View, frozen=True, kw_only=True):
     short: str
     name: str
     events: int
-    encrypted: bool  # whether the file as a whole is under a passphrase
+    encrypted: bool  # whether the whole file is encrypted with a passphrase
     keys_protected: bool  # whether the keys in it have a passphrase of their own
     recovery_key: bool  # whether it contains the mesh's recovery key
 

@@ -1,4 +1,4 @@
-"""What became of a bundle that was written or taken in, and how far it has come meanwhile."""
+"""Progress and results of bundle export and import."""
 
 from __future__ import annotations
 
@@ -8,38 +8,38 @@ from meshnode.api.views.common import View
 
 
 class ExportView(View, frozen=True, kw_only=True):
-    """A bundle that is being written; `done` once it is sealed, on disk and in its place."""
+    """The progress of a bundle export. `done` is true once the file is sealed and on disk under its final name."""
 
     file: str
     done: bool = False
-    site: str = ""  # for whom; empty: for any member
+    site: str = ""  # the recipient; empty for any member
     name: str = ""
-    start: int = 0  # log position up to which the receiver is known to hold everything; 0: all from the beginning
+    start: int = 0  # log position that the recipient is known to have reached; 0 for a full export
     events: int = 0
     records: int = 0
     answered: int = 0  # requests that it answers
     frames: int = 0
     bytes: int = 0
-    position: int = 0  # log position up to which it carries everything
-    last: int = 0  # and will
+    position: int = 0  # log position exported so far
+    last: int = 0  # log position at which the export ends
 
 
 class IntakeView(View, frozen=True, kw_only=True):
-    """A bundle that is being taken in; `done` once all of it was."""
+    """The progress of a bundle import. `done` is true once the whole file is imported."""
 
     file: str
     done: bool = False
-    site: str  # who wrote it
+    site: str  # the exporting site
     short: str
     name: str
     events: int = 0
-    verdicts: dict[str, int] = msgspec.field(default_factory=dict)  # of these events, as notices spell them
-    records: int = 0  # that were not here
+    verdicts: dict[str, int] = msgspec.field(default_factory=dict)  # event counts by verdict, named as in notices
+    records: int = 0  # new records
     records_dropped: int = 0
     records_rejected: int = 0
     frames: int = 0
-    repeated: int = 0  # of them, those that had been taken in before
-    settled: bool = True  # nothing of it has to come once more: the next bundle of this device acknowledges all of it
-    gap: bool = False  # it goes on from what is not here: that was asked for
+    repeated: int = 0  # frames that had already been imported
+    settled: bool = True  # nothing needs resending, so this device's next bundle acknowledges all of it
+    gap: bool = False  # earlier data is missing and has been requested
     bytes: int = 0  # read so far
     size: int = 0

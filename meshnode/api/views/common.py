@@ -1,7 +1,7 @@
-"""What a node shows of itself: frozen values shared by the in-process node, the control API and the CLI.
+"""Immutable result types for status, tables, rows and maintenance.
 
-Site ids, mesh tags and digests are their text forms (profile §3). Values of rows are the profile's own (§4); how they
-look in JSON is said in `api.json_values`, and nowhere else.
+Site ids, mesh tags and digests use their text forms (profile §3). Row values follow profile §4, and `api.json_values`
+defines their JSON encoding.
 """
 
 from __future__ import annotations
@@ -17,25 +17,25 @@ from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
 
 Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
-"""Null, bool, integer, float, text or byte string (profile §4); what it refers to is said in `control/schemas.py`."""
+"""Null, bool, integer, float, text or bytes (profile §4). `control/schemas.py` defines the JSON schema."""
 
 Values: TypeAlias = dict[str, Value]
 """Column name to value."""
 
-_SHOWN = 40  # characters of a text that names no table
+_SHOWN = 40  # characters of an invalid table name quoted in an error
 IDENTITY_CHOICE_HINT = (
-    "on the copy that goes on as this device run `meshnode identity resume`; on the other one `meshnode identity renew "
-    "INVITE`, with an invite that `meshnode invite` makes on a device which may let others in"
+    "run `meshnode identity resume` on the copy that keeps this identity, and `meshnode identity renew INVITE` on "
+    "the other, with an invite from `meshnode invite` on an authority"
 )
-"""What to do where two copies of one device run (profile §8)."""
+"""Advice for when two copies of one device exist (profile §8)."""
 
 
 class View(msgspec.Struct, frozen=True, kw_only=True):
-    """Base of all views: what a reader does not know it ignores, so that versions can differ."""
+    """The base class of result types. Unknown fields are ignored, so client and node versions may differ."""
 
 
 class NoticeView(View, frozen=True, kw_only=True):
-    """A surfaced condition, aggregated (profile §6)."""
+    """A condition that may need attention, with repeats aggregated (profile §6)."""
 
     id: int = 0
     kind: str
@@ -45,47 +45,47 @@ class NoticeView(View, frozen=True, kw_only=True):
     first_ms: int
     last_ms: int
     sample: str = ""
-    acknowledged: bool = False  # its owner has seen it, and it has not arisen since
+    acknowledged: bool = False  # reset when the condition recurs
 
 
 class AcknowledgedView(View, frozen=True, kw_only=True):
-    """Notices whose owner has seen them: they are shown no more until they arise again."""
+    """The number of notices acknowledged. They are hidden until they recur."""
 
     acknowledged: int
 
 
 class GroupView(View, frozen=True, kw_only=True):
-    """One group in which a peer's watermark is not ours (SSP/1 §14.2)."""
+    """A group (author and table) in which a peer's watermark differs from this node's (SSP/1 §14.2)."""
 
     site: str  # the author
     name: str
     table: str
     side: str  # "behind": the peer is behind this node, "ahead": this node is behind the peer
-    applied: tuple[int, int] | None = None  # our watermark, None where nothing is applied here
-    told: tuple[int, int] | None = None  # the peer's, None where it told nothing: not applied there, as far as is known
-    gap_ms: int | None = None  # between the physical clocks, None where one of the two is None
-    told_ms: int | None = None  # when the peer told it
+    applied: tuple[int, int] | None = None  # the local watermark; None if nothing is applied
+    told: tuple[int, int] | None = None  # the peer's watermark; None if it reported none
+    gap_ms: int | None = None  # difference in physical time; None if either watermark is None
+    told_ms: int | None = None  # when the peer reported it
 
 
 class ConflictCounts(View, frozen=True, kw_only=True):
-    """How many conflicts nobody has decided yet."""
+    """The numbers of unresolved conflicts."""
 
     certain: int = 0
-    possible: int = 0  # no ack tells whether they are any
+    possible: int = 0  # acknowledgements do not show whether the writes were concurrent
 
 
 class LaggingView(View, frozen=True, kw_only=True):
-    """One group of which this node has not applied all that it knows of."""
+    """A group (author and table) with known events that this node has not applied."""
 
     site: str  # the author
     name: str
-    table: str  # "*.*" stands for all groups of the site past the bound on unknown tables
-    reason: str  # "held", "rejected", "hole": later events are here, earlier ones may not be, "missing": a peer told it
-    applied: tuple[int, int] | None = None  # our watermark, None where nothing is applied
+    table: str  # "*.*" covers the site's groups beyond the limit on unknown tables
+    reason: str  # "held", "rejected", "hole" (earlier events may be missing) or "missing" (a peer reported newer ones)
+    applied: tuple[int, int] | None = None  # the local watermark; None if nothing is applied
     known: tuple[int, int]
-    gap_ms: int | None = None  # between the physical clocks, None where nothing is applied
-    events: int = 0  # held
-    told_by: str = ""  # of what is missing: the peer that told of the latest
+    gap_ms: int | None = None  # difference in physical time; None if nothing is applied
+    events: int = 0  # held events
+    told_by: str = ""  # for "missing": the peer that reported the newest event
 
 
 class PeerView(View, frozen=True, kw_only=True):
@@ -97,38 +97,38 @@ class PeerView(View, frozen=True, kw_only=True):
     role: str  # authority, member or reader
     retired: bool = False
     linked: bool = False
-    address: str | None = None  # of the link, else the last one that worked
+    address: str | None = None  # the current address, or the last one that worked
     opened_by_us: bool | None = None
     software: str = ""
     last_seen_ms: int | None = None
     clock_offset_ms: int | None = None
     behind: int = 0  # events that this node holds and the peer has not acknowledged
-    unconfirmed: int = 0  # further ones that wait to be offered: the peer gets them from their authors
-    ahead: int = 0  # groups of which the peer told newer events than are here, and unanswered requests
-    in_flight: int = 0  # frames staged and not settled
-    stuck: bool = False  # stored delivery state cannot be read: nothing moves until its owner acts
-    note: str = ""  # why nothing moves, where that is known
-    told_ms: int | None = None  # when it last told how far it is; kept over restarts
-    groups_behind: int = 0  # in which it is behind this node, by its watermarks against ours
-    groups_ahead: int = 0  # in which this node is behind it
-    groups: list[GroupView] = []  # the largest gaps of both, those of unknown size first
-    groups_more: int = 0  # beyond those
+    unconfirmed: int = 0  # events to be offered later, because the peer should get them from their authors
+    ahead: int = 0  # groups in which the peer reported newer events, plus unanswered requests
+    in_flight: int = 0  # frames staged and not yet acknowledged
+    stuck: bool = False  # sync is stalled until unreadable delivery state is repaired
+    note: str = ""  # why sync is not progressing, if known
+    told_ms: int | None = None  # when the peer last reported its watermarks; survives restarts
+    groups_behind: int = 0  # groups in which the peer is behind this node
+    groups_ahead: int = 0  # groups in which this node is behind the peer
+    groups: list[GroupView] = []  # the largest gaps in either direction, unknown sizes first
+    groups_more: int = 0  # number omitted from `groups`
     reported_ms: int | None = None  # when its signed progress report arrived, if these figures come from one
     via: str = ""  # name of the member that relayed that report
 
 
 class Status(View, frozen=True, kw_only=True):
-    """One node at one moment."""
+    """A snapshot of a node's state."""
 
     running: bool
-    online: bool = True  # False while its owner cut it off
+    online: bool = True  # False after `set_online(False)`
     site: str
     short: str
     name: str
     mesh_tag: str
     home: str
     database: str
-    encrypted: bool = False  # the database file
+    encrypted: bool = False  # whether the database is encrypted
     peers: list[PeerView]
     role: str = "member"
     retired: bool = False
@@ -140,25 +140,25 @@ class Status(View, frozen=True, kw_only=True):
     started_ms: int | None = None
     tables: int = 0
     rows: int = 0
-    rows_more: bool = False  # counting stopped there: there are at least so many
+    rows_more: bool = False  # counting stopped early, so `rows` is a lower bound
     events: int = 0
     held: int = 0
-    waiting: dict[str, int] = {}  # tables that are not here, and how many events wait for each
-    unusable: dict[str, str] = {}  # registered tables that take no part as they stand, and why (profile §5)
+    waiting: dict[str, int] = {}  # held events per missing table
+    unusable: dict[str, str] = {}  # registered tables that cannot sync, with reasons (profile §5)
     open_invites: int = 0
-    expired_invites: int = 0  # that nobody used; the next invite takes them away
-    asking: list[CandidateView] = []  # who holds an invite and waits until somebody here says yes
+    expired_invites: int = 0  # expired unused; removed when the next invite is created
+    asking: list[CandidateView] = []  # devices awaiting approval to join
     conflicts: ConflictCounts = ConflictCounts()
     publishing: bool = True
-    moved: str = ""  # where the device was moved to, and what its owner can do here
+    moved: str = ""  # if the device was moved: where to, and what to do with this copy
     discovery: str = "off"  # "on", "off", or the reason why it degraded (profile §11)
-    discovery_off: str = ""  # what turned it off, where it is
-    skipped_interfaces: dict[str, str] = {}  # interfaces on which nothing is announced or looked for, and why
-    restart_required: list[str] = []  # settings of which config.toml says something else than is in force
+    discovery_off: str = ""  # why discovery is off
+    skipped_interfaces: dict[str, str] = {}  # interfaces that discovery does not use, with reasons
+    restart_required: list[str] = []  # settings changed in config.toml that need a restart
     notices: list[NoticeView] = []
-    warnings: list[str] = []  # what its owner should do about who is in (profile §9)
-    lagging: list[LaggingView] = []  # groups that this node is behind in, and why; the largest gaps
-    lagging_more: int = 0  # beyond those
+    warnings: list[str] = []  # clock and membership problems that need action (profile §9)
+    lagging: list[LaggingView] = []  # the groups in which this node is furthest behind
+    lagging_more: int = 0  # number omitted from `lagging`
 
 
 class ColumnView(View, frozen=True, kw_only=True):
@@ -170,13 +170,13 @@ class ColumnView(View, frozen=True, kw_only=True):
 
 
 class TableView(View, frozen=True, kw_only=True):
-    """One table that takes part in the mesh; `table` is its text form, `name` or `schema.name`."""
+    """A registered table. `table` is `name` or `schema.name`."""
 
     table: str
     key: list[ColumnView]
     columns: list[ColumnView]
     rows: int = 0
-    rows_more: bool = False  # counting stopped there: it has at least so many
+    rows_more: bool = False  # counting stopped early, so `rows` is a lower bound
     withheld: int = 0
     horizon: tuple[int, int] | None = None
     table_class: str = "shared"  # shared, raw or private (NEOTH)
@@ -184,12 +184,12 @@ class TableView(View, frozen=True, kw_only=True):
 
 
 class PolicyView(View, frozen=True, kw_only=True):
-    """What of this node may cross the mesh (NEOTH, content and privacy), and on which networks it shows itself."""
+    """The data that this node replicates (NEOTH, content and privacy) and the networks that it announces itself on."""
 
-    scope: list[str]  # what it takes; empty is everything
+    scope: list[str]  # the tables that it accepts; empty for all
     replicate_raw_ingress: bool
-    replay_budget_days: int  # 0: no bound
-    classes: dict[str, str] = {}  # tables that are not simply shared
+    replay_budget_days: int  # 0 for no limit
+    classes: dict[str, str] = {}  # tables whose class is not `shared`
     announce_on_untrusted_wifi: bool = True
     trusted_ssids: list[str] = []
     announce_on_unknown_networks: bool = False
@@ -197,48 +197,48 @@ class PolicyView(View, frozen=True, kw_only=True):
 
 
 class RowView(View, frozen=True, kw_only=True, repr_omit_defaults=True):
-    """One live row: unmaterialized columns are absent, cleared ones are null (profile §5)."""
+    """A visible row. Columns that were never written are absent, and cleared ones are null (profile §5)."""
 
     key: Values
     columns: Values
-    cleared: list[str] = []  # of `columns`, those that a delete cleared: no upsert wrote their null
-    unmaterialized: list[str] = []  # columns of the table that no write ever reached, whatever SQL shows for them
+    cleared: list[str] = []  # columns that are null because of a delete rather than an upsert
+    unmaterialized: list[str] = []  # columns that were never written, even if SQL shows a value
 
     def flat(self) -> Values:
-        """Key and other columns side by side; their names never collide (profile §5)."""
+        """Return key and non-key columns in one dict. Their names never collide (profile §5)."""
         return {**self.key, **self.columns}
 
 
 class RowChange(View, frozen=True, kw_only=True, forbid_unknown_fields=True):
-    """One row to write: the columns named get these values, the others stay."""
+    """One row to write. Columns that are not listed keep their values."""
 
     key: Values
     columns: Values
 
 
 class ChangeView(View, frozen=True, kw_only=True):
-    """One entry of the durable change sequence; `seq` is where to go on from.
+    """An entry in the durable change feed. Pass `seq` as `since` to resume after it.
 
-    A row that readers did not see before is told whole; of one that they do not see any more, only that.
+    A row that becomes visible is reported with all its columns, and a row that disappears with none.
     """
 
     seq: int
     table: str
     key: Values
-    exists: bool  # whether readers see the row now
+    exists: bool  # whether the row is now visible
     op: str = "upsert"  # upsert, delete, resurrect, withhold, show (profile §5), taken-back (§9), forget
     columns: Values = {}  # new values of the columns that changed, null for a cleared one
-    old: Values = {}  # what they held before, of a row that went away all it held; nothing of more than 4 KiB
-    cleared: list[str] = []  # of `columns`, those that a delete cleared: no upsert wrote their null
-    unmaterialized: list[str] = []  # columns that are as if nobody had ever written them: their value was taken back
+    old: Values = {}  # previous values, or all values of a removed row; omits anything over 4 KiB
+    cleared: list[str] = []  # columns that are null because of a delete rather than an upsert
+    unmaterialized: list[str] = []  # columns reset to never-written because their write was revoked
     partial: bool = False  # possibly without values from below the horizon (SSP/1 §13.4)
     local: bool = False  # this node wrote it
-    site: str | None = None  # whose write it was
+    site: str | None = None  # the author
     hlc: tuple[int, int] | None = None
 
 
 class ClockView(View, frozen=True, kw_only=True):
-    """Who wrote something, and when by the hybrid clock."""
+    """The author and hybrid logical clock timestamp of a write."""
 
     site: str
     hlc: tuple[int, int]
@@ -246,25 +246,25 @@ class ClockView(View, frozen=True, kw_only=True):
 
 
 class CellView(View, frozen=True, kw_only=True):
-    """One column of one row: what it holds, and which write that comes from."""
+    """A cell's value and the write that produced it."""
 
     name: str
     state: str  # written, cleared or unmaterialized (profile §5)
-    value: Value | msgspec.UnsetType = msgspec.UNSET  # absent where there is none, or where its event was evicted
-    clock: ClockView | None = None  # of the upsert that wrote it, of the delete that cleared it
+    value: Value | msgspec.UnsetType = msgspec.UNSET  # absent if there is none or its event was evicted
+    clock: ClockView | None = None  # the upsert that wrote it or the delete that cleared it
 
 
 class RowExplanation(View, frozen=True, kw_only=True):
-    """Why one row is as it is, whether readers see it or not."""
+    """The writes that determine a row's state, whether or not it is visible."""
 
     table: str
     key: Values
-    exists: bool  # whether readers see it
-    withheld: bool  # it exists by its clocks, and its table does not allow it (profile §5)
-    reason: str = ""  # why it is not what its clocks say
-    existence: ClockView | None = None  # of the write that decides whether it exists (SSP/1 §13.2)
-    tombstone: ClockView | None = None  # of its newest delete, whether or not that decides (SSP/1 §13.3)
-    horizon: tuple[int, int] | None = None  # of its table: nothing below is rebuilt
+    exists: bool  # whether the row is visible
+    withheld: bool  # the merged row exists but violates the table's constraints (profile §5)
+    reason: str = ""  # why the table differs from the merged state
+    existence: ClockView | None = None  # the write that determines existence (SSP/1 §13.2)
+    tombstone: ClockView | None = None  # the newest delete, even if superseded (SSP/1 §13.3)
+    horizon: tuple[int, int] | None = None  # the table's horizon; older state is not rebuilt
     columns: list[CellView] = []
 
 
@@ -275,23 +275,23 @@ class Receipt(View, frozen=True, kw_only=True):
     events: int
     hlc: tuple[int, int]
     event_ids: list[str] = []
-    seq: int = 0  # how far the change sequence was with it: `changes(since=…)` tells what came after
+    seq: int = 0  # change feed position; `changes(since=seq)` yields later changes
 
 
 class ImportReport(View, frozen=True, kw_only=True):
-    """What one batch of imported rows did."""
+    """The result of importing a batch of rows."""
 
     rows: int
 
 
 class RetentionReport(View, frozen=True, kw_only=True):
-    """What was taken out of the logs of some tables; no row and no clock changed."""
+    """The events removed from the log. Rows and their clocks are unchanged."""
 
     tables: list[str]
     events: int
     bytes: int
-    horizon: tuple[int, int] | None = None  # of the table that was evicted
-    freed_bytes: int = 0  # by which the database and its WAL shrank
+    horizon: tuple[int, int] | None = None  # the horizon after an eviction
+    freed_bytes: int = 0  # how much the database and its WAL shrank
     lacking: list[str] = []  # names of the members that had not confirmed the events that `everything` dropped
     warnings: list[str] = []
 
@@ -306,19 +306,19 @@ class RetirementPreview(View, frozen=True, kw_only=True):
 
 
 class HistoryRequest(View, frozen=True, kw_only=True):
-    """A table's history was asked for; the requests last until they are answered (profile §8)."""
+    """A request for a table's history, which persists until peers answer it (profile §8)."""
 
     table: str
-    asked: int  # peers
+    asked: int  # number of peers asked
 
 
 class ForgetReport(View, frozen=True, kw_only=True):
-    """A row that is forgotten on this device, or, with `undone`, taken again."""
+    """The result of forgetting a row on this device or, with `undone`, of accepting it again."""
 
     table: str
-    events: int = 0  # whose bytes were erased
+    events: int = 0  # events erased
     undone: bool = False
-    asked: int = 0  # peers asked for what was not kept
+    asked: int = 0  # peers asked to resend the erased events
 
 
 class BehindView(View, frozen=True, kw_only=True):
@@ -328,18 +328,18 @@ class BehindView(View, frozen=True, kw_only=True):
     short: str
     name: str
     linked: bool
-    behind: int = 0  # events of ours that it has not acknowledged
-    ahead: int = 0  # groups of which it told newer events than we hold
+    behind: int = 0  # local events that it has not acknowledged
+    ahead: int = 0  # groups in which it reported newer events
     reason: str = ""
 
 
 class WaitResult(View, frozen=True, kw_only=True):
-    """Whether everybody has everything, and if not, who is behind."""
+    """Whether all members are up to date, and which ones are behind."""
 
     complete: bool
     members: int
     behind: list[BehindView] = []
-    reason: str = ""  # where no member is behind and it is not complete: nobody is linked, for instance
+    reason: str = ""  # why it is incomplete although no member is behind, such as having no connections
 
 
 class TableDigest(View, frozen=True, kw_only=True):
@@ -351,26 +351,26 @@ class TableDigest(View, frozen=True, kw_only=True):
 
 
 class IdentityView(View, frozen=True, kw_only=True):
-    """Which site this home is, after its owner chose (profile §8)."""
+    """This device's identity after it was resumed or renewed (profile §8)."""
 
     site: str
     short: str
     name: str
     publishing: bool
     asked: int = 0  # peers asked for this site's own events
-    former: str = ""  # the site that this home was before, where that is a member still
+    former: str = ""  # the previous site id, if it is still a member
 
 
 class KeysView(View, frozen=True, kw_only=True):
-    """How the keys of this home are kept."""
+    """The home's key files and how they are protected."""
 
     files: list[str]
-    protected: bool  # under a passphrase
-    keyring: bool = False  # which the system's keyring keeps as well
+    protected: bool  # by a passphrase
+    keyring: bool = False  # the passphrase is stored in the system keyring
 
 
 class MovedView(View, frozen=True, kw_only=True):
-    """A device that was put into a file, or made of one."""
+    """A device that was exported to a file or imported from one."""
 
     site: str
     short: str
@@ -381,61 +381,61 @@ class MovedView(View, frozen=True, kw_only=True):
 
 
 class DifferenceView(View, frozen=True, kw_only=True):
-    """One thing that is not what the log says."""
+    """A difference between the stored state and the log."""
 
-    table: str = ""  # empty where no table is meant
+    table: str = ""  # empty if it concerns no table
     where: str
     what: str
 
 
 class CheckReport(View, frozen=True, kw_only=True):
-    """The store recomputed from its log."""
+    """The result of checking the stored state against the log."""
 
     events: int
     tables: int
     rows: int
-    given: int  # clocks, values and watermarks whose evidence is below a horizon or not kept: taken as they are
-    count: int  # differences; the first ones are named
+    given: int  # clocks, values and watermarks not checked because their events are below a horizon or gone
+    count: int  # total differences; `differences` lists the first ones
     differences: list[DifferenceView] = []
-    mendable: bool = False  # whether `--repair` would mend any of it
-    mended: int = 0  # by `--repair`; the first ones are named
+    mendable: bool = False  # whether `--repair` would fix any
+    mended: int = 0  # total fixed by `--repair`; `mendings` lists the first ones
     mendings: list[DifferenceView] = []
 
 
 class MeshCreatedView(View, frozen=True, kw_only=True):
-    """A mesh that was just founded."""
+    """A newly created mesh."""
 
     site: str
     short: str
     name: str
     mesh_tag: str
     home: str
-    recovery_key: str  # the file to move away (profile §9)
+    recovery_key: str  # path of the key file, which should be moved off the device (profile §9)
     port: int
 
 
 def parse_table(text: str) -> tuple[str, str]:
-    """`name` or `schema.name` to (schema, table); schema `main` is the one left out (profile §5)."""
+    """Split `name` or `schema.name` into (schema, table). The default schema is `main` (profile §5)."""
     if not isinstance(text, str):
-        raise UsageError(f"{text!r} names no table: write NAME, or SCHEMA.NAME")
+        raise UsageError(f"invalid table name {text!r}: use NAME or SCHEMA.NAME")
     schema, dot, name = text.partition(".")
     if not dot:
         schema, name = "main", text
     if not schema or not name or "." in name:
-        raise UsageError(f"{text[:_SHOWN]!r} names no table: write NAME, or SCHEMA.NAME")
+        raise UsageError(f"invalid table name {text[:_SHOWN]!r}: use NAME or SCHEMA.NAME")
     if max(len(part.encode("utf-8", "replace")) for part in (schema, name)) > NAME_BYTES:  # no frame could carry it
-        raise UsageError(f"{text[:_SHOWN]!r} names no table: a name has at most {NAME_BYTES} bytes")
+        raise UsageError(f"invalid table name {text[:_SHOWN]!r}: a name must be at most {NAME_BYTES} bytes")
     return schema, name
 
 
 def parse_class(text: str) -> TableClass:
-    """The class of a table by its name."""
+    """Parse a table class. Raises UsageError."""
     try:
         return TableClass(text)
     except ValueError:
-        raise UsageError(f"{quoted(text)} is no class of tables: there are {', '.join(TableClass)}") from None
+        raise UsageError(f"unknown table class {quoted(text)}; choose from {', '.join(TableClass)}") from None
 
 
 def table_text(schema: str, name: str) -> str:
-    """The text form of a table."""
+    """Format a table name, omitting the schema `main`."""
     return name if schema == "main" else f"{schema}.{name}"

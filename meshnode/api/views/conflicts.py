@@ -1,4 +1,4 @@
-"""The conflict ledger as people and programs see it."""
+"""Result types of the conflict operations."""
 
 from __future__ import annotations
 
@@ -6,47 +6,47 @@ from meshnode.api.views.common import Value, Values, View
 
 
 class SideView(View, frozen=True, kw_only=True):
-    """One of the two writes. Where `column` is null, `value` is what was written of the row, null for a delete."""
+    """One write in a conflict. If the conflict's `column` is null, `value` is the written row, or null for a delete."""
 
     site: str
     name: str = ""
     value: Value = None
     hlc: tuple[int, int]
-    event: str  # its id
-    kept: bool = True  # False where the value is not in the log any more, and was too large for the ledger
-    left_out: bool = False  # its value is too large for a list with so many others: `meshnode events` has it
+    event: str  # event id
+    kept: bool = True  # False if the value has left the log and was too large for the ledger
+    left_out: bool = False  # the value was omitted to limit the listing's size; see `meshnode events`
 
 
 class ConflictView(View, frozen=True, kw_only=True):
-    """Two writes of one cell by two sites, of which neither, as far as is known, had seen the other."""
+    """Two writes to one cell by different sites, neither of which is known to have seen the other."""
 
-    id: str  # the same at both authors
+    id: str  # the same on both authors' devices
     table: str
-    key: Values  # empty where it is too large for a list with so many others
-    column: str | None  # null: whether the row exists
+    key: Values  # empty if omitted to limit the listing's size
+    column: str | None  # None if the conflict is over the row's existence
     ours: SideView
     theirs: SideView
-    shown: str  # whose value a reader sees: "ours", "theirs", or "neither", where something else was written since
-    other: Value = None  # what a reader sees where that is neither; null where it is too large for a list, too
-    certainty: str  # "certain", or "possible" where no ack tells
+    shown: str  # the current value: "ours", "theirs", or "neither" after a later write
+    other: Value = None  # the current value if `shown` is "neither"; None if too large for the listing
+    certainty: str  # "certain", or "possible" if acknowledgements are inconclusive
     status: str  # open, acknowledged, resolved, withdrawn
-    reason: str = ""  # why it is not open any more
+    reason: str = ""  # why it was closed
     recorded_ms: int
-    change: int  # where a subscriber goes on from
+    change: int  # position from which a subscriber resumes
 
     @property
     def value(self) -> Value:
-        """What a reader sees, as far as the two sides and `other` have it."""
+        """The cell's current value, unless it was omitted from this view."""
         if self.shown == "neither":
             return self.other
         return self.ours.value if self.shown == "ours" else self.theirs.value
 
 
 class ConflictReceipt(View, frozen=True, kw_only=True):
-    """What became of a conflict that somebody decided."""
+    """The result of resolving or acknowledging a conflict."""
 
     id: str
     status: str
-    preferred: str | None = None  # the site whose value is to show
-    event: str | None = None  # the event that was written for it, null where the value showed already
+    preferred: str | None = None  # the site whose value was chosen
+    event: str | None = None  # the event that restored the value; None if it was already current
     shown: str

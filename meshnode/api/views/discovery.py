@@ -1,4 +1,4 @@
-"""What `discover` shows: interfaces, members and strangers, and why each is dialed or is not (profile §11)."""
+"""Result types of `discover`: interfaces, announcements and dial states (profile §11)."""
 
 from __future__ import annotations
 
@@ -9,17 +9,21 @@ class InterfaceView(View, frozen=True, kw_only=True):
     """One network interface of this device."""
 
     name: str
-    used: bool  # to announce and browse on
-    reason: str = ""  # why it is not
+    used: bool  # for announcing and browsing
+    reason: str = ""  # why it is unused
     up: bool = True
     addresses: tuple[str, ...] = ()
 
 
 class AnnouncementView(View, frozen=True, kw_only=True):
-    """One announcement as it was claimed; only of a verified one anything is proven."""
+    """An mDNS announcement. Its contents are unauthenticated unless it is verified.
+
+    `standing` is `verified`, `own`, `unknown-site`, `other-mesh`, `no-attestation`, `wrong-port`, `bad-attestation` or
+    `malformed`.
+    """
 
     instance: str
-    standing: str  # verified, or the kind of reason why it is not: see `net.seen.Standing`
+    standing: str
     reason: str = ""
     site: str = ""
     short: str = ""
@@ -28,7 +32,7 @@ class AnnouncementView(View, frozen=True, kw_only=True):
 
 
 class PassedOverView(View, frozen=True, kw_only=True):
-    """An address at which another site answered than the one that was dialed."""
+    """An address that is skipped because a different site answered there."""
 
     address: str
     site: str
@@ -36,19 +40,22 @@ class PassedOverView(View, frozen=True, kw_only=True):
 
 
 class DialView(View, frozen=True, kw_only=True):
-    """How it is with dialing somebody, in a word (see `node.dialreason.Dialing`) and in words."""
+    """The state of connection attempts to a member or address.
+
+    `state` is a keyword, such as `linked`, `dialing`, `waiting`, `no-address` or `max-links`, and `why` explains it.
+    """
 
     state: str
     why: str
-    in_s: float | None = None  # seconds to the next attempt, where one is waited for
+    in_s: float | None = None  # seconds until the next attempt, if one is scheduled
     failures: int = 0
-    error: str = ""  # why the last attempt led to no link, or the last link ended
-    addresses: tuple[str, ...] = ()  # what is tried, in this order
+    error: str = ""  # why the last attempt failed or the last connection closed
+    addresses: tuple[str, ...] = ()  # in dialing order
     passed_over: tuple[PassedOverView, ...] = ()
 
 
 class FoundMemberView(View, frozen=True, kw_only=True):
-    """Another member, seen or not."""
+    """Another member, with its announcements and dial state."""
 
     site: str
     short: str
@@ -60,23 +67,23 @@ class FoundMemberView(View, frozen=True, kw_only=True):
 
 
 class PeerAddressView(View, frozen=True, kw_only=True):
-    """An address that the settings say to dial (`peers`)."""
+    """An address from the `peers` setting."""
 
     address: str
-    site: str = ""  # who answered there
+    site: str = ""  # the site that answered there
     short: str = ""
     dial: DialView
 
 
 class DiscoverView(View, frozen=True, kw_only=True):
-    """Who and what is around this device."""
+    """This device's network interfaces and the devices found on them."""
 
     running: bool
-    discovery: str  # as `status` has it
+    discovery: str  # as in `Status.discovery`
     interfaces: tuple[InterfaceView, ...] = ()
     members: tuple[FoundMemberView, ...] = ()
     peers: tuple[PeerAddressView, ...] = ()
-    strangers: tuple[AnnouncementView, ...] = ()  # whatever is not proven to be by a member
-    own: tuple[AnnouncementView, ...] = ()  # this device's own, once it was heard
-    deaf: str = ""  # why nobody out there could be heard, if so
-    notes: tuple[str, ...] = ()  # what else its owner may want to know of the settings
+    strangers: tuple[AnnouncementView, ...] = ()  # announcements not verified as a member's
+    own: tuple[AnnouncementView, ...] = ()  # this device's own announcements, once received
+    deaf: str = ""  # why announcements cannot be received, if that is the case
+    notes: tuple[str, ...] = ()  # remarks about the settings

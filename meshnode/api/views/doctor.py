@@ -1,4 +1,4 @@
-"""What `doctor` tells: findings, each with its verdict, what was found and what to do."""
+"""Result types of `doctor`."""
 
 from __future__ import annotations
 
@@ -7,28 +7,28 @@ from collections.abc import Sequence
 from meshnode.api.views.common import View
 
 PASS, WARN, FAIL = "pass", "warn", "fail"
-VERDICTS = (PASS, WARN, FAIL)  # from the best to the worst
+VERDICTS = (PASS, WARN, FAIL)  # best to worst
 
 
 class FindingView(View, frozen=True, kw_only=True):
-    """One thing that a check found."""
+    """One finding of a check."""
 
     check: str
     verdict: str  # pass, warn or fail
     found: str
-    todo: str = ""  # what to do about it; empty where nothing is to be done
+    todo: str = ""  # the suggested fix; empty if no action is needed
 
 
 class DoctorView(View, frozen=True, kw_only=True):
-    """All that was found, check by check; the worst of a check's findings is the check's verdict."""
+    """All findings in check order. A check's verdict is that of its worst finding."""
 
     home: str
-    running: bool  # a node answered, and said what only it knows
-    software: str = ""  # what looked: the node where one runs, else the program
-    verdict: str  # the worst
+    running: bool  # whether a running node answered
+    software: str = ""  # the version that ran the checks: the node's if running, else the client's
+    verdict: str  # the worst of all findings
     findings: tuple[FindingView, ...] = ()
 
 
 def worst(findings: Sequence[FindingView]) -> str:
-    """The verdict over all of them."""
+    """Return the worst verdict, or PASS if there are no findings."""
     return max((finding.verdict for finding in findings), key=VERDICTS.index, default=PASS)

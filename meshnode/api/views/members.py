@@ -1,4 +1,4 @@
-"""What a node shows of who belongs to the mesh, and of the records that say so (profile §9)."""
+"""Result types for members and membership records (profile §9)."""
 
 from __future__ import annotations
 
@@ -8,19 +8,19 @@ from meshnode.api.views.common import View
 
 
 class MemberView(View, frozen=True, kw_only=True):
-    """One device that is or was a member, this one included; those that let others in come first, seniors before."""
+    """A current or retired member, possibly this device. Lists put authorities first, by seniority."""
 
     site: str
     short: str
     name: str
     role: str  # authority, member or reader
-    own: bool = False  # this very device
-    seniority: int | None = None  # 1 is the most senior of the authorities; None of any other device
-    by: str  # the name of who let it in
+    own: bool = False  # this device
+    seniority: int | None = None  # 1 for the most senior authority; None for other roles
+    by: str  # name of the authority that added it
     by_site: str
-    since_ms: int  # when that was, by the clock of who let it in
+    since_ms: int  # when it was added, by that authority's clock
     retired: bool = False
-    cutoff: tuple[int, int] | None = None  # what a retired one dated above it does not stand
+    cutoff: tuple[int, int] | None = None  # a retired member's writes after this HLC are revoked
     retired_by: str = ""
     linked: bool = False
     last_seen_ms: int | None = None
@@ -32,20 +32,20 @@ class MemberView(View, frozen=True, kw_only=True):
 
 
 class RecordView(View, frozen=True, kw_only=True):
-    """A record that was signed here, counts, and is on its way to everybody."""
+    """A membership record that was signed on this device, is in effect, and is being sent to all members."""
 
     record: str  # its id
     kind: str  # vouch, role or retirement
-    site: str  # whom it is about
+    site: str  # the record's subject
     short: str
     name: str
     by: str
     by_site: str
     issued: tuple[int, int]
-    warnings: tuple[str, ...] = ()  # of a retirement: data that it may have cost
-    role: str = ""  # of a role
-    cutoff: tuple[int, int] | None = None  # of a retirement
-    lost: tuple[str, ...] = ()  # no members any more because of it: only the retired device had let them in
+    warnings: tuple[str, ...] = ()  # for a retirement: possible data loss
+    role: str = ""  # for a role record
+    cutoff: tuple[int, int] | None = None  # for a retirement
+    lost: tuple[str, ...] = ()  # devices also removed, because only the retired device had vouched for them
     acknowledged: tuple[str, ...] = ()  # names of the other active members that have the retirement
     unacknowledged: tuple[str, ...] = ()  # and of those that may still sync with the retired device
 
@@ -57,12 +57,12 @@ class LeaveView(View, frozen=True, kw_only=True):
     short: str
     name: str
     cutoff: tuple[int, int]
-    untold: tuple[str, ...] = ()  # members that have not heard of it yet
-    told: tuple[str, ...] = ()  # members that have, and will relay it to the others
+    untold: tuple[str, ...] = ()  # members not yet notified
+    told: tuple[str, ...] = ()  # members notified, which will relay it to the others
 
 
 def only_authority(views: Sequence[MemberView]) -> MemberView | None:
-    """The one device that may let others in or retire them, where there is only one and somebody else is in."""
+    """Return the sole authority if there is exactly one and the mesh has other active members, else None."""
     standing = [view for view in views if view.seniority is not None]
     others = [view for view in views if not view.retired and view not in standing]
     return standing[0] if len(standing) == 1 and others else None

@@ -1,4 +1,4 @@
-"""Metrics as values, and as the Prometheus text format 0.0.4 that every scraper reads."""
+"""Metric types and their encoding in the Prometheus text format 0.0.4."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ _ESCAPES: Final = str.maketrans({"\\": "\\\\", "\n": "\\n", '"': '\\"'})
 
 
 class Sample(View, frozen=True, kw_only=True):
-    """One number of a metric; `suffix` is what a histogram puts behind its name."""
+    """One sample of a metric. For histograms, `suffix` is appended to the metric's name."""
 
     value: float
     labels: dict[str, str] = msgspec.field(default_factory=dict)
@@ -27,7 +27,7 @@ class Sample(View, frozen=True, kw_only=True):
 
 
 class MetricView(View, frozen=True, kw_only=True):
-    """One metric with all its numbers."""
+    """A metric and its samples."""
 
     name: str
     kind: str  # counter, gauge or histogram
@@ -36,14 +36,14 @@ class MetricView(View, frozen=True, kw_only=True):
 
 
 def single(name: str, kind: str, help_text: str, value: float) -> MetricView:
-    """A metric of one number."""
+    """Build a metric with one sample."""
     return MetricView(name=name, kind=kind, help=help_text, samples=[Sample(value=float(value))])
 
 
 def labelled(
     name: str, kind: str, help_text: str, labels: Sequence[str], values: Mapping[tuple[str, ...], float]
 ) -> MetricView:
-    """A metric with a number for each combination of label values."""
+    """Build a metric with one sample per combination of label values."""
     samples = [
         Sample(value=float(value), labels=dict(zip(labels, key, strict=True))) for key, value in sorted(values.items())
     ]
@@ -51,7 +51,7 @@ def labelled(
 
 
 def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
-    """A metric with its buckets."""
+    """Build a histogram metric."""
     upto, total = measured.read()
     bounds = [*map(_number, measured.bounds), "+Inf"]
     samples = [
@@ -62,7 +62,7 @@ def histogram(name: str, help_text: str, measured: Histogram) -> MetricView:
 
 
 def exposition(metrics: Iterable[MetricView]) -> str:
-    """The text that a scraper reads."""
+    """Encode metrics in the Prometheus text format."""
     lines = []
     for metric in metrics:
         lines.append(f"# HELP {metric.name} {metric.help}".replace("\\", "\\\\").replace("\n", "\\n"))

@@ -1,4 +1,4 @@
-"""What a node shows of letting devices in, invites and nearby ones (profile §10)."""
+"""Result types for invites and nearby pairing (profile §10)."""
 
 from __future__ import annotations
 
@@ -6,62 +6,62 @@ import msgspec
 
 
 class PairingView(msgspec.Struct, frozen=True, kw_only=True):
-    """Base of these views, as `views.View` is of the others: what a reader does not know it ignores."""
+    """The base class of pairing results. Unknown fields are ignored, as for `View`."""
 
 
 class InviteView(PairingView, frozen=True, kw_only=True):
-    """An open invite. `invite` holds a secret: it is shown to the person who asked and goes nowhere else."""
+    """A new invite. `invite` contains a secret and is returned only to the caller that created it."""
 
     invite: str
     expires_ms: int
     addresses: list[str] = []
-    id: str = ""  # names it without its secret (`Node.invited`)
-    confirm: bool = False  # a person is asked about whoever comes with it
+    id: str = ""  # non-secret identifier, for `Node.invited`
+    confirm: bool = False  # joining requires approval
 
     def __repr__(self) -> str:
         return f"InviteView(invite=…, expires_ms={self.expires_ms}, addresses={self.addresses}, id={self.id!r})"
 
 
 class CandidateView(PairingView, frozen=True, kw_only=True):
-    """A device that proved to hold an invite; `name` is what it calls itself."""
+    """A device that has proved that it holds an invite. The device chose `name` itself."""
 
     site: str
     short: str
     name: str
     since_ms: int = 0
-    expires_ms: int = 0  # until then somebody can say yes
+    expires_ms: int = 0  # deadline for approval
 
 
 class OpenInviteView(PairingView, frozen=True, kw_only=True):
-    """An invite that somebody may still come in by, without what opens it."""
+    """An invite that can still be used, without its secret."""
 
     id: str
     expires_ms: int
     confirm: bool = False
-    who: CandidateView | None = None  # who asks by it
+    who: CandidateView | None = None  # the device awaiting approval
 
 
 class InvitedView(PairingView, frozen=True, kw_only=True):
-    """What became of an invite."""
+    """The state of an invite."""
 
-    state: str  # open, asks, joined, denied, withdrawn, burnt (by wrong proofs), expired
-    who: CandidateView | None = None  # who asks, or joined, or was denied
+    state: str  # open, asks (awaiting approval), joined, denied, withdrawn, burnt (too many wrong proofs), expired
+    who: CandidateView | None = None  # the device that used it
 
 
 class NearbyView(PairingView, frozen=True, kw_only=True):
-    """Whether this device lets nearby ones pair without a string, and how far that is (profile §10)."""
+    """The state of nearby pairing, which needs no invite (profile §10)."""
 
-    state: str  # closed, open, asks (digits are to be compared), agreed (the other person's word is missing), joined
+    state: str  # closed, open, asks (compare the digits), agreed (awaiting the other device), joined
     until_ms: int = 0  # while open
-    addresses: list[str] = []  # where it can be reached for that, while open
-    announced: str = ""  # `on`, or why it cannot be found by its name
-    code: str = ""  # six digits, to be equal on both screens
-    who: CandidateView | None = None  # who wants to join, or joined
-    reason: str = ""  # why it is closed and nobody joined
+    addresses: list[str] = []  # pairing addresses, while open
+    announced: str = ""  # `on`, or why the device cannot be found by name
+    code: str = ""  # six digits that must match on both screens
+    who: CandidateView | None = None  # the joining device
+    reason: str = ""  # why pairing closed without a new member
 
 
 class NearbyDeviceView(PairingView, frozen=True, kw_only=True):
-    """A device on this network that was opened to nearby ones; nothing of it is proven."""
+    """A device on this network that is open for pairing. These fields are unauthenticated."""
 
     name: str
     site: str
@@ -71,7 +71,7 @@ class NearbyDeviceView(PairingView, frozen=True, kw_only=True):
 
 
 class JoinView(PairingView, frozen=True, kw_only=True):
-    """A mesh that this device just became a member of."""
+    """The result of joining a mesh."""
 
     site: str
     short: str

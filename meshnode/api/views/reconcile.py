@@ -1,4 +1,4 @@
-"""What `verify` tells of two members that were compared (profile §15)."""
+"""Result types of `verify`, which compares two members (profile §15)."""
 
 from __future__ import annotations
 
@@ -8,28 +8,28 @@ from meshnode.api.views.common import Values
 
 
 class VerifyProgress(Struct, frozen=True, kw_only=True):
-    """How far a comparison is: `reading` this side's log and rows, `waiting`, `comparing`, `repairing`."""
+    """The progress of a comparison. `state` is `reading`, `waiting`, `comparing` or `repairing`."""
 
     state: str
     items: int = 0  # events and rows read so far
 
 
 class ComparedEvent(Struct, frozen=True, kw_only=True):
-    """An event that one side alone has."""
+    """An event that only one of the two members has."""
 
     id: str
     site: str
     short: str
     hlc: tuple[int, int]
     where: str  # `here` or `there`
-    columns: list[str] | None  # None: it deletes the row
+    columns: list[str] | None  # None for a delete
 
 
 class ComparedRowView(Struct, frozen=True, kw_only=True):
-    """A row in which the two differ; `kind` is `fault`, `pending`, `schema`, `horizon` or `policy`."""
+    """A row that differs between the members. `kind` is `fault`, `pending`, `schema`, `horizon` or `policy`."""
 
     table: str
-    key: Values | None  # None where the bytes of its event cannot be read
+    key: Values | None  # None if its event is unreadable
     kind: str
     what: str
     events: list[ComparedEvent] = []
@@ -37,7 +37,7 @@ class ComparedRowView(Struct, frozen=True, kw_only=True):
 
 
 class ComparedTableView(Struct, frozen=True, kw_only=True):
-    """One table, as either side has it."""
+    """The comparison of one table, with counts for this node (`here`) and the peer (`there`)."""
 
     table: str
     compared: bool
@@ -46,27 +46,27 @@ class ComparedTableView(Struct, frozen=True, kw_only=True):
     events_there: int = 0
     rows_here: int = 0
     rows_there: int = 0
-    above_here: int = 0  # events that are later than what is compared
+    above_here: int = 0  # events after the comparison's cutoff
     above_there: int = 0
     below_here: int = 0  # events below the later horizon of the two
     below_there: int = 0
-    kind: str = ""  # `schema`, `horizon` or `policy` where that explains what is not compared
+    kind: str = ""  # why something was not compared: `schema`, `horizon` or `policy`
     note: str = ""
 
 
 class VerifyReport(Struct, frozen=True, kw_only=True):
-    """Two members compared up to an HLC."""
+    """The result of comparing two members up to an HLC timestamp."""
 
     site: str
     short: str
     name: str
     up_to: tuple[int, int]
-    equal: bool  # whatever was compared is the same
-    fault: bool  # something differs that nothing explains
+    equal: bool  # everything that was compared is equal
+    fault: bool  # there is an unexplained difference
     counts: dict[str, int] = {}  # rows that differ, by kind
-    rows: list[ComparedRowView] = []  # the worst first, bounded
+    rows: list[ComparedRowView] = []  # worst first, truncated
     rows_more: int = 0
-    unnamed: int = 0  # differences beyond what a comparison looks into, at least
+    unnamed: int = 0  # lower bound on the differences that were not examined in detail
     tables: list[ComparedTableView] = []
     tables_more: int = 0  # tables that did not fit
     exchanges: int = 0

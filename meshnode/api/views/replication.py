@@ -1,4 +1,4 @@
-"""What `sync-state`, `frontier` and `sync-request` tell of the streams to other members (NEOTH, operator commands)."""
+"""Result types of `sync-state`, `frontier` and `sync-request` (NEOTH, operator commands)."""
 
 from __future__ import annotations
 
@@ -12,14 +12,14 @@ class StagedView(Struct, frozen=True, kw_only=True):
     kind: str  # events, records, events again, records again, answered
     items: int
     bytes: int
-    attempts: int  # how often it was sent again
+    attempts: int  # times resent
 
 
 class RequestView(Struct, frozen=True, kw_only=True):
-    """Something that one node asks of another until it is answered (profile §8)."""
+    """A backfill request, which persists until it is answered (profile §8)."""
 
     id: str
-    what: str  # as `table main.notes` or `site 1eed29b1`
+    what: str  # such as `table main.notes` or `site 1eed29b1`
 
 
 class SyncStateView(Struct, frozen=True, kw_only=True):
@@ -30,28 +30,28 @@ class SyncStateView(Struct, frozen=True, kw_only=True):
     name: str
     linked: bool = False
     path: str
-    cursor: int  # log position up to which the peer acknowledged everything; where others' are offered, all of ours
-    offer_cursor: int | None = None  # likewise of events by others, where they are offered before they are sent
+    cursor: int  # acknowledged log position; covers only local events if `offer_cursor` is set
+    offer_cursor: int | None = None  # the same for other authors' events, if they are offered before being sent
     record_cursor: int
     settled_no: int  # the last frame that it acknowledged
     staged: list[StagedView] = []
     next_inbound: int = 0  # number of the peer's next frame, 0 before it opened a stream
     lag_events: int = 0  # events that the peer should get and has not acknowledged
-    unconfirmed: int = 0  # events of others that it is expected to have from them, and is offered if not
+    unconfirmed: int = 0  # events that the peer should get from their authors; offered later if it does not
     lag_records: int = 0
-    lag_ms: int = 0  # how long ago the first of those events was written, by its own clock
-    reoffers: int = 0  # events and records that are offered again: rejected, or asked for
-    rejected: int = 0  # of them, those that wait for the next cycle
-    backfills: list[str] = []  # tables of which more is to be offered again
-    asked: list[RequestView] = []  # of ours, not answered
+    lag_ms: int = 0  # age of the oldest unacknowledged event, by its HLC
+    reoffers: int = 0  # rejected or requested events and records in the resend queue
+    rejected: int = 0  # those of `reoffers` that wait for the next cycle
+    backfills: list[str] = []  # tables with a backfill in progress
+    asked: list[RequestView] = []  # this node's unanswered requests
     unanswered: list[str] = []  # ids of the peer's requests that are not marked answered
     last_error: str = ""
-    stuck: bool = False  # something cannot be read: that stream stands still, its cursor unmoved
+    stuck: bool = False  # the stream is stalled by unreadable data; its cursor does not advance
     why: str = ""
 
 
 class FrontierView(Struct, frozen=True, kw_only=True):
-    """One slot of the causal frontier: evidence of order, and of nothing else (NEOTH)."""
+    """One slot of the causal frontier. It is evidence of ordering only (NEOTH)."""
 
     site: str
     short: str
@@ -62,17 +62,17 @@ class FrontierView(Struct, frozen=True, kw_only=True):
 
 
 class AskedView(Struct, frozen=True, kw_only=True):
-    """What one peer was asked for."""
+    """A sync request to one peer."""
 
     site: str
     short: str
     name: str
-    linked: bool  # the request is on its way; otherwise it waits for the next link
+    linked: bool  # False if the request waits for the next connection
     id: str
-    table: str  # its name, or * for every one
+    table: str  # a table name, or * for all
 
 
 class SyncRequest(Struct, frozen=True, kw_only=True):
-    """The receipt of a request: durable until each peer has answered."""
+    """The receipt for a sync request, which persists until each peer has answered."""
 
     asked: list[AskedView]

@@ -1,4 +1,4 @@
-"""What is shown of settings, and the receipts of changing them: no secret is ever a setting."""
+"""Result types for reading and changing settings. Settings never contain secrets."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from meshnode.api.views.common import View
 
 
 class SettingView(View, frozen=True, kw_only=True):
-    """One setting as it is in force."""
+    """A setting and its effective value."""
 
     setting: str
     value: Any
     default: Any
-    source: str  # default, file, or command line: what the node was started with stands before the file
-    applies: str  # live: a change is in force at once; restart: at the next start
-    pending: Any = msgspec.UNSET  # what it will be after the next start, where the file says that by now
+    source: str  # default, file, or command line, which overrides the file
+    applies: str  # when a change takes effect: live or restart
+    pending: Any = msgspec.UNSET  # the value after a restart, if the file has changed
     about: str
 
 
@@ -26,42 +26,42 @@ class ConfigView(View, frozen=True, kw_only=True):
 
     file: str
     running: bool
-    site: str = ""  # of the node that runs
-    digest: str  # of the snapshot: of what the file says of every setting
-    restart_required: tuple[str, ...] = ()  # settings of which the file says something else than is in force
+    site: str = ""  # the running node's site id
+    digest: str  # digest of the file's values for all settings
+    restart_required: tuple[str, ...] = ()  # changed settings that need a restart
     settings: tuple[SettingView, ...]
 
 
 class BeforeAfter(View, frozen=True, kw_only=True):
-    """What the file said of one setting, and says now."""
+    """A setting's value in the file before and after a change."""
 
     before: Any
     after: Any
 
 
 class ConfigReceipt(View, frozen=True, kw_only=True):
-    """What came of a change (NEOTH): nothing of it is a secret."""
+    """The result of changing settings (NEOTH). It contains no secrets."""
 
     changed: dict[str, BeforeAfter]
-    reloaded: bool  # the running node answered that it has taken over the snapshot of this digest
-    restart_required: tuple[str, ...]  # settings that wait for the next start of the node that runs
-    overridden: tuple[str, ...] = ()  # settings that keep what the node was started with, whatever the file says
+    reloaded: bool  # the running node confirmed loading the configuration with this digest
+    restart_required: tuple[str, ...]  # changed settings that need a restart
+    overridden: tuple[str, ...] = ()  # settings that startup options override
     digest: str
-    site: str = ""  # of the node that answered
+    site: str = ""  # the running node's site id
 
 
 class ReloadView(View, frozen=True, kw_only=True):
-    """The running node's answer: which snapshot it has taken over."""
+    """The configuration that the running node has loaded."""
 
     site: str
     digest: str
-    changed: tuple[str, ...] = ()  # settings that are another now
+    changed: tuple[str, ...] = ()  # settings whose effective value changed
     restart_required: tuple[str, ...] = ()
     overridden: tuple[str, ...] = ()
 
 
 class FaultView(View, frozen=True, kw_only=True):
-    """One thing that is wrong with a file."""
+    """An error in a configuration file."""
 
     line: int
     setting: str
@@ -69,7 +69,7 @@ class FaultView(View, frozen=True, kw_only=True):
 
 
 class ConfigCheck(View, frozen=True, kw_only=True):
-    """Whether a file can be used."""
+    """The result of validating a configuration file."""
 
     file: str
     valid: bool

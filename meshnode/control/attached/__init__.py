@@ -1,1 +1,1 @@
-"""An app of this device that shares the node which runs here, with a database of its own."""
+"""Applications that share this device's running node and keep their own database."""

@@ -1,8 +1,7 @@
-"""`attach`: an app's own database as a copy of one schema of the node that runs on this device.
+"""`attach`: keep a copy of one schema of the running node in an app's own database.
 
-Reading is from that database, on the app's own threads; writing is the node's, which signs it and has it in its log
-before the call returns. The copy follows by itself. What peers are acknowledged stands on the node's log alone, and an
-app that lags, hangs or crashes holds nobody up.
+The app reads the copy on its own threads. Writes go to the node, which signs and logs them before the call returns.
+Acknowledgements to peers depend only on the node's log, so a slow or crashed app never delays sync.
 """
 
 from __future__ import annotations
@@ -39,19 +38,19 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.util.notifier import ChangeNotifier
 
-TIMEOUT_S: Final = 10.0  # seconds that a node which is not there, as while it is restarted, is waited for
+TIMEOUT_S: Final = 10.0  # how long to wait for a node that is down or restarting
 
 
 class Attached(TypedTables, ChangeFeed, TransactionOperations):
-    """An app that is attached to the node of this device: `async with attach("notes.db", schema="notes") as app:`.
+    """An app attached to this device's node: `async with attach("notes.db", schema="notes") as app:`.
 
-    It has the tables of one schema, under their plain names, and sees no other. One event loop only; every method
-    raises errors of `meshnode.errors` and no others.
+    It sees only the tables of one schema, under their unqualified names. Use it from a single event loop. Methods raise
+    only errors from `meshnode.errors`.
     """
 
     def __init__(self, database: Path, schema: str, home: Home, *, patience_s: float, shown: bool) -> None:
         self.schema = schema
-        """The schema whose tables these are."""
+        """The attached schema."""
         self._home = home
         self._file = DatabaseFile(database)
         self._patience_s = patience_s
@@ -63,11 +62,11 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
         self._follower: Follower | None = None
         self._following: asyncio.Task[None] | None = None
 
-    # --- life
+    # --- lifecycle
 
     async def __aenter__(self) -> Self:
         if self._entered:
-            raise ClosedError("an app is attached once: attach it again by another `attach`")
+            raise ClosedError("an app can be attached only once; call `attach` again for a new one")
         self._entered = True
         try:
             await self._open()
@@ -82,7 +81,7 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
         await self.close()
 
     async def close(self) -> None:
-        """Leave the node; it goes on. Again is nothing more."""
+        """Detach from the node, which keeps running. Idempotent."""
         self._entered = self._left = True
         if self._following is not None:
             self._following.cancel()
@@ -113,44 +112,45 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
             holder = holder_of(path)
             who = f"process {holder.pid}" if holder else "another process"
             raise BusyError(
-                f"{who} has attached {self._file.path} already: stop it, or attach another file; any program may read "
-                "this one by SQL"
+                f"{who} has attached {self._file.path} already; stop it or attach another file (reading the file with "
+                "SQL needs no attachment)"
             ) from error
 
     # --- the node
 
     @property
     def connected(self) -> bool:
-        """Whether the node is there now; where it is not, it is looked for, and reading goes on meanwhile."""
+        """Whether the node is reachable. While it is not, reads still work and the app keeps reconnecting."""
         return self._running.client is not None
 
     @property
     def current(self) -> bool:
-        """Whether the node is there, and nothing of it is known to be missing here."""
+        """Whether the node is reachable and the copy is up to date as far as is known."""
         return self._running.current
 
     async def caught_up(self, *, timeout_s: float | None = 60.0) -> None:
-        """Until the database has all that the node has. TransportError where no node runs for `patience_s` seconds.
+        """Wait until the copy is up to date with the node.
 
-        After `timeout_s` seconds BusyError; None is without end.
+        Raises BusyError after `timeout_s` seconds (None waits forever), or TransportError if the node is down for
+        `patience_s` seconds.
         """
         await self._until(lambda: self._running.current, timeout_s)
 
     async def peers(self) -> list[PeerView]:
-        """The other devices, linked or not."""
+        """Return the other members, connected or not."""
         return await (await self._node()).peers()
 
     # --- tables
 
     @property
     def storage(self) -> Storage:
-        """The app's database; ClosedError before it was attached, and after it was left."""
+        """The app's database. Raises ClosedError unless the app is attached."""
         if self._storage is None or self._left:
-            raise ClosedError("this app is not attached: `async with attach(…) as app:`")
+            raise ClosedError("this app is not attached; use `async with attach(…) as app:`")
         return self._storage
 
     async def tables(self) -> list[TableView]:
-        """The tables of the schema, by name."""
+        """Return the schema's tables, sorted by name."""
         return await self.storage.read(row_queries.table_views)
 
     async def add_table(
@@ -162,7 +162,7 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
         own_numbers: bool = False,
         table_class: str | None = None,
     ) -> TableView:
-        """Create and register a table of the schema at the node, or register one that exists; until it is here too."""
+        """Register a table on the node, creating it if needed, and wait until it appears in the copy."""
         name = self._own(table)
         client = await self._node()
         await client.add_table(
@@ -172,11 +172,11 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
         return next(view for view in await self.tables() if view.table == name)
 
     async def write_rows(self, writes: Sequence[Write]) -> Receipt:
-        """Write them together, or none and an error: in the node's log when this returns, and in this database.
+        """Write rows atomically, and return once they are in the node's log and in the copy.
 
-        Where the copy cannot follow any more it is not waited for. TransportError where the node went away while it was
-        asked: then they may be written, or not. The receipt's `seq` is that of this database before them, so that
-        `changes(since=receipt.seq)` tells them too. `delete_where` deletes what it is true of here.
+        Does not wait for a copy that can no longer be updated. Raises TransportError if the node stops during the call;
+        the write may or may not have happened. The receipt's `seq` is the copy's position before the write, so
+        `changes(since=receipt.seq)` includes it. `delete_where` conditions are evaluated against the copy.
         """
         self.refuse_in_transaction()
 
@@ -186,31 +186,31 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
         rows, seq = await self.storage.read(asked)
         written = await (await self._node()).write_schema(self.schema, rows)
         if self._wait_shown:
-            with suppress(MeshError):  # it is written all the same
+            with suppress(MeshError):  # the write has succeeded regardless
                 await self._until(lambda: self._running.shows(written), None)
         return msgspec.structs.replace(written.receipt, seq=seq)
 
     def refuse_ended(self) -> None:
-        """ClosedError where it is not attached."""
+        """Raise ClosedError unless the app is attached."""
         _ = self.storage
 
-    # --- how
+    # --- internals
 
     @property
     def _running(self) -> Follower:
         if self._follower is None:
-            raise ClosedError("this app is not attached: `async with attach(…) as app:`")
+            raise ClosedError("this app is not attached; use `async with attach(…) as app:`")
         return self._follower
 
     async def _node(self) -> ControlClient:
-        """The node, waited for while it is restarted."""
+        """Return the client, waiting if the node is restarting."""
         await self._until(lambda: self._running.client is not None, self._patience_s)
         client = self._running.client
         assert client is not None
         return client
 
     async def _until(self, holds: Callable[[], bool], timeout_s: float | None) -> None:
-        """Raises what keeps it from ever holding, and TransportError where no node comes."""
+        """Wait for a condition. Raises the follower's permanent error, or TransportError if the node stays down."""
         loop, changed = asyncio.get_running_loop(), self.storage.changed
         end = None if timeout_s is None else loop.time() + timeout_s
         alone_since: float | None = None
@@ -227,7 +227,7 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
             if alone_since is not None and now >= alone_since + self._patience_s:
                 raise error or TransportError(not_running_message(self._home))
             if end is not None and now >= end:
-                raise BusyError(f"{self._file.path} is not up to the node yet: it goes on by itself")
+                raise BusyError(f"timed out waiting for {self._file.path}; it is still catching up with the node")
             await ChangeNotifier.wait(rung, min(ends) - now if ends else None)
             if self._left:
                 raise ClosedError("this app was detached")
@@ -246,8 +246,8 @@ class Attached(TypedTables, ChangeFeed, TransactionOperations):
     def _own(self, table: str) -> str:
         if "." in table:
             raise UsageError(
-                f"this app is attached to schema {self.schema!r}: it names the tables of that one, without the schema, "
-                f"and has no others such as {table!r}"
+                f"cannot use table {table!r}: this app is attached to schema {self.schema!r}; name its tables without "
+                "a schema prefix"
             )
         return table
 
@@ -266,15 +266,15 @@ def attach(
     patience_s: float = TIMEOUT_S,
     shown: bool = True,
 ) -> Attached:
-    """An app that shares the node which runs on this device, to be entered: `async with attach(…) as app:`.
+    """Attach an app to this device's running node: `async with attach(…) as app:`.
 
-    `database` is the app's own SQLite file; the tables of `schema` are kept in it beside whatever the app has there,
-    and made again from the node where they lag or are lost. `home` is the node's (default: `MESHNODE_HOME`, else the
-    platform's data folder). Writes return once the node has them on disk and, with `shown`, this database too.
+    `database` is the app's SQLite file. The tables of `schema` are kept there next to the app's own tables, and are
+    rebuilt from the node if they fall behind or are lost. `home` is the node's home (default: `MESHNODE_HOME`, else the
+    platform's data folder). Writes return once the node has them on disk and, with `shown`, the copy does too.
 
-    Entering returns once the copy is up to the node. It raises TransportError where no node runs there for
-    `patience_s` seconds, BusyError where another process has attached the file, ConfigError for a file of another
-    schema, mesh, or a node's own, RegistrationError where the file has a table of the app's under a name of the schema.
+    Entering waits until the copy is up to date. It raises TransportError if no node runs for `patience_s` seconds,
+    BusyError if another process has attached the file, ConfigError if the file belongs to another schema, another mesh
+    or a node, and RegistrationError if one of the app's own tables has the name of a table in the schema.
     """
     place = home if isinstance(home, Home) else Home(Path(home) if home is not None else default_home())
     path = Path(database).expanduser().absolute()

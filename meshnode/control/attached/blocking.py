@@ -14,9 +14,9 @@ from meshnode.util.loop_thread import LoopThread
 
 
 class BlockingAttached(BlockingTables[Attached]):
-    """An attached app: `with BlockingAttached.open("notes.db", schema="notes") as app:`.
+    """A blocking attached app: `with BlockingAttached.open("notes.db", schema="notes") as app:`.
 
-    Methods are those of `Attached`, and wait; `run` reaches those that are not here. Any thread may call them.
+    Its methods are thread-safe, blocking versions of those of `Attached`. Use `run` for any that it lacks.
     """
 
     @classmethod
@@ -30,7 +30,7 @@ class BlockingAttached(BlockingTables[Attached]):
         shown: bool = True,
         deliver: Deliver | None = None,
     ) -> Self:
-        """Attach, as `attach` does, and return once the copy is up to the node; `deliver` as of `BlockingNode.open`."""
+        """Attach as `attach` does and wait until the copy is up to date. See `BlockingNode.open` for `deliver`."""
         loop = LoopThread("meshnode-attached")
         try:
             opened = attach(database, schema=schema, home=home, patience_s=patience_s, shown=shown)
@@ -41,19 +41,19 @@ class BlockingAttached(BlockingTables[Attached]):
         return cls(app, loop, deliver)
 
     def tables(self) -> list[TableView]:
-        """The tables of the schema, by name."""
+        """Return the schema's tables, sorted by name."""
         return self.run(lambda app: app.tables())
 
     def caught_up(self, *, timeout_s: float | None = 60.0) -> None:
-        """Until the database has all that the node has."""
+        """Wait until the copy is up to date with the node."""
         self.run(lambda app: app.caught_up(timeout_s=timeout_s))
 
     def peers(self) -> list[PeerView]:
-        """The other devices, linked or not."""
+        """Return the other members, connected or not."""
         return self.run(lambda app: app.peers())
 
 
 async def _entered(app: Attached, loop: LoopThread) -> Attached:
-    """From here on the loop's end is the app's."""
+    """Enter the app and arrange for it to close when the loop stops."""
     loop.last = app.close
     return await app.__aenter__()

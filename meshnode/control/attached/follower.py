@@ -1,4 +1,4 @@
-"""Keeps an attached app's database up to the node: asks, applies page after page, and asks again when it is gone."""
+"""Keeps an attached app's database up to date by streaming pages of changes from the node."""
 
 from __future__ import annotations
 
@@ -16,22 +16,22 @@ from meshnode.home.directory import Home
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 
-LOOK_S: Final = 0.25  # seconds between two looks for a node that is not there
-REST_S: Final = 2.0  # seconds after an error that will hardly pass by itself
+LOOK_S: Final = 0.25  # reconnect interval while the node is down
+REST_S: Final = 2.0  # retry delay after an error that is unlikely to be transient
 
 logger = logging.getLogger("meshnode.attached")
 
 
 class Follower:
-    """Runs for as long as the app is attached; `changed` rings after every page, and when the node comes or goes."""
+    """Runs while the app is attached. Notifies `changed` after each page and on connecting or disconnecting."""
 
     def __init__(self, home: Home, projection: Projection, changed: ChangeNotifier) -> None:
         self.client: ControlClient | None = None
-        """The node, while it is there."""
+        """The connection to the node, or None while it is down."""
         self.error: MeshError | None = None
-        """Why it does not get on."""
+        """The error that is preventing progress."""
         self.current = False  # nothing is known to be missing
-        self.rebuilds = 0  # how often every row was told
+        self.rebuilds = 0  # number of full copies received
         self._home = home
         self._projection = projection
         self._changed = changed
@@ -39,16 +39,16 @@ class Follower:
 
     @property
     def at(self) -> Attachment:
-        """How far the database is."""
+        """The position of the copy."""
         return self._projection.at
 
     def shows(self, written: WrittenView) -> bool:
-        """Whether what was written is in the database."""
+        """Return whether a write has reached the copy."""
         at = self.at
         return bool(at.epoch) and (at.seq >= written.receipt.seq or (at.epoch != written.epoch and self.current))
 
     async def run(self) -> None:
-        """Until it is cancelled."""
+        """Follow the node, reconnecting as needed, until cancelled."""
         while True:
             try:
                 client = await ControlClient.connect(self._home)
@@ -65,12 +65,12 @@ class Follower:
                 await asyncio.sleep(REST_S)
 
     async def close(self) -> None:
-        """Once it does not run any more."""
+        """Close the database. Call this after `run` has ended."""
         await asyncio.get_running_loop().run_in_executor(self._thread, self._projection.close)
         self._thread.shutdown()
 
     async def _follow(self, client: ControlClient) -> None:
-        """Until the node goes; then, or where every row is to be told, it is asked again."""
+        """Apply pages until the node stops or a full copy is needed."""
         at, loop = self.at, asyncio.get_running_loop()
         pages = client.project(at.schema, epoch=at.epoch, since=at.seq)
         async with aclosing(pages) as told:
@@ -90,10 +90,10 @@ class Follower:
 
 
 def is_permanent_error(error: MeshError | None) -> bool:
-    """Whether it is no use to wait: what it says has to be done first."""
+    """Return whether an error needs user action, so that waiting is pointless."""
     return error is not None and not isinstance(error, TransportError | BusyError)
 
 
 def not_running_message(home: Home) -> str:
-    """What to tell a person whose node does not run."""
-    return f"no node runs in {home.path}: start it with `meshnode up`"
+    """Return the error message for a node that is not running."""
+    return f"no node is running in {home.path}; start it with `meshnode up`"

@@ -1,37 +1,28 @@
-"""The dashboard: pages that the node serves to the browser of this machine, drawn here, kept true by a stream each.
+"""The dashboard: server-rendered pages for the local browser, updated by server-sent events.
 
-How to add to a page, or a page:
+To add or extend a page:
 
-1. `pages/NAME.py` says what there is of it, in one `Page`, and `pages/__init__.py` lists it: that list is the
-   navigation, the routes and the keys. `templates/pages/NAME.html` extends `shell.html` and fills its block `main`.
-2. A part that stays true is a `Fragment(name, wakes, context)` in the page's `fragments`, drawn by
-   `templates/fragments/NAME.html`; the page takes it in by `{% call live("NAME") %}{% include "fragments/NAME.html" %}
-   {% endcall %}` (`macros.html`). `wakes` says what it is looked at again for (`live.Wake`); it is sent when its HTML
-   differs, twice a second at most. Its `context(web, query)` gives the template's names, at the first drawing and at
-   each later one: `query` is what the page's address says, so a page number or a filter belongs there and a stream of
-   page 3 goes on showing page 3. Read by `web.operations`, paged; `web.looks.status()` is shared by all open pages.
-   What does not change while the page is open comes from `Page.context`. A name that the template misspells is an
-   error; do not call one as a macro that it imports.
-3. An action is a POST of its own in the page's `routes`: `form = await form_of(request)`, one operation, and
-   `said(web, request, "what came of it", back=…)`. `macros.html` has `form`, and `confirmed` for what cannot be undone:
-   both work without scripts. Errors of the MeshError tree need no care: they are said in the same place.
-4. Whatever somebody else may have chosen (names, values, notices) goes through the filter `shown`, one line and cut, or
-   `long`, which has all of it behind a click; in `<bdi>`, or by the macro `site`; a sentence of the node through
-   `told`, which also makes code of what it has in backquotes. Never `| safe`, no `style=`, no `on…=`, no inline script:
-   the policy of `guard.py` would not run them, and the tests fail at its first complaint.
-   Give every row, `details` and input an `id` of its own that stays: a morph keeps focus, and what was opened, by it.
-   What a stream is to leave alone, as a form that is filled in, gets an `id` and `data-keeps`.
-   A list whose items may go by an action bears `data-list` and an id, its items `tabindex="-1"`: focus
-   goes on to the next.
-   How long ago something was is told anew by `Wake.COARSE`, by `about` of `cases.html`; a style sheet of its own is
-   linked in its block `head`.
-5. Tables by `table` and `cell` (cards where it is narrow), none by `empty`, times by `when(ms, now_ms)`, states by
-   `badge`; colours are tokens of `app.css`, each measured in both schemes. What is not told by colour alone, is told.
-6. A test (`tests/support/dashboard.py`): `with Served(MeshInMemory(…)) as served, visiting(browser, served) as (page,
-   _)`, or `Served(Node(…))`; `visiting` fails on any complaint of the browser, and on any request to another host.
-   `violations(page)` is the audit, `overflows(page)` the width. At 360 and 1,600 pixels, in both schemes, by keys.
+1. Declare a `Page` in `pages/NAME.py` and list it in `pages/__init__.py`, which defines the navigation, routes and
+   shortcuts. `templates/pages/NAME.html` extends `shell.html` and fills the block `main`; extra styles go in `head`.
+2. Declare each live part as a `Fragment` with a template `fragments/NAME.html`, and include it inside
+   `{% call live("NAME") %}`. It is rendered again on its `RefreshTrigger`s and sent if it changed, at most twice a
+   second. Its `context(web, query)` always receives the page's query, so keep filters and page numbers in the URL.
+   Use paged `web.operations` or the cached `web.reads`. Static variables come from `Page.context`. An undefined
+   variable is an error, and a variable must not share its name with an imported macro.
+3. Give each action a POST route that calls `read_form`, one operation and `action_response`. A MeshError is displayed
+   automatically. Use the macro `form`, or `confirmed` for irreversible actions; both work without JavaScript.
+4. Pass untrusted text through the filter `shown` inside `<bdi>`, or the macros `long` and `site`. Pass the node's
+   messages through `message`. Never use `| safe`. The Content Security Policy in `guard.py` blocks `style=`, `on…=`
+   and inline scripts.
+5. Give each row, `details` and input a stable `id`, so that updates preserve focus and expansion. Add `data-keeps` to
+   elements that updates must skip, such as forms. If an action removes list items, give the list an `id` and
+   `data-list` and its items `tabindex="-1"`, so that focus moves to the next item.
+6. Use the macros `table`, `cell`, `empty`, `when` and `badge`, or `about` with `RefreshTrigger.COARSE` for coarse
+   times. Take colours from the tokens in `app.css`, which have enough contrast in both themes. Never rely on colour
+   alone.
+7. Test with `tests/support/dashboard.py`: `visiting` fails on any browser error or request to another host,
+   `violations` audits accessibility and `overflows` checks the width. Cover 360 and 1,600 pixels, both themes and
+   keyboard use.
 
-`guard.py` decides who is answered, `doors.py` how a browser gets in, `live.py` how pages stay true, `site.py` what a
-page is made of, `assets.py` which files it loads. What was taken from others lies in `static/vendor`, with licences:
-htmx 2.0.11, its extension for server-sent events 2.2.4 (htmx-ext-sse), and idiomorph 0.8.0, unchanged.
+`static/vendor` contains unmodified copies of htmx 2.0.11, htmx-ext-sse 2.2.4 and idiomorph 0.8.0 with their licences.
 """

@@ -1,4 +1,4 @@
-"""The files that pages load: held in memory, named by a digest of what is in them, so that browsers keep them."""
+"""Static files, served from memory under content-hashed URLs so that browsers can cache them."""
 
 from __future__ import annotations
 
@@ -32,7 +32,7 @@ class Asset:
 
 
 class Assets:
-    """Every file of `static/`."""
+    """All files in `static/`."""
 
     def __init__(self) -> None:
         root = files("meshnode.control.web").joinpath("static")
@@ -41,14 +41,14 @@ class Assets:
         self._by_url = {asset.url: asset for _, asset in found}
 
     def url(self, name: str) -> str:
-        """Where a page loads it from."""
+        """Return a file's content-hashed URL."""
         return self._by_name[name].url
 
     async def serve(self, request: Request) -> Response:
-        """The file of this very content; another one's is not here any more."""
+        """Serve a file, or 404 if the hash in the URL is outdated."""
         asset = self._by_url.get(request.url.path)
         if asset is None:
-            return PlainTextResponse("there is no such file\n", 404)
+            return PlainTextResponse("file not found\n", 404)
         return Response(asset.data, media_type=asset.kind, headers=_KEPT)
 
 

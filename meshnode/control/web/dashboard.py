@@ -1,4 +1,4 @@
-"""The dashboard as an application: its routes, and how it is served on loopback."""
+"""The dashboard's ASGI application and its loopback server."""
 
 from __future__ import annotations
 
@@ -36,19 +36,19 @@ from meshnode.runtime.storage import wall_ms
 from meshnode.util.log_events import LogEvent, log_event
 
 LOG = logging.getLogger("meshnode.dashboard")
-QUERY_CHARACTERS = 4096  # of all that a page's address says; against a mistaken page
-INTERNAL = "The node failed in a way that it does not know: its log says more."
+QUERY_CHARACTERS = 4096  # maximum length of a query string
+INTERNAL = "Internal error. See the node's log for details."
 
 
 class Dashboard:
-    """Served on a port of loopback; `grant_access` opens it for one browser."""
+    """A dashboard that is being served on a loopback port."""
 
     def __init__(self, doors: SessionStore, port: int) -> None:
         self._doors = doors
         self.port = port
 
     def grant_access(self) -> tuple[DashboardView, float]:
-        """A way in, and for how many seconds it is one."""
+        """Return a single-use login URL and its lifetime in seconds."""
         url = f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._doors.ticket()})}"
         return DashboardView(url=url, expires_ms=wall_ms() + int(TICKET_S * 1000)), TICKET_S
 
@@ -57,7 +57,7 @@ class Dashboard:
 async def serve_dashboard(
     operations: Operations, port: int = 0, *, last: int = 0, clock: Callable[[], float] = time.monotonic
 ) -> AsyncIterator[Dashboard]:
-    """While it is entered, on `port`, else on `last` where that is free. ConfigError where the port cannot be used."""
+    """Serve on `port`, or if that is 0, preferably on `last`. Raises ConfigError if `port` is unavailable."""
     listener = loopback_listener(port, "dashboard_port") if port else _free_listener(last)
     port = listener.getsockname()[1]
     doors = SessionStore(clock, new_secret)
@@ -69,7 +69,7 @@ async def serve_dashboard(
 
 
 def _free_listener(last: int) -> socket.socket:
-    with suppress(ConfigError):  # another program's by now
+    with suppress(ConfigError):  # another program has taken it
         return loopback_listener(last)
     return loopback_listener()
 
@@ -77,7 +77,7 @@ def _free_listener(last: int) -> socket.socket:
 def dashboard_app(
     operations: Operations, doors: SessionStore, port: int, stopping: asyncio.Event, home: str = ""
 ) -> Guard:
-    """Everything that is served, behind the guard; `home` is what commands on pages have to name."""
+    """Build the guarded application. `home` is the `--home` value for commands shown on pages."""
     assets = Assets()
     style = assets.url("app.css")
     looks = SharedReads(operations, time.monotonic)
@@ -108,23 +108,23 @@ def dashboard_app(
 
 
 class Faultless:
-    """A fault of ours was answered by a page, and is a line of the log: Starlette hands it on to the server as well."""
+    """Logs unexpected exceptions, which Starlette re-raises after sending the error page."""
 
     def __init__(self, app: ASGIApp) -> None:
         self._app = app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """One request."""
+        """Handle one request."""
         try:
             await self._app(scope, receive, send)
         except ClientDisconnect:
-            return  # it went away while it was sending: nobody is there to be told
+            return  # the client disconnected mid-request
         except Exception:
             log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="a page of the dashboard")
 
 
 def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
-    """All that stays true on a page: the shell's two and its own."""
+    """Return the page's live fragments, including the shell's status badge and navigation."""
 
     async def around(_web: Web, _query: Query) -> Context:
         return shell_context(PAGES, page.under or page.name, await web.looks.status(), web.now_ms())
@@ -150,7 +150,7 @@ def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
             **shell_context(PAGES, page.under or page.name, status, web.now_ms()),
             "title": page.title,
             "query": query,
-            "stream": f"/live/{page.name}?{urlencode(query)}",  # all of the query is the page's own: `page=2` too
+            "stream": f"/live/{page.name}?{urlencode(query)}",  # keep the whole query, including `page=2`
             "theme": _theme(request),
         }
         for each in (*(fragment.context for fragment in page.fragments), page.context):
@@ -186,7 +186,7 @@ def _failed(web: Web) -> Handler:
 def _refused(web: Web) -> Handler:
     async def handle(request: Request, error: Exception) -> Response:
         assert isinstance(error, HTTPException)
-        text = "There is no such page." if error.status_code == 404 else error.detail
+        text = "Page not found." if error.status_code == 404 else error.detail
         return action_response(web, request, text, kind="bad", status=error.status_code)
 
     return handle

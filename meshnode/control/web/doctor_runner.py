@@ -1,6 +1,6 @@
-"""The checks of `doctor`, run when somebody asks: one run at a time, which every open page shares and sees go on.
+"""Runs the doctor checks for the dashboard.
 
-A run reads the whole database and listens to the network, so pages that are opened begin none while there is one.
+A run scans the database and probes the network, so there is only one at a time, shared by all open pages.
 """
 
 from __future__ import annotations
@@ -25,7 +25,7 @@ NAMES: Final = tuple(check.name for check in CHECKS)
 
 @dataclass(frozen=True, slots=True)
 class CheckResult:
-    """What one check found, and when."""
+    """The findings of one check and the time that it finished."""
 
     check: str
     findings: Sequence[FindingView]
@@ -33,12 +33,12 @@ class CheckResult:
 
     @property
     def verdict(self) -> str:
-        """The worst of it."""
+        """The worst verdict of the findings."""
         return worst(self.findings)
 
 
 class DoctorRunner:
-    """What the checks found last, and the run that goes on, if there is one."""
+    """The latest results and the run in progress, if any."""
 
     def __init__(self, operations: Operations, hub: Hub, now_ms: Callable[[], int]) -> None:
         self._operations = operations
@@ -46,26 +46,29 @@ class DoctorRunner:
         self._now_ms = now_ms
         self._run: asyncio.Task[None] | None = None
         self.looked: dict[str, CheckResult] = {}
-        self.wanted: tuple[str, ...] = ()  # of the run that goes on, or that was last
-        self.done = 0  # how many of these have told what they found
+        self.wanted: tuple[str, ...] = ()  # the checks of the current or last run
+        self.done = 0  # how many of them have finished
 
     @property
     def running(self) -> bool:
-        """Whether checks are being made."""
+        """Whether a run is in progress."""
         return self._run is not None and not self._run.done()
 
     @property
     def begun(self) -> bool:
-        """Whether anybody asked ever."""
+        """Whether any run has been started."""
         return self._run is not None
 
     @property
     def current(self) -> str:
-        """The check that is being made, empty where none is."""
+        """The name of the running check, or an empty string."""
         return self.wanted[self.done] if self.running and self.done < len(self.wanted) else ""
 
     def begin(self, names: Sequence[str] = ()) -> bool:
-        """Run these checks, or all; False where some are being run, and these are not. UsageError for no check."""
+        """Start the named checks, or all.
+
+        Return False if a run is in progress; raise UsageError for an unknown name.
+        """
         wanted = tuple(check.name for check in select_checks(names))
         if self.running:
             return False
@@ -82,16 +85,15 @@ class DoctorRunner:
             self.done += 1
             self._hub.wake(RefreshTrigger.CHECKS)
             await asyncio.sleep(0)
-        asyncio.get_running_loop().call_soon(
-            self._hub.wake, RefreshTrigger.CHECKS
-        )  # by then it does not go on any more
+        # Deferred so that pages see `running` as False.
+        asyncio.get_running_loop().call_soon(self._hub.wake, RefreshTrigger.CHECKS)
 
     async def _findings(self, name: str) -> Sequence[FindingView]:
         try:
             found = await unless_stopped(self._operations.doctor([name]), self._hub.stopping)
         except MeshError as error:
-            return [FindingView(check=name, verdict=FAIL, found=f"this could not be looked at: {error}")]
+            return [FindingView(check=name, verdict=FAIL, found=f"the check could not run: {error}")]
         except Exception:
             log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the check {name}")
-            return [FindingView(check=name, verdict=FAIL, found="this check failed itself: the node's log says more")]
+            return [FindingView(check=name, verdict=FAIL, found="internal error in this check; see the node's log")]
         return found.findings

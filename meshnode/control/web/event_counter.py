@@ -1,15 +1,15 @@
-"""How many events came in between two looks at the log: a page shows the newest alone (time is an argument)."""
+"""Counts events that arrive between refreshes of the Events page, which shows only the newest."""
 
 from __future__ import annotations
 
 from typing import Final
 
-LOOK_S: Final = 0.4  # seconds at least between two looks that are compared
-LATELY_S: Final = 3.0  # a look that is older tells nothing of what comes in now
+LOOK_S: Final = 0.4  # minimum time between compared samples
+LATELY_S: Final = 3.0  # older samples are stale
 
 
 class EventCounter:
-    """Keeps two numbers; shared by all open pages."""
+    """Samples the newest log position. Shared by all open pages."""
 
     def __init__(self) -> None:
         self._looked_s = float("-inf")
@@ -17,7 +17,7 @@ class EventCounter:
         self._came = 0
 
     def look(self, newest: int, now_s: float) -> int:
-        """How many came in between the last two looks, the newest position being this."""
+        """Record the newest position and return how many events arrived between the last two samples."""
         apart_s = now_s - self._looked_s
         if apart_s >= LOOK_S:
             self._came = max(newest - self._newest, 0) if apart_s <= LATELY_S else 0

@@ -1,7 +1,7 @@
-"""What a request to the dashboard must be before anything of the node is touched, and what every answer bears.
+"""Access checks and security headers for every dashboard request.
 
-Loopback is shared: by pages of other origins in the same browser, which can send requests anywhere, and by names that
-somebody made to point here (DNS rebinding). Cookies do not tell ports apart, so that alone is no proof either.
+Listening on loopback is not enough: pages of other origins can send requests there, and DNS rebinding can point other
+host names at it. A cookie alone is not enough either, because cookies are not isolated by port.
 """
 
 from __future__ import annotations
@@ -23,8 +23,8 @@ ENTER: Final = "/enter"
 STATIC: Final = "/static/"
 SAFE: Final = ("GET", "HEAD")
 UNSAFE: Final = ("POST",)
-COOKIE_BYTES: Final = 16 * 1024  # of the Cookie headers that are read: as much as the head of a request may have
-COOKIES: Final = 4  # of this port that are tried; another program may have set one of the same name
+COOKIE_BYTES: Final = 16 * 1024  # most Cookie header bytes read; equal to the limit on a request head
+COOKIES: Final = 4  # most session cookies tried; another program may set one with the same name
 CSP: Final = (
     "default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; img-src 'self' data:; "
     "form-action 'self'; base-uri 'none'; frame-ancestors 'none'"
@@ -36,14 +36,14 @@ HEADERS: Final[Mapping[str, str]] = {
     "Cross-Origin-Opener-Policy": "same-origin",
     "Cross-Origin-Resource-Policy": "same-origin",
 }
-ALIVE: Final = "meshnode.session"  # in a request's scope: asks whether its session is one still, which makes it live on
+ALIVE: Final = "meshnode.session"  # scope key of a callable that checks and renews the session
 ENDED: Final = "This session has ended: run <code>meshnode dashboard</code> again."
-_NOT_HERE: Final = "This page is for the person at this machine. Open it with <code>meshnode dashboard</code>."
+_NOT_HERE: Final = "To sign in, run <code>meshnode dashboard</code> on this machine."
 
 
 @dataclass(frozen=True, slots=True)
 class Refusal:
-    """Why a request is not answered."""
+    """The status and reason for refusing a request."""
 
     status: int
     reason: str
@@ -51,44 +51,44 @@ class Refusal:
 
 @dataclass(frozen=True, slots=True)
 class Asked:
-    """What of a request decides whether it is answered."""
+    """The parts of a request that access depends on."""
 
     method: str
     path: str
     host: str
     origin: str | None
     fetch_site: str | None  # Sec-Fetch-Site, which no script can set
-    known: bool  # it bears the cookie of a session
+    known: bool  # has a valid session cookie
 
 
 def refusal_of(asked: Asked, port: int) -> Refusal | None:
-    """None where it is to be answered."""
+    """Return why the request is refused, or None if it is allowed."""
     hosts = (f"127.0.0.1:{port}", f"localhost:{port}")
     if asked.host not in hosts:
-        return Refusal(403, "The request names another host than this machine.")
+        return Refusal(403, "The Host header must name this machine.")
     if asked.method not in SAFE + UNSAFE:
-        return Refusal(405, "There is nothing here for such a request.")
+        return Refusal(405, "Method not allowed.")
     if asked.method in UNSAFE and asked.origin != f"http://{asked.host}":
-        return Refusal(403, "The request comes from another page than this node's.")
-    if asked.path == ENTER:  # whoever opened it: the ticket alone counts, and nobody uses it up by asking about it
-        return None if asked.method == "GET" else Refusal(405, "A way in is there to be opened.")
+        return Refusal(403, "Cross-origin requests are not allowed.")
+    if asked.path == ENTER:  # the ticket alone authorizes this; HEAD must not consume it
+        return None if asked.method == "GET" else Refusal(405, "A login link must be opened with GET.")
     if asked.fetch_site not in (None, "same-origin", "none"):
-        return Refusal(403, "The request comes from another page than this node's.")
+        return Refusal(403, "Cross-origin requests are not allowed.")
     if asked.path.startswith(STATIC) and asked.method in SAFE:
         return None
     return None if asked.known else Refusal(403, _NOT_HERE)
 
 
 def cookie_name(port: int) -> str:
-    """One for each port: two nodes of one machine do not take each other's away."""
+    """Return a cookie name per port, so that two nodes on one machine keep separate sessions."""
     return f"meshnode-{port}"
 
 
 def sessions_in(headers: Headers, port: int) -> list[str]:
-    """What the cookies of this port say, at most COOKIES; beside them every program on this machine may leave its own.
+    """Return up to COOKIES session values for this port.
 
-    Browsers send what those set as it is, well formed or not, and may send two of one name: one such line must not
-    hide ours (RFC 6265 §5.4 splits at semicolons and nothing else).
+    Other local programs can set malformed or identically named cookies, which must not hide ours. The header is
+    therefore split only at semicolons (RFC 6265 §5.4).
     """
     text = "; ".join(headers.getlist("cookie"))[:COOKIE_BYTES]
     pairs = (each.strip().partition("=") for each in text.split(";"))
@@ -96,16 +96,16 @@ def sessions_in(headers: Headers, port: int) -> list[str]:
 
 
 class Guard:
-    """Around everything that is served."""
+    """ASGI middleware that checks each request and adds the security headers."""
 
     def __init__(self, app: ASGIApp, doors: SessionStore, port: int, style: str) -> None:
-        self._style = style  # where the style sheet of refusals is
+        self._style = style  # stylesheet URL for error pages
         self._app = app
         self._doors = doors
         self._port = port
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """One request."""
+        """Handle one request."""
         if scope["type"] != "http":
             return
         headers = Headers(scope=scope)
@@ -135,10 +135,10 @@ def plain_page(
     style: str,
     *,
     head: str = "",
-    title: str = "Not here",
+    title: str = "Access denied",
     headers: Mapping[str, str] | None = None,
 ) -> HTMLResponse:
-    """A page that shows nothing of the node, styled by the file at `style`; all of its text is ours."""
+    """Return a minimal page without node data. The arguments are not escaped and must be trusted."""
     page = (
         '<!doctype html><html lang="en"><head><meta charset="utf-8">'
         '<meta name="viewport" content="width=device-width, initial-scale=1">'
@@ -150,26 +150,26 @@ def plain_page(
 
 
 def ended_line() -> HTMLResponse:
-    """What a page that is still open is told instead, where it shows what came of an action."""
+    """Return the message for an action sent from a page whose session has ended."""
     return HTMLResponse(f'<p class="note note-bad">{ENDED}</p>', 403)
 
 
 def login_response(doors: SessionStore, ticket: str, port: int, style: str) -> HTMLResponse:
-    """The page that a good ticket opens, with the cookie; it goes on by a step of its own.
+    """Exchange a ticket for a session cookie and forward to the dashboard.
 
-    A redirect would still count as begun by whoever opened it, and take no Strict cookie along.
+    This uses a meta refresh, because an HTTP redirect would count as cross-site and omit the SameSite=Strict cookie.
     """
     session = doors.redeem(ticket)
     if session is None:
-        return plain_page(f"This way in was used, or is too old. {_NOT_HERE}", 403, style)
+        return plain_page(f"This login link was already used or has expired. {_NOT_HERE}", 403, style)
     on = '<meta http-equiv="refresh" content="0;url=/">'
-    page = plain_page('Going on to <a href="/">the dashboard</a>.', 200, style, head=on, title="meshnode")
+    page = plain_page('Opening <a href="/">the dashboard</a>.', 200, style, head=on, title="meshnode")
     page.set_cookie(cookie_name(port), session, httponly=True, samesite="strict", path="/")
     return page
 
 
 def new_secret() -> str:
-    """256 bits as text."""
+    """Return 256 random bits as URL-safe text."""
     return secrets.token_urlsafe(32)
 
 

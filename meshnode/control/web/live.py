@@ -1,7 +1,7 @@
-"""Pages that stay true: one stream of server-sent events a page, with fragments of HTML as they come to differ.
+"""Live updates: one server-sent event stream per page, carrying the HTML fragments that changed.
 
-Nothing is queued. A stream looks at the node when it may send again, so a page that reads slowly, or sleeps, gets the
-latest and costs what one fragment takes; sources that change fast are looked at twice a second.
+Nothing is queued. A stream renders only when it can send, so a slow or sleeping page gets the latest state and costs
+one fragment of memory. Busy sources are sampled twice a second.
 """
 
 from __future__ import annotations
@@ -25,54 +25,54 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 
 LOG = logging.getLogger("meshnode.dashboard")
-COARSE_TICKS: Final = 30  # ticks after which how long ago something was is told anew
-TICK_S: Final = 1.0  # seconds between two looks at what tells nobody that it changed: links, and how far all are
-APART_S: Final = 0.5  # seconds at least between two times that a fragment is sent, and a source is asked again
-AGAIN_S: Final = 5.0  # seconds after which a source that failed, since the node was busy, is followed again
-HEARTBEAT_S: Final = 15.0  # seconds after which a stream without news says that it lives
-ALIVE_S: Final = 60.0  # seconds between two times that an open page lets its session live on
-ENDED: Final = "ended"  # the event by which a page learns that its session is over
-SEND_S: Final = 30.0  # seconds that a page may take to read what it was sent; then its stream ends
-STREAMS: Final = 16  # open pages at once; against a page that opens one after another
-RETRY_MS: Final = 2000  # what a browser waits before it connects again
+COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
+TICK_S: Final = 1.0  # polling interval for state without change notifications, such as connections and lag
+APART_S: Final = 0.5  # minimum time between updates of a fragment or wake-ups from a source
+AGAIN_S: Final = 5.0  # delay before resubscribing to a failed source
+HEARTBEAT_S: Final = 15.0  # keepalive interval of an idle stream
+ALIVE_S: Final = 60.0  # how often an open page renews its session
+ENDED: Final = "ended"  # the event sent when the session expires
+SEND_S: Final = 30.0  # a stream is closed if the page does not read for this long
+STREAMS: Final = 16  # most open pages
+RETRY_MS: Final = 2000  # the browser's reconnect delay
 
 
 class RefreshTrigger(StrEnum):
-    """What a fragment is looked at again for."""
+    """A reason to render a fragment again."""
 
     TICK = "tick"  # every second
     CHANGES = "changes"  # rows changed
-    NOTICES = "notices"  # one arose
-    CONFLICTS = "conflicts"  # one was recorded, or changed
-    CHECKS = "checks"  # of doctor: one begins, or told something
-    COARSE = "coarse"  # what tells how long ago something was, not to the second
+    NOTICES = "notices"  # a notice was raised
+    CONFLICTS = "conflicts"  # a conflict was recorded or changed
+    CHECKS = "checks"  # a doctor check started or finished
+    COARSE = "coarse"  # every COARSE_TICKS, for relative times
 
 
 @dataclass(frozen=True, slots=True)
 class LiveFragment:
-    """One fragment of an open page: the event's name, what wakes it, and its HTML now."""
+    """A fragment of an open page: its event name, triggers and render function."""
 
     name: str
     wakes: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
-    shown: Hashable = None  # what it shows, of which page: streams of the same share one drawing; None shares with none
+    shown: Hashable = None  # cache key: streams with equal keys share a rendering; None disables sharing
 
 
 class Drawing(NamedTuple):
-    """A fragment as it was drawn, or is being drawn."""
+    """A finished or pending rendering of a fragment."""
 
-    state: tuple[int, ...]  # how often each of what wakes it had
+    state: tuple[int, ...]  # the counts of its triggers when it started
     at_s: float
     html: asyncio.Task[str | None]
 
 
 class Hub:
-    """What all streams share: one follower a source, while any page is open."""
+    """State shared by all streams. Subscribes once to each source while any page is open."""
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
         self.bell = ChangeNotifier()
-        self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each source woke
+        self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each trigger has fired
         self._operations = operations
         self._streams = 0
         self._followers: list[asyncio.Task[None]] = []
@@ -80,12 +80,12 @@ class Hub:
 
     @property
     def full(self) -> bool:
-        """No further page can be told."""
+        """Whether the stream limit is reached."""
         return self._streams >= STREAMS
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
-        """While a page is open."""
+        """Keep the subscriptions running while a page is open."""
         self._streams += 1
         if self._streams == 1:
             sources = (self._tick, self._follow_changes, self._follow_notices, self._follow_conflicts)
@@ -103,9 +103,9 @@ class Hub:
                 await asyncio.gather(*work, return_exceptions=True)
 
     async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
-        """The fragment now; streams that show the same are woken at one moment, and it is drawn for all of them once.
+        """Render a fragment, sharing the result among streams that wake together.
 
-        The first of a stream is its own: the page may have been shown after something that woke nobody.
+        A stream's first rendering is always fresh, since its page may reflect a change that fired no trigger.
         """
         now_s = asyncio.get_running_loop().time()
         state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.wakes)
@@ -120,28 +120,28 @@ class Hub:
         return await asyncio.shield(drawn.html)
 
     def wake(self, source: RefreshTrigger) -> None:
-        """Something of it is otherwise."""
+        """Fire a trigger."""
         self.seen[source] += 1
         self.bell.ring()
 
     async def _go_on(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Follow a source again after it failed: open pages would say that they are connected, and stand still."""
+        """Resubscribe after errors. Otherwise pages would appear connected but stop updating."""
         told = ""
         while True:
             try:
                 return await work()
             except MeshError as error:
-                if str(error) != told:  # once, however long it lasts
+                if str(error) != told:  # log a repeated error once
                     told = str(error)
-                    log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="a source of the dashboard", reason=told)
+                    log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="updating the dashboard", reason=told)
             except Exception:
-                return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="a source of the dashboard")
+                return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="updating the dashboard")
             await asyncio.sleep(AGAIN_S)
             for source in (
                 RefreshTrigger.CHANGES,
                 RefreshTrigger.NOTICES,
                 RefreshTrigger.CONFLICTS,
-            ):  # what came meanwhile was not told
+            ):  # changes may have been missed
                 self.wake(source)
 
     async def _tick(self) -> None:
@@ -162,7 +162,7 @@ class Hub:
         await self._follow(RefreshTrigger.CONFLICTS, self._operations.conflict_changes())
 
     async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
-        """Take all there is, so that nothing is told late; wake at the first, and once more for what came meanwhile."""
+        """Drain a source continuously, firing its trigger at once and then at most every APART_S."""
         loop = asyncio.get_running_loop()
         later: asyncio.TimerHandle | None = None
         woke_s = -APART_S
@@ -179,9 +179,9 @@ class Hub:
 
 
 class LiveResponse(Response):
-    """The stream of one page, until the page, its session or the node goes away.
+    """The event stream of one page, which lasts until the page closes, its session ends or the node stops.
 
-    `alive` says whether the session is one still, and lets it live on: a page that is open is being looked at.
+    `alive` checks and renews the session, since an open page counts as activity.
     """
 
     def __init__(self, hub: Hub, fragments: Sequence[LiveFragment], alive: Callable[[], bool] = lambda: True) -> None:
@@ -191,7 +191,7 @@ class LiveResponse(Response):
         self._alive = alive
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve it."""
+        """Serve the stream."""
         hub = self._hub
         if hub.full:
             await Response("too many open pages\n", 503, media_type="text/plain")(scope, receive, send)
@@ -206,7 +206,7 @@ class LiveResponse(Response):
                 for each in (gone, stop, told):
                     each.cancel()
                 left, *_ = await asyncio.gather(gone, stop, told, return_exceptions=True)
-            if left is not None:  # the page is still there
+            if left is not None:  # the client is still connected
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
 
@@ -238,7 +238,7 @@ class LiveResponse(Response):
 
 
 class Pace:
-    """Which fragments of one stream are to be looked at, and whether they are news (time is an argument)."""
+    """Rate-limits the fragments of one stream and suppresses unchanged ones."""
 
     def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments
@@ -247,7 +247,7 @@ class Pace:
         self._sent: dict[str, bytes] = {}
 
     def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
-        """Those that something woke, and that were not looked at just now; they count as looked at."""
+        """Return the triggered fragments whose interval has passed, and mark them as rendered."""
         found = [each for each in self._fragments if self._woken(each, seen) and self._left_s(each, now_s) <= 0]
         for each in found:
             self._seen[each.name] = {wake: seen[wake] for wake in each.wakes}
@@ -255,7 +255,7 @@ class Pace:
         return found
 
     def news(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
-        """Whether the page has something else; then it counts as sent."""
+        """Return whether the HTML differs from what was last sent, and record it as sent."""
         digest = blake3_256(html.encode("utf-8", "replace"))
         self._looked_s[fragment.name] = now_s
         if self._sent.get(fragment.name) == digest:
@@ -264,7 +264,7 @@ class Pace:
         return True
 
     def wait_s(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> float:
-        """Until the next may be looked at that was woken already; long where none was."""
+        """Return the time until the next triggered fragment is due, or HEARTBEAT_S if there is none."""
         left = [self._left_s(each, now_s) for each in self._fragments if self._woken(each, seen)]
         return max(min(left, default=HEARTBEAT_S), 0.0)
 
@@ -278,7 +278,7 @@ class Pace:
 
 
 def event_text(name: str, html: str) -> str:
-    """One event; a line of HTML is a line of data."""
+    """Encode HTML as one server-sent event."""
     lines = html.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return f"event: {name}\n" + "".join(f"data: {line}\n" for line in lines) + "\n"
 
@@ -287,7 +287,7 @@ async def _html(fragment: LiveFragment) -> str | None:
     try:
         return await fragment.html()
     except MeshError:
-        return None  # the node stops, or is busy: what the page has stays
+        return None  # the node is stopping or busy; the page keeps its content
     except Exception:
         log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the fragment {fragment.name} of a page")
         return None

@@ -1,4 +1,4 @@
-"""What is around every page: the node's name and state, and the navigation with its counts."""
+"""The shell around every page: the status badge and the navigation."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from meshnode.control.web.page_context import Context, Page
 
 @dataclass(frozen=True, slots=True)
 class State:
-    """How the mesh is, in a word and a few."""
+    """A badge's colour class and label."""
 
     kind: str  # good, warn, bad, idle
     text: str
@@ -31,39 +31,39 @@ class Entry:
 
 
 def state_of(status: Status) -> State:
-    """The most important thing first."""
+    """Summarize the node's most important condition."""
     peers = [peer for peer in status.peers if not peer.retired]
     linked = sum(peer.linked for peer in peers)
     if status.retired:
         return State("bad", "this device is retired")
     if not status.publishing:
-        return State("bad", "nothing is offered to others")
+        return State("bad", "sending paused")
     if not status.online:
-        return State("warn", "cut off on purpose")
+        return State("warn", "offline")
     if any(peer.stuck for peer in peers):
-        return State("bad", f"{linked} of {len(peers)} linked, a stream stands still")
+        return State("bad", f"{linked} of {len(peers)} connected, stalled")
     if not peers:
         return State("idle", "no other members yet")
     if linked == 0:
-        return State("warn", f"none of {len(peers)} linked")
-    linked_ones = f"{linked} of {len(peers)} linked"
+        return State("warn", f"0 of {len(peers)} connected")
+    linked_ones = f"{linked} of {len(peers)} connected"
     uneven = [peer_state(peer) for peer in peers if peer.linked and peer_state(peer).kind != "good"]
     if uneven:
         return State("warn", f"{linked_ones}, {uneven[0].text}")
     if linked < len(peers):
         return State("warn", linked_ones)
-    return State("good", f"{linked_ones}, level")
+    return State("good", f"{linked_ones}, up to date")
 
 
 def entries(pages: Sequence[Page], current: str, status: Status) -> list[Entry]:
-    """The navigation as it is on the page `current`."""
+    """Return the navigation entries, marking the page `current`."""
     return [
         Entry(page.title, page.url, page.key, page.name == current, page.count(status), page.urgent) for page in pages
     ]
 
 
 def shell_context(pages: Sequence[Page], current: str, status: Status, now_ms: int) -> Context:
-    """What the shell and its two fragments need."""
+    """Return the template variables of the shell and its two fragments."""
     return {
         "status": status,
         "state": state_of(status),

@@ -1,4 +1,4 @@
-"""What every page is made with: the node's operations, looks that several pages share, and the way to HTML."""
+"""Building blocks of a page: its declaration, cached reads, form parsing and action responses."""
 
 from __future__ import annotations
 
@@ -23,11 +23,11 @@ from meshnode.control.web.rendering import Renderer
 from meshnode.control.web.throughput import Throughput
 from meshnode.errors import UsageError
 
-FORM_BYTES: Final = 1024 * 1024  # of one form; against a mistaken page
+FORM_BYTES: Final = 1024 * 1024  # maximum size of a form
 FORM_FIELDS: Final = 1000
-FORM_S: Final = 30.0  # seconds in which a form has to be here; one that never ends keeps a connection from others
-FRESH_S: Final = 0.4  # seconds at least for which one look at the node serves every open page
-SHARE: Final = 10  # times as long as it took: no look takes more than a tenth of the time
+FORM_S: Final = 30.0  # read timeout, so that an unfinished form cannot occupy a connection
+FRESH_S: Final = 0.4  # minimum lifetime of a cached read
+SHARE: Final = 10  # a read is cached for this multiple of its duration
 
 T = TypeVar("T")
 Query = Mapping[str, str]
@@ -35,19 +35,19 @@ Context = Mapping[str, Any]
 
 
 class Look(Generic[T]):
-    """One reading that serves every open page for FRESH_S, and for longer where it takes long.
+    """A query result shared by all open pages for FRESH_S, or longer if the query is slow.
 
-    Rows are counted by reading their table: however large that is, a look takes a small share of the node's time.
+    Counting rows scans a table. Scaling the lifetime limits a query to a tenth of the node's time at any size.
     """
 
     def __init__(self, read: Callable[[], Awaitable[T]], now_s: Callable[[], float]) -> None:
         self._read = read
         self._now_s = now_s
         self._looking = asyncio.Lock()
-        self._kept: tuple[float, T] | None = None  # until when it is fresh
+        self._kept: tuple[float, T] | None = None  # (expiry time, result)
 
     async def now(self) -> T:
-        """What there is, or what was read lately."""
+        """Return the cached result, refreshing it if it has expired."""
         async with self._looking:
             began_s = self._now_s()
             if self._kept is None or began_s >= self._kept[0]:
@@ -57,12 +57,12 @@ class Look(Generic[T]):
             return self._kept[1]
 
     def again(self) -> None:
-        """Something of it was changed from here."""
+        """Discard the cached result."""
         self._kept = None
 
 
 class SharedReads:
-    """Reads that many pages want at the same moment are made once."""
+    """Cached queries shared by all open pages."""
 
     def __init__(self, operations: Operations, now_s: Callable[[], float]) -> None:
         self._operations = operations
@@ -75,29 +75,29 @@ class SharedReads:
         self._arrivals = EventCounter()
 
     async def status(self) -> Status:
-        """How the node is."""
+        """Return the node's status."""
         return await self._status.now()
 
     async def tables(self) -> list[TableView]:
-        """The registered tables."""
+        """Return the registered tables."""
         return await self._tables.now()
 
     def came(self, newest: int) -> int:
-        """How many events came in lately, the newest being at this position of the log."""
+        """Return how many events arrived recently, given the newest log position."""
         return self._arrivals.look(newest, self._now_s())
 
     def again(self) -> None:
-        """Something was changed from here: read it anew."""
+        """Discard the cached results after an action."""
         self._status.again()
         self._tables.again()
         self._members.again()
 
     async def members(self) -> list[MemberView]:
-        """Who is and was in."""
+        """Return current and retired members."""
         return await self._members.now()
 
     async def throughput(self) -> Throughput:
-        """What passes over each link, between the last two looks."""
+        """Return each connection's traffic rate between the last two samples."""
         async with self._looking:
             if self._throughput.due(self._now_s()):
                 self._throughput.take(await self._operations.metrics(), self._now_s())
@@ -106,7 +106,7 @@ class SharedReads:
 
 @dataclass(frozen=True, slots=True)
 class Web:
-    """Handed to every page."""
+    """The dependencies passed to every page."""
 
     operations: Operations
     looks: SharedReads
@@ -119,7 +119,7 @@ class Web:
 
 @dataclass(frozen=True, slots=True)
 class Fragment:
-    """A part of a page that stays true: `fragments/NAME.html`, drawn with what `context` gives."""
+    """A live part of a page: `fragments/NAME.html`, rendered with the variables from `context`."""
 
     name: str
     wakes: frozenset[RefreshTrigger]
@@ -128,36 +128,36 @@ class Fragment:
 
 @dataclass(frozen=True, slots=True)
 class Page:
-    """One entry of the navigation: `pages/NAME.html` at `/NAME`, or at `path`."""
+    """A page: `pages/NAME.html`, served at `path` or else `/NAME`."""
 
     name: str
     title: str
-    key: str  # which letter after `g` goes there
+    key: str  # shortcut letter, pressed after `g`
     path: str = ""
     fragments: Sequence[Fragment] = ()
-    context: Callable[[Web, Query], Awaitable[Context]] | None = None  # of what does not change while it is open
+    context: Callable[[Web, Query], Awaitable[Context]] | None = None  # variables rendered only on page load
     routes: Callable[[Web], Sequence[BaseRoute]] = field(default=lambda _web: ())
-    count: Callable[[Status], int] = field(default=lambda _status: 0)  # shown beside the title, 0 is not
-    urgent: bool = False  # whether that number is to catch the eye
-    under: str = ""  # the entry of the navigation that it belongs to, where it is none itself
+    count: Callable[[Status], int] = field(default=lambda _status: 0)  # navigation badge; hidden if 0
+    urgent: bool = False  # highlight the badge
+    under: str = ""  # the parent navigation entry of a detail page
 
     @property
     def url(self) -> str:
-        """Where it is."""
+        """The page's path."""
         return self.path or f"/{self.name}"
 
 
 async def read_form(request: Request) -> dict[str, str]:
-    """The fields of a form that was sent; of two of one name the last. UsageError where it is too large, or slow."""
+    """Parse a form, keeping the last of repeated fields. Raises UsageError if it is too large or too slow."""
     body = bytearray()
     try:
         async with asyncio.timeout(FORM_S):
             async for chunk in request.stream():
                 body += chunk
                 if len(body) > FORM_BYTES:
-                    raise UsageError(f"a form has at most {FORM_BYTES:,} bytes")
+                    raise UsageError(f"a form must be at most {FORM_BYTES:,} bytes")
     except TimeoutError:
-        raise UsageError(f"the form was not here within {FORM_S:.0f} seconds") from None
+        raise UsageError(f"the form was not received within {FORM_S:.0f} seconds") from None
     try:
         return dict(parse_qsl(body.decode(), keep_blank_values=True, max_num_fields=FORM_FIELDS))
     except ValueError as error:
@@ -165,16 +165,16 @@ async def read_form(request: Request) -> dict[str, str]:
 
 
 def is_htmx_request(request: Request) -> bool:
-    """Whether a part of a page is wanted, not a page."""
+    """Return whether the request expects a fragment rather than a full page."""
     return request.headers.get("hx-request") == "true"
 
 
 def action_response(
     web: Web, request: Request, text: str, *, kind: str = "good", status: int = 200, back: str | None = None
 ) -> Response:
-    """What came of an action: as a line where the page wants a line, else as a page with the way back.
+    """Return an action's result as a message for htmx, or else as a page with a Back link.
 
-    `kind` is good, bad, or info, which is for what somebody needs later: the line of a good one goes after a while.
+    `kind` is good, bad or info. Good messages disappear after a while, so use info for results needed later.
     """
     context = {"text": text, "kind": kind, "back": back or "/"}
     template = "fragments/said.html" if is_htmx_request(request) else "said.html"

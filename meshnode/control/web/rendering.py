@@ -1,4 +1,4 @@
-"""Templates to text: escaped always, and a name that a template misspells is an error, never nothing."""
+"""Jinja rendering with autoescaping and errors for undefined variables."""
 
 from __future__ import annotations
 
@@ -18,10 +18,7 @@ _OWN: Final = re.compile(r"meshnode (?!join\b|pair\b|demo\b|--home\b)")
 
 
 class Renderer:
-    """The templates of this package, with the filters that they share.
-
-    `home` is what commands have to name, empty where they find it by themselves.
-    """
+    """The dashboard's templates and filters. `home` is the `--home` value for commands shown, if they need one."""
 
     def __init__(self, assets: Assets, home: str = "") -> None:
         self._templates = Environment(
@@ -51,15 +48,12 @@ class Renderer:
         self._templates.globals["static"] = assets.url
 
     def __call__(self, template: str, context: Mapping[str, Any]) -> str:
-        """The text of one template."""
+        """Render a template."""
         return self._templates.get_template(template).render(context)
 
 
 def told(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
-    """A sentence of the node on one line, cut; what it has in backquotes is a command or a name, and looks like one.
-
-    A command that is for this node names its home, where it would not find it otherwise.
-    """
+    """Format a message as one truncated line, with backquoted text as code and `--home` added to commands."""
     parts = texts.shown(text, most).split("`")
     if len(parts) % 2 == 0:
         return escape("`".join(parts))
@@ -70,11 +64,11 @@ def told(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
 
 
 def command(text: str, home: str) -> str:
-    """With `--home` where it is one of this node's; those that make another device a member are run there."""
+    """Add `--home` to a command for this node. Commands such as `join` run on another device and are unchanged."""
     named = _OWN.match(text)
     return f"meshnode --home {texts.shown(shlex.quote(home), 400)} {text[named.end() :]}" if home and named else text
 
 
 def named_home(home: str, usual: str) -> str:
-    """What commands have to name: nothing where the node lives at the usual place."""
+    """Return the `--home` value that commands need, or an empty string for the default home."""
     return "" if home == usual else home

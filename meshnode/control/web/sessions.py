@@ -1,6 +1,6 @@
-"""Who may see the dashboard: ways in that work once, and the sessions that they turn into (clock and chance are given).
+"""Single-use login tickets and the browser sessions that they are exchanged for.
 
-Both are kept as digests, so that what lies in memory opens nothing, and compared in constant time.
+Both are stored as digests, so that memory holds no usable secret, and are compared in constant time.
 """
 
 from __future__ import annotations
@@ -11,29 +11,29 @@ from typing import Final
 
 from meshnode.codec.digest import blake3_256
 
-TICKET_S: Final = 60.0  # seconds that a way in is open
-TICKETS: Final = 8  # open at once, the oldest goes first; against a script that asks for one after another
-SESSION_IDLE_S: Final = 12 * 3600.0  # seconds after which a browser that asked for nothing is not known any more
-SESSIONS: Final = 16  # browsers at once, the one that was idle longest goes first
+TICKET_S: Final = 60.0  # ticket lifetime
+TICKETS: Final = 8  # most open tickets; the oldest is evicted
+SESSION_IDLE_S: Final = 12 * 3600.0  # idle timeout
+SESSIONS: Final = 16  # most sessions; the least recently used is evicted
 
 
 class SessionStore:
-    """`now` is a monotonic clock in seconds, `secret` gives text that nobody guesses."""
+    """Tickets and sessions. `now` is a monotonic clock in seconds, and `secret` generates unguessable text."""
 
     def __init__(self, now: Callable[[], float], secret: Callable[[], str]) -> None:
         self._now = now
         self._secret = secret
-        self._tickets: dict[bytes, float] = {}  # digest to when it ends, the oldest first
-        self._sessions: dict[bytes, float] = {}  # digest to when it ends without another request, likewise
+        self._tickets: dict[bytes, float] = {}  # digest to expiry time, oldest first
+        self._sessions: dict[bytes, float] = {}  # digest to idle deadline, oldest first
 
     def ticket(self) -> str:
-        """A new way in."""
+        """Issue a ticket."""
         text = self._secret()
         _keep(self._tickets, _digest(text), self._now() + TICKET_S, TICKETS)
         return text
 
     def redeem(self, ticket: str) -> str | None:
-        """A session for a ticket that is open, which is used up by that; None for anything else."""
+        """Consume a ticket and return a new session, or None if the ticket is invalid."""
         held = self._held(self._tickets, ticket)
         if held is None:
             return None
@@ -43,7 +43,7 @@ class SessionStore:
         return session
 
     def knows(self, session: str) -> bool:
-        """Whether it is one; then it lives on."""
+        """Return whether a session is valid, and renew it if so."""
         held = self._held(self._sessions, session)
         if held is None:
             return False
@@ -56,7 +56,7 @@ class SessionStore:
         for digest in [digest for digest, ends in kept.items() if ends <= now]:
             del kept[digest]
         given, found = _digest(text), None
-        for digest in kept:  # every one, whether or not it was found: how long it takes tells nothing
+        for digest in kept:  # no early exit, so that timing reveals nothing
             if hmac.compare_digest(digest, given):
                 found = digest
         return found

@@ -1,4 +1,4 @@
-"""How much passes over each link: the difference between two readings of what the node counts anyway (pure)."""
+"""Per-connection traffic rates, derived from successive samples of the node's metrics."""
 
 from __future__ import annotations
 
@@ -9,20 +9,20 @@ from typing import Final
 from meshnode.api.views.metrics import MetricView
 
 COUNTER: Final = "meshnode_link_bytes"
-APART_S: Final = 0.9  # seconds at least between two readings that are compared
+APART_S: Final = 0.9  # minimum time between samples
 Readings = Mapping[tuple[str, str], float]  # by short id and direction
 
 
 @dataclass(frozen=True, slots=True)
 class Rate:
-    """Bytes a second, both ways."""
+    """Bytes per second in each direction."""
 
     sent: float = 0.0
     received: float = 0.0
 
     @property
     def any(self) -> bool:
-        """Whether there is something worth a mark."""
+        """Whether there is enough traffic to show."""
         return max(self.sent, self.received) >= 1.0
 
 
@@ -30,7 +30,7 @@ STILL: Final = Rate()
 
 
 class Throughput:
-    """Keeps the last reading alone: as many numbers as there are links."""
+    """The latest sample and rates of each connection."""
 
     def __init__(self) -> None:
         self._at_s = 0.0
@@ -38,11 +38,11 @@ class Throughput:
         self._rates: Mapping[str, Rate] = {}
 
     def due(self, now_s: float) -> bool:
-        """Whether another reading would tell something."""
+        """Return whether it is time for another sample."""
         return now_s - self._at_s >= APART_S
 
     def take(self, metrics: Sequence[MetricView], now_s: float) -> None:
-        """One reading."""
+        """Record a sample and update the rates."""
         now = readings_of(metrics)
         apart_s = now_s - self._at_s
         if self._last:
@@ -54,12 +54,12 @@ class Throughput:
         self._at_s, self._last = now_s, now
 
     def of(self, short: str) -> Rate:
-        """Of one peer."""
+        """Return the rate for a peer's short id."""
         return self._rates.get(short, STILL)
 
 
 def readings_of(metrics: Sequence[MetricView]) -> Readings:
-    """What of all metrics is about the bytes of links."""
+    """Extract the connections' byte counters."""
     return {
         (sample.labels["peer"], sample.labels["direction"]): sample.value
         for metric in metrics
@@ -69,7 +69,7 @@ def readings_of(metrics: Sequence[MetricView]) -> Readings:
 
 
 def _grown(before: Readings, now: Readings, key: tuple[str, str]) -> float:
-    """A link that is another one now counts from nothing."""
+    """Return a counter's increase, allowing for its reset on a new connection."""
     value = now.get(key, 0.0)
     last = before.get(key, value)
     return value - last if value >= last else value

@@ -1,5 +1,4 @@
-"""Finding out what is wrong with a node, and what to do: named checks that change nothing.
+"""Read-only diagnostic checks that report problems and how to fix them.
 
-Of each group of checks one module decides, as functions from gathered facts to findings; the modules that begin with
-`look_` gather. `checks` lists them all.
+The `probe_*` modules gather facts, pure `evaluate_*` functions turn facts into findings, and `checks` pairs them.
 """

@@ -1,4 +1,4 @@
-"""Whether what is written to adopted tables by SQL is noted, and signed."""
+"""Check that SQL writes to adopted tables are captured and signed."""
 
 from __future__ import annotations
 
@@ -15,31 +15,31 @@ from meshnode.store.sqlite import migrations
 from meshnode.store.tables import capture_triggers, queries
 from meshnode.store.tables.definition import ReplicatedTable
 
-MOST: Final = 10_000  # writes that are counted
+MOST: Final = 10_000  # stop counting pending writes here
 
 
 @dataclass(frozen=True, slots=True)
 class AdoptedFacts:
-    """The adopted tables, and what waits."""
+    """The capture state of the adopted tables."""
 
     tables: int = 0
-    unwatched: tuple[str, ...] = ()  # of those that are there
-    looking: int = 0  # tables whose rows are not all compared with what was signed
-    waiting: int = 0  # writes that are not signed, up to `MOST`
+    unwatched: tuple[str, ...] = ()  # existing tables with missing triggers
+    looking: int = 0  # tables not yet fully compared with the log
+    waiting: int = 0  # unsigned writes, up to `MOST`
     running: bool = False
 
 
 async def probe_adopted(patient: DiagnosticContext) -> AdoptedFacts:
-    """Triggers and what they noted."""
+    """Inspect the capture triggers and their queue."""
     return await asyncio.to_thread(_look, patient)
 
 
 def _look(patient: DiagnosticContext) -> AdoptedFacts:
     if not patient.home.database_path.exists():
-        raise CheckSkippedError("there is no database: see `database`")
+        raise CheckSkippedError("the database is missing (see the `database` check)")
     with closing(patient.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
-            raise CheckSkippedError("the database is of another version: see `database`")
+            raise CheckSkippedError("the database has a different format version (see the `database` check)")
         places = capture_triggers.adopted(tx)
         found = [
             destination for _, destination in queries.registered_tables(tx) if isinstance(destination, ReplicatedTable)
@@ -54,23 +54,23 @@ def _look(patient: DiagnosticContext) -> AdoptedFacts:
 
 
 def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
-    """Whether triggers are whole, and somebody signs."""
-    todo = "`meshnode up` goes on" if not facts.running else "it goes on by itself; where it does not, see `notices`"
+    """Report missing triggers and unsigned writes."""
+    todo = "run `meshnode up` to continue" if not facts.running else "wait; if it persists, see `notices`"
     findings = [
         warned(
             "adopted",
-            f"triggers of table {table} are gone: what is written to it by SQL is not noted",
-            "they are made again, and its rows compared, within 2 s"
+            f"the triggers on table {table} are missing, so SQL writes to it are not captured",
+            "the node recreates them and rescans the table within 2 s"
             if facts.running
-            else "`meshnode up` makes them again",
+            else "run `meshnode up` to recreate them",
         )
         for table in facts.unwatched
     ]
     if facts.waiting and (not facts.running or facts.waiting >= MOST):
         more = "at least " if facts.waiting >= MOST else ""
-        findings.append(warned("adopted", f"{more}{pluralize(facts.waiting, 'write')} by SQL not signed yet", todo))
+        findings.append(warned("adopted", f"{more}{pluralize(facts.waiting, 'SQL write')} not signed yet", todo))
     if facts.looking and not facts.running:
-        found = f"rows of {pluralize(facts.looking, 'table')} not compared yet with what was signed"
+        found = f"{pluralize(facts.looking, 'table')} not yet scanned for unsigned changes"
         findings.append(warned("adopted", found, todo))
     tables = f"{pluralize(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
     return or_passed("adopted", findings, tables)

@@ -1,4 +1,4 @@
-"""All checks by name, in the order in which they are told, and running them: each apart, whatever the others meet."""
+"""The list of checks, in report order, and a runner that isolates their failures."""
 
 from __future__ import annotations
 
@@ -34,12 +34,12 @@ from meshnode.util.log_events import LogEvent, log_event
 
 F = TypeVar("F")
 LOG = logging.getLogger("meshnode.doctor")
-ProgressCallback = Callable[[str], None]  # told the name of each check before it looks
+ProgressCallback = Callable[[str], None]  # receives each check's name before it runs
 
 
 @dataclass(frozen=True, slots=True)
 class Check(Generic[F]):
-    """One check: how its facts are gathered, and what they mean. `alone` says that it needs no node in the home."""
+    """A probe and its evaluation. `alone` marks checks that also run in a home without a node."""
 
     name: str
     gather: Callable[[DiagnosticContext], Awaitable[F]]
@@ -75,24 +75,24 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
 
 
 def select_checks(names: Sequence[str]) -> list[Check[Any]]:
-    """The checks of these names, all of them where none is named; UsageError for a name that is none."""
+    """Return the named checks, or all if `names` is empty. Raises UsageError for an unknown name."""
     known = [check.name for check in CHECKS]
     for name in names:
         if name not in known:
             near = difflib.get_close_matches(name, known, n=1)
-            hint = f", did you mean {near[0]!r}?" if near else f": there are {', '.join(known)}"
-            raise UsageError(f"there is no check {quoted(name)}{hint}")
+            hint = f", did you mean {near[0]!r}?" if near else f"; choose from {', '.join(known)}"
+            raise UsageError(f"unknown check {quoted(name)}{hint}")
     return [check for check in CHECKS if not names or check.name in names]
 
 
 async def diagnose(
     patient: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
 ) -> DoctorView:
-    """Run the checks of these names, or all. Nothing that one meets is raised, or keeps another from running."""
+    """Run the named checks, or all. An error in one check becomes a finding and does not stop the others."""
     wanted = select_checks(names)
     if patient.node is not None:
         patient = replace(patient, node=CachedQueries(patient.node))
-    if not patient.founded:  # there is nothing else to look at; the check `home` says how to begin
+    if not patient.founded:  # the `home` check explains how to create a node
         wanted = [check for check in CHECKS if check.alone and (check in wanted or check.name == "home")]
     findings: list[FindingView] = []
     damage: list[DamagedError] = []
@@ -111,7 +111,7 @@ async def diagnose(
 
 
 def _with_damage(findings: list[FindingView], met: DamagedError) -> list[FindingView]:
-    """`quick_check` does not see all: where another check could not read a page, the file is not whole either."""
+    """Fail the `database` check for damage that another check found and `quick_check` missed."""
     if any(each.check == "database" and each.verdict == FAIL for each in findings):
         return findings
     at = next((at for at, each in enumerate(findings) if each.check == "database"), 0)
@@ -119,18 +119,18 @@ def _with_damage(findings: list[FindingView], met: DamagedError) -> list[Finding
 
 
 async def _run(check: Check[Any], patient: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
-    """`damage` takes what a check met of it, which is for the check `database` to tell."""
+    """Run one check, collecting corruption errors in `damage` for the `database` check to report."""
     try:
         return check.judge(await check.gather(patient))
     except DamagedError as error:
         damage.append(error)
-        found = "not looked at, since the database cannot be read where this looks"
-        return [warned(check.name, found, "the check `database` says what to do; then run this again")]
+        found = "skipped because part of the database cannot be read"
+        return [warned(check.name, found, "follow the advice of the `database` check, then run doctor again")]
     except CheckSkippedError as error:
-        return [warned(check.name, f"not looked at, since {error}", "see to that first, and run this again")]
+        return [warned(check.name, f"skipped because {error}", "fix that first, then run doctor again")]
     except (MeshError, OSError) as error:
-        return [failed(check.name, f"this could not be looked at: {error}", "see to that, and run this again")]
+        return [failed(check.name, f"the check could not run: {error}", "fix that error, then run doctor again")]
     except Exception as error:
         log_event(LOG, logging.DEBUG, LogEvent.FAULT, trace=True, work=f"the check {check.name}")
-        found = f"this check failed itself: {type(error).__name__}: {error}"
-        return [failed(check.name, found, "this is a fault of meshnode: the other checks are not touched by it")]
+        found = f"internal error in this check: {type(error).__name__}: {error}"
+        return [failed(check.name, found, "this is a bug in meshnode; the other checks are not affected")]

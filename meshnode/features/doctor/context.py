@@ -1,4 +1,4 @@
-"""Whom the checks look at: a home, and what answers for its store and its network, as far as there is any."""
+"""The home, store and node that the checks inspect."""
 
 from __future__ import annotations
 
@@ -19,45 +19,45 @@ T = TypeVar("T")
 
 
 class Answering(Protocol):
-    """What the checks ask of a node that runs, or of its store where none does."""
+    """The queries that checks make of a running node, or of its store if the node is stopped."""
 
     async def status(self) -> Status:
-        """How it is."""
+        """Return the node's status."""
         ...
 
     async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
-        """Both streams to each other member."""
+        """Return the delivery state for each peer."""
         ...
 
     async def members(self) -> list[MemberView]:
-        """Who is in."""
+        """Return the members."""
         ...
 
     async def tables(self) -> list[TableView]:
-        """The registered tables."""
+        """Return the registered tables."""
         ...
 
     async def discover(self, *, seconds: float) -> DiscoverView:
-        """Who is around, and why each is dialed or is not."""
+        """Return discovered devices and their dial state."""
         ...
 
 
 @dataclass(frozen=True, slots=True)
 class DiagnosticContext:
-    """`config` is of the home, or what a running node was told instead; the defaults where it cannot be read."""
+    """The input of every probe. `config` is the effective configuration, or the defaults if it is unreadable."""
 
     home: Home
     now_ms: int
     config: Config = field(default_factory=Config)
-    node: Answering | None = None  # None where the store does not open
-    file: DatabaseFile | None = None  # as the node has it open
+    node: Answering | None = None  # None if the store cannot be opened
+    file: DatabaseFile | None = None  # the file that the node has open
     settings_readable: bool = True
     running: bool = False  # `node` has a network
-    unanswered: str = ""  # why a node that holds the home does not answer
+    unanswered: str = ""  # why the node that locks the home does not respond
 
     @property
     def founded(self) -> bool:
-        """Whether a node lives in the home, as far as this user can see."""
+        """Whether the home contains a node that this user can see."""
         try:
             return self.home.founded
         except ConfigError:
@@ -65,45 +65,45 @@ class DiagnosticContext:
 
     @property
     def require_node(self) -> Answering:
-        """Whom to ask; StoreError where nobody can be."""
+        """The node to query. Raises CheckSkippedError if the store cannot be opened."""
         if self.node is None:
-            raise CheckSkippedError("the store does not open: see `database` and `key`")
+            raise CheckSkippedError("the database cannot be opened (see the `database` and `key` checks)")
         return self.node
 
     def database(self) -> DatabaseFile:
-        """The database; IdentityError, StoreError where the key or the file is in the way."""
+        """Return the database file. Raises IdentityError or StoreError if the key or file is unusable."""
         return database_of(self.home) if self.file is None else self.file
 
 
 class CheckSkippedError(StoreError):
-    """A check has nothing to look at, since what another one looks at is wrong."""
+    """A check cannot run because of a problem that another check reports."""
 
 
 class CachedQueries:
-    """Asks each thing once, however many checks want to know it; one that fails, fails for each of them."""
+    """Runs each query once and shares its result or error among all checks."""
 
     def __init__(self, node: Answering) -> None:
         self._node = node
         self._answers: dict[str, Any] = {}
 
     async def status(self) -> Status:
-        """How it is."""
+        """Return the node's status."""
         return await self._once("status", self._node.status)
 
     async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
-        """Both streams to each other member."""
+        """Return the delivery state for each peer."""
         return await self._once("sync-state", lambda: self._node.sync_state(peer))
 
     async def members(self) -> list[MemberView]:
-        """Who is in."""
+        """Return the members."""
         return await self._once("members", self._node.members)
 
     async def tables(self) -> list[TableView]:
-        """The registered tables."""
+        """Return the registered tables."""
         return await self._once("tables", self._node.tables)
 
     async def discover(self, *, seconds: float) -> DiscoverView:
-        """Who is around."""
+        """Return discovered devices and their dial state."""
         return await self._once("discover", lambda: self._node.discover(seconds=seconds))
 
     async def _once(self, name: str, ask: Callable[[], Awaitable[T]]) -> T:

@@ -1,4 +1,4 @@
-"""The database file, the disk under it, and its WAL."""
+"""Checks of the database file, free disk space and the WAL."""
 
 from __future__ import annotations
 
@@ -13,54 +13,54 @@ from meshnode.model.formatting import pluralize
 from meshnode.store.sqlite.database import WAL_KEPT_BYTES
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail
-DISK_LOW_BYTES = 512 * MIB  # below which somebody should make room
-WAL_LONG_BYTES = 4 * WAL_KEPT_BYTES  # of a WAL that somebody keeps from being emptied
+DISK_LOW_BYTES = 512 * MIB  # free bytes below which doctor warns
+WAL_LONG_BYTES = 4 * WAL_KEPT_BYTES  # a larger WAL suggests that checkpoints are blocked
 
 
 @dataclass(frozen=True, slots=True)
 class DatabaseFacts:
-    """What the file says when it is read through."""
+    """The result of scanning the database file."""
 
     path: str
     there: bool = True
     encrypted: bool = False
-    locked: bool = False  # under a key that is under a passphrase that nobody said
-    error: str = ""  # why it does not open, or cannot be read
+    locked: bool = False  # its key needs a passphrase that was not given
+    error: str = ""  # why it cannot be opened or read
     closed: bool = False  # this user may not read it
-    full: bool = False  # the disk under it is what is wrong
-    denied: bool = False  # who may write there is what is wrong
+    full: bool = False  # the error is a full disk
+    denied: bool = False  # the error is missing write permission
     format: int = 0
     known_format: int = 0
-    problems: tuple[str, ...] = ()  # of `PRAGMA quick_check`
-    finished: bool = True  # whether that came to its end in its time
+    problems: tuple[str, ...] = ()  # from `PRAGMA quick_check`
+    finished: bool = True  # False if the scan timed out
     seconds: float = 0.0
     bytes: int = 0
-    lost: int = 0  # positions of the log that have no event, and that nothing was taken out of on purpose
+    lost: int = 0  # log positions whose events are missing but were not deliberately removed
 
 
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
-    """Whether it opens, is whole, and is of a format that this program knows."""
+    """Check that the database opens, is intact and has a supported format."""
     check = "database"
     if not facts.there:
         return [failed(check, f"the database {facts.path} is missing", _REPAIR)]
     if facts.locked:
-        todo = "run this at a terminal, or name a descriptor that the passphrase is read from: `--passphrase-fd N`"
-        return [warned(check, f"{facts.path} is encrypted, its key under a passphrase: it was not opened", todo)]
+        todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
+        return [warned(check, f"{facts.path} was not checked: it is encrypted and its key needs a passphrase", todo)]
     if facts.error:
         return [failed(check, facts.error, _todo(facts))]
-    return or_passed(check, _contents(facts), f"{_described(facts)}: whole, as far as `PRAGMA quick_check` tells")
+    return or_passed(check, _contents(facts), f"{_described(facts)}: `PRAGMA quick_check` passed")
 
 
 def _todo(facts: DatabaseFacts) -> str:
     if facts.full:
-        return "make room: the check `disk` says how much is free; the database is not what is wrong"
+        return "free some disk space (see the `disk` check); the database needs no repair"
     if facts.denied and not facts.closed:
-        return "the checks `home` and `disk` say who may write there; the database is not what is wrong"
+        return "fix the permissions (see the `home` and `disk` checks); the database needs no repair"
     return SEE_HOME if facts.closed else _REPAIR
 
 
 def evaluate_damage(error: str) -> FindingView:
-    """What another check met in the file."""
+    """Report corruption that another check found."""
     return failed("database", error, _REPAIR)
 
 
@@ -72,24 +72,22 @@ def _contents(facts: DatabaseFacts) -> Iterator[FindingView]:
     if facts.problems:
         yield failed(check, f"{facts.path} is damaged: {'; '.join(facts.problems)}", _REPAIR)
     if facts.format > facts.known_format:
-        found = f"its format is {facts.format}, and this meshnode knows {facts.known_format}"
+        found = f"the database format is {facts.format}, but this meshnode supports up to {facts.known_format}"
         yield failed(check, found, "upgrade meshnode on this device")
     elif facts.format == 0:
-        yield failed(check, f"{facts.path} holds no tables of a node", _REPAIR)
+        yield failed(check, f"{facts.path} contains no meshnode tables", _REPAIR)
     elif facts.format < facts.known_format:
-        found = f"its format is {facts.format}, older than {facts.known_format}"
-        yield warned(check, found, "`meshnode up`, or any verb that writes, brings it up to date")
+        found = f"the database format is {facts.format}, older than {facts.known_format}"
+        yield warned(check, found, "run `meshnode up`, or any command that writes, to upgrade it")
     if facts.lost and not facts.problems:
         lost = pluralize(facts.lost, "event")
-        found = f"{lost} of the log gone by a hand or damage: streams that carry them stand still"
-        yield failed(
-            check, found, "`meshnode check --repair` goes on without them, and asks the other members for them"
-        )
+        found = f"{lost} missing from the log after a manual edit or corruption; delivery is stalled there"
+        yield failed(check, found, "run `meshnode check --repair` to skip them and request them from peers")
     if not facts.finished and not facts.problems:
-        todo = f"with the node stopped, `sqlite3 {facts.path} 'PRAGMA quick_check'` looks at the rest"
+        todo = f"stop the node and run `sqlite3 {facts.path} 'PRAGMA quick_check'` for a full scan"
         if facts.encrypted:
-            todo = "nothing, unless something else points at damage: `meshnode check` reads all of it"
-        found = f"{_described(facts)}: whole as far as it was read in {facts.seconds:.0f} s, which is not to its end"
+            todo = "if you suspect damage, run `meshnode check` for a full scan"
+        found = f"{_described(facts)}: no damage found, but the scan timed out after {facts.seconds:.0f} s"
         yield warned(check, found, todo)
 
 
@@ -110,36 +108,36 @@ class PlaceFacts:
 
 @dataclass(frozen=True, slots=True)
 class DiskFacts:
-    """Where the home is, and where the database is if that is elsewhere."""
+    """The file systems of the home and, if it is elsewhere, the database."""
 
     places: tuple[PlaceFacts, ...]
     database_bytes: int = 0
 
 
 def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
-    """Whether there is room to go on."""
+    """Check free space and write access."""
     room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
     return or_passed("disk", (finding for place in facts.places for finding in _room(place, facts)), room)
 
 
 def _room(place: PlaceFacts, facts: DiskFacts) -> Iterator[FindingView]:
     if place.error:
-        yield failed("disk", f"the file system of {place.path} does not answer: {place.error}", "is it mounted?")
+        yield failed("disk", f"cannot access the file system of {place.path}: {place.error}", "is it mounted?")
         return
     if not place.writable:
-        yield failed("disk", f"{place.path} cannot be written", "is the file system read-only? is the folder yours?")
-    left = f"{bytes_text(place.free)} are free at {place.path}"
+        yield failed("disk", f"{place.path} is not writable", "check its owner and that it is not mounted read-only")
+    left = f"only {bytes_text(place.free)} free at {place.path}"
     if place.free <= DISK_FULL_BYTES:
-        todo = "make room: nothing is lost when the disk is full, but nothing is taken or written either"
+        todo = "free some disk space; a full disk loses no data, but stops writes and sync"
         yield failed("disk", left, todo)
     elif place.free <= max(DISK_LOW_BYTES, facts.database_bytes):
-        todo = "make room: forgetting a row and moving the device need as much again as the database has"
+        todo = "free some disk space; forgetting a row or moving the device needs room for a copy of the database"
         yield warned("disk", left, todo)
 
 
 @dataclass(frozen=True, slots=True)
 class WalFacts:
-    """The write-ahead log beside the database."""
+    """The size of the write-ahead log."""
 
     path: str
     bytes: int
@@ -147,10 +145,10 @@ class WalFacts:
 
 
 def evaluate_wal(facts: WalFacts) -> list[FindingView]:
-    """Whether somebody keeps it from being emptied."""
+    """Warn if the WAL is so large that checkpoints seem to be blocked."""
     if facts.bytes <= WAL_LONG_BYTES:
         return passed("wal", f"{bytes_text(facts.bytes)}")
     todo = "close programs that keep the database open for reading, or have a transaction open in it"
     if not facts.running:
-        todo = "start the node: it takes the WAL into the database, unless another program reads on"
+        todo = "start the node to checkpoint the WAL, and close other programs that are reading the database"
     return [warned("wal", f"{facts.path} has grown to {bytes_text(facts.bytes)}", todo)]

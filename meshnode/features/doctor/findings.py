@@ -1,4 +1,4 @@
-"""What a check says: short words for the three verdicts, in one line each whatever an error was made of."""
+"""Constructors and formatting for single-line findings."""
 
 from __future__ import annotations
 
@@ -6,37 +6,37 @@ from collections.abc import Iterable, Sequence
 
 from meshnode.api.views.doctor import FAIL, PASS, WARN, FindingView
 
-MAX_LISTED = 5  # things that one line names; further ones are counted
+MAX_LISTED = 5  # names listed in one finding; the rest are counted
 
 
 def passed(check: str, found: str) -> list[FindingView]:
-    """All is well."""
+    """Return the findings of a check that passed."""
     return [FindingView(check=check, verdict=PASS, found=_line(found))]
 
 
 def warned(check: str, found: str, todo: str) -> FindingView:
-    """It goes on, and somebody should look at it."""
+    """Return a finding for a problem that needs attention but does not stop the node."""
     return FindingView(check=check, verdict=WARN, found=_line(found), todo=_line(todo))
 
 
 def failed(check: str, found: str, todo: str) -> FindingView:
-    """It does not work, or not for long."""
+    """Return a finding for something that is broken or about to break."""
     return FindingView(check=check, verdict=FAIL, found=_line(found), todo=_line(todo))
 
 
 def format_list(names: Sequence[str]) -> str:
-    """The first of them, and how many more there are."""
+    """Join the first few names and count the rest."""
     more = len(names) - MAX_LISTED
     return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
 def or_passed(check: str, findings: Iterable[FindingView], well: str) -> list[FindingView]:
-    """What was found, or that all is well."""
+    """Return the findings, or a passing one if there are none."""
     return list(findings) or passed(check, well)
 
 
 def bytes_text(number: int) -> str:
-    """`3 KiB`, `1.5 GiB`."""
+    """Format a size, such as `3 KiB` or `1.5 GiB`."""
     size = float(number)
     for unit in ("bytes", "KiB", "MiB", "GiB"):
         if size < 1024:

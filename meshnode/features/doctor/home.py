@@ -1,4 +1,4 @@
-"""The home: is it there, whose is it, who can get into it, and can its settings be read (profile §3)."""
+"""Checks of the home folder, its permissions and its configuration file (profile §3)."""
 
 from __future__ import annotations
 
@@ -8,59 +8,59 @@ from dataclasses import dataclass
 from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.findings import failed, or_passed, passed, warned
 
-SEE_HOME = "the check `home` says who may read what, and what helps"
-OTHERS = 0o077  # what a mode allows to group and others
+SEE_HOME = "fix the file permissions (see the `home` check)"
+OTHERS = 0o077  # permission bits of group and others
 
 
 @dataclass(frozen=True, slots=True)
 class FileFacts:
-    """One file that is there, or a folder."""
+    """The permissions of an existing file or folder."""
 
     path: str
     mode: int
     owner: int
-    readable: bool = True  # by whoever runs this
+    readable: bool = True  # by the current user
     key: bool = False
 
 
 @dataclass(frozen=True, slots=True)
 class HomeFacts:
-    """A folder and what of the node lies in it."""
+    """The home folder and the node's files in it."""
 
     path: str
-    folder: FileFacts | None  # None where there is nothing of that name
-    error: str = ""  # why nobody can look into it
+    folder: FileFacts | None  # None if the path does not exist
+    error: str = ""  # why the folder cannot be listed
     is_folder: bool = True
     founded: bool = True
-    begun: str = ""  # `joining`, `import` or `founding`, where the home was never finished
-    user: int = 0  # who runs this
+    begun: str = ""  # the interrupted setup step, if any: `joining`, `import` or `founding`
+    user: int = 0  # the effective user id
     modes: bool = True  # whether this system has modes and owners
     files: tuple[FileFacts, ...] = ()
 
 
 def evaluate_home(facts: HomeFacts) -> list[FindingView]:
-    """Whether a node can live there, and nobody else can read its keys."""
+    """Check that the home contains a node and that other users cannot read its keys."""
     if facts.error:
-        todo = "run meshnode as the user whose home it is, or choose another --home"
-        return [failed("home", f"{facts.path} cannot be looked into: {facts.error}", todo)]
+        todo = "run meshnode as the user who owns the folder, or choose another --home"
+        return [failed("home", f"cannot list {facts.path}: {facts.error}", todo)]
     if facts.folder is None:
-        todo = "found a mesh with `meshnode init`, or become a member of one with `meshnode join INVITE`"
+        todo = "create a mesh with `meshnode init`, or join one with `meshnode join INVITE`"
         return [failed("home", f"there is no node in {facts.path}", todo)]
     if not facts.is_folder:
-        return [failed("home", f"{facts.path} is no folder", "choose another --home, or move that file away")]
+        return [failed("home", f"{facts.path} is not a folder", "choose another --home, or move that file away")]
     found = list(_access(facts))
     if facts.begun:
-        found.append(failed("home", f"{facts.begun} was begun in {facts.path} and not finished", _GO_ON[facts.begun]))
+        found.append(failed("home", f"the setup of {facts.path} was not finished", _GO_ON[facts.begun]))
     elif not facts.founded:
-        todo = "`meshnode init` or `meshnode join INVITE` makes one; `meshnode restore FILE` restores a backup"
+        todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
         found.append(failed("home", f"there is no node in {facts.path}", todo))
-    return or_passed("home", found, f"{facts.path}, for its owner alone" if facts.modes else facts.path)
+    return or_passed("home", found, f"{facts.path}, accessible only to its owner" if facts.modes else facts.path)
 
 
 _GO_ON = {
-    "joining": "go on with `meshnode join INVITE`, or found a mesh of its own with `meshnode init`",
-    "import": "go on with `meshnode identity import FILE`",
-    "founding": "go on with `meshnode init`",
+    "joining": "run `meshnode join INVITE` again, or create a new mesh with `meshnode init`",
+    "import": "run `meshnode identity import FILE` again",
+    "founding": "run `meshnode init` again",
 }
 
 
@@ -70,14 +70,14 @@ def _access(facts: HomeFacts) -> Iterator[FindingView]:
         return
     if folder.mode & OTHERS:
         yield failed(
-            "home", f"the folder {folder.path} is open to others (mode {folder.mode:04o})", f"`chmod 700 {folder.path}`"
+            "home", f"other users can access {folder.path} (mode {folder.mode:04o})", f"`chmod 700 {folder.path}`"
         )
     if folder.owner != facts.user:
-        who = f"{folder.path} belongs to user {folder.owner}, and this runs as user {facts.user}"
-        todo = "run meshnode as that user: what another one writes there it may not be able to read"
+        who = f"{folder.path} belongs to user {folder.owner}, but meshnode is running as user {facts.user}"
+        todo = "run meshnode as that user, who may be unable to read files written by another"
         if facts.user != 0:
             yield failed("home", who, todo)
-            return  # what else it cannot read follows from that
+            return  # further access errors have the same cause
         yield warned("home", who, todo)
     for file in facts.files:
         if file.owner != folder.owner:
@@ -89,33 +89,31 @@ def _access(facts: HomeFacts) -> Iterator[FindingView]:
             what = f"{file.path} can be read by others (mode {file.mode:04o})"
             todo = f"`chmod 600 {file.path}`"
             if file.key:
-                yield failed("home", what, f"{todo}, and think of who saw it: `meshnode retire` ends a stolen device")
+                yield failed("home", what, f"{todo}; if the key may have been copied, revoke it with `meshnode retire`")
             else:
                 yield warned("home", what, todo)
 
 
 @dataclass(frozen=True, slots=True)
 class ConfigFacts:
-    """The settings."""
+    """The state of `config.toml`."""
 
     path: str
     there: bool = True
     error: str = ""
     closed: bool = False  # this user may not read it
-    running: bool = False  # a node that read it once
+    running: bool = False  # a running node has already loaded it
 
 
 def evaluate_config(facts: ConfigFacts) -> list[FindingView]:
-    """Whether the settings can be read."""
+    """Check that the configuration file exists and is valid."""
     if facts.error:
         if facts.closed:
             return [failed("config", facts.error, SEE_HOME)]
-        todo = (
-            f"mend {facts.path}: `meshnode config check` names every line; do not remove it, it has the name and port"
-        )
+        todo = f"fix the lines of {facts.path} that `meshnode config check` lists; deleting it loses the name and port"
         return [failed("config", facts.error, todo)]
     if facts.there:
-        return passed("config", f"{facts.path} can be read")
-    now = "what the node was started with stays in force until its next start, and then" if facts.running else "so"
-    found = f"{facts.path} is missing: {now} every setting is as by default, `port` and `name` too"
-    return [warned("config", found, "copy it from a backup, or set each again: `meshnode config set SETTING VALUE`")]
+        return passed("config", f"{facts.path} is valid")
+    now = "after the next restart" if facts.running else "as a result"
+    found = f"{facts.path} is missing; {now} every setting has its default, including `port` and `name`"
+    return [warned("config", found, "restore it from a backup, or run `meshnode config set SETTING VALUE`")]

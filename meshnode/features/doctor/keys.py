@@ -1,4 +1,4 @@
-"""The keys, and which copy of the device this is (profile §3, §8, §9)."""
+"""Checks of the site key, the recovery key and copies of this device (profile §3, §8, §9)."""
 
 from __future__ import annotations
 
@@ -18,35 +18,35 @@ FROM_BACKUP = (
 
 @dataclass(frozen=True, slots=True)
 class KeyFacts:
-    """The site key, and the site whose database this is."""
+    """The site key and the site that the database belongs to."""
 
     path: str
-    site: str = ""  # of the key, empty where it does not open
+    site: str = ""  # empty if the key cannot be read
     error: str = ""
-    modes: bool = False  # who may read it is what is wrong
-    locked: bool = False  # under a passphrase that nobody said
+    modes: bool = False  # the error is caused by file permissions
+    locked: bool = False  # needs a passphrase that was not given
     protected: bool = False
-    stored_site: str = ""  # of the database, empty where that does not open
+    stored_site: str = ""  # empty if the database cannot be opened
 
 
 def evaluate_key(facts: KeyFacts) -> list[FindingView]:
-    """Whether it opens, and is the one that the database is of."""
+    """Check that the site key can be read and matches the database."""
     if facts.locked:
-        todo = "run this at a terminal, or name a descriptor that the passphrase is read from: `--passphrase-fd N`"
-        return [warned("key", f"{facts.path} is under a passphrase, and was not opened", todo)]
+        todo = "run doctor in a terminal, or supply the passphrase with `--passphrase-fd N`"
+        return [warned("key", f"{facts.path} was not checked because it needs a passphrase", todo)]
     if facts.error:
         return [failed("key", facts.error, SEE_HOME if facts.modes else FROM_BACKUP)]
     if facts.stored_site and facts.stored_site != facts.site:
-        found = f"{facts.path} is the key of site {facts.site[:8]}, and the database of site {facts.stored_site[:8]}"
-        return [failed("key", found, "put the key and the database of one device together: `meshnode restore FILE`")]
-    kept = "under a passphrase" if facts.protected else "under no passphrase"
-    whose = ", and the database is its own" if facts.stored_site else ""
+        found = f"{facts.path} belongs to site {facts.site[:8]}, but the database to site {facts.stored_site[:8]}"
+        return [failed("key", found, "restore a matching key and database with `meshnode restore FILE`")]
+    kept = "protected by a passphrase" if facts.protected else "no passphrase"
+    whose = ", matches the database" if facts.stored_site else ""
     return passed("key", f"site {facts.site[:8]}, {kept}{whose}")
 
 
 @dataclass(frozen=True, slots=True)
 class RecoveryFacts:
-    """The recovery key beside the node."""
+    """Whether the recovery key is in the home."""
 
     path: str
     beside: bool
@@ -54,48 +54,46 @@ class RecoveryFacts:
 
 
 def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
-    """It stands above every device, so it belongs on none."""
+    """Warn if the recovery key is on this device, since it outranks every authority."""
     if not facts.beside:
-        found = (
-            "no recovery key lies beside the node: the file, or the words that `init` showed, should be in a safe place"
-        )
+        found = "the recovery key is not in this node's home; whoever created the mesh should keep it in a safe place"
         return passed("recovery", found)
-    kept = "under a passphrase" if facts.protected else "under no passphrase"
-    todo = f"move {facts.path} off this device, to a safe place: it is needed to retire an "
-    return [warned("recovery", f"{facts.path} still lies beside the node, {kept}", f"{todo}authority that was stolen")]
+    kept = "protected by a passphrase" if facts.protected else "no passphrase"
+    todo = f"move {facts.path} off this device to a safe place; you need it to retire a stolen authority"
+    return [warned("recovery", f"the recovery key is still on this device ({facts.path}, {kept})", todo)]
 
 
 @dataclass(frozen=True, slots=True)
 class IdentityFacts:
-    """What says which copy of the database this is."""
+    """Evidence that the device was copied, restored or moved."""
 
-    beside: str | None  # the incarnation in the home, None where it is missing
+    beside: str | None  # the incarnation in the home, or None if it is missing
     beside_error: str = ""
     closed: bool = False  # this user may not read that file
-    stored: str | None = None  # the incarnation in the database, None where that does not open
-    twin: bool = False  # a peer saw this device live twice
+    stored: str | None = None  # the incarnation in the database, or None if it cannot be opened
+    twin: bool = False  # a peer saw two copies of this device running
     moved: str = ""
-    renewing: bool = False  # a renewal was cut short
+    renewing: bool = False  # a renewal was interrupted
 
 
 def evaluate_identity(facts: IdentityFacts) -> list[FindingView]:
-    """Whether this is the one copy that goes on as this device."""
-    return or_passed("identity", _copies(facts), "one copy, as far as anybody has seen")
+    """Check that this is the only active copy of the device."""
+    return or_passed("identity", _copies(facts), "no other copy of this device was detected")
 
 
 def _copies(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
-        yield failed("identity", "this device was moved elsewhere: nothing is written or sent here", facts.moved)
+        yield failed("identity", "this device was moved; this copy cannot write or sync", facts.moved)
     if facts.beside_error:
         todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"
         yield failed("identity", facts.beside_error, todo)
     elif facts.stored is not None and facts.stored != facts.beside:
-        why = "is missing beside the key" if facts.beside is None else "is another one than beside the key"
-        found = f"the database may be a copy, and nothing is published: its incarnation {why}"
+        why = "is missing" if facts.beside is None else "does not match it"
+        found = f"sending is paused because the database may be a copy: the home's incarnation file {why}"
         yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if facts.twin:
-        found = "a peer saw this device live twice, under two starts at one time: nothing is published"
+        found = "sending is paused because a peer saw two copies of this device running at once"
         yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if facts.renewing:
-        todo = "`meshnode identity renew INVITE` goes on with it, any other verb that writes undoes or finishes it"
-        yield warned("identity", "a renewal of this device was begun and not finished", todo)
+        todo = "run `meshnode identity renew INVITE` again; any other command that writes undoes or finishes it"
+        yield warned("identity", "the renewal of this device's identity was not finished", todo)

@@ -1,4 +1,4 @@
-"""The mesh: clocks, links between members, and who may let others in (SSP/1 §5.1, profile §8, §9, §11)."""
+"""Checks of clocks, peer connections and membership (SSP/1 §5.1, profile §8, §9, §11)."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from meshnode.features.doctor.findings import failed, format_list, or_passed, pa
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
 
-FRESH_MS = 24 * 3_600_000  # milliseconds for which an offset that was told tells of clocks as they are
+FRESH_MS = 24 * 3_600_000  # older clock offsets are ignored
 
 
 @dataclass(frozen=True, slots=True)
 class ClockFacts:
-    """Wall clocks of others against ours, as they said them at hello, and our own HLC against our wall clock."""
+    """The local wall clock and HLC, and the clock offsets measured from peers' hello frames."""
 
     now_ms: int
     hlc_ms: int
@@ -25,7 +25,7 @@ class ClockFacts:
 
 
 def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
-    """Whether others take what this device dates, and it takes what they date."""
+    """Check that clocks are close enough for devices to accept each other's writes."""
     told = [
         peer
         for peer in facts.peers
@@ -33,11 +33,9 @@ def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
     ]
     findings = list(_offsets(told, facts.now_ms)) + list(_own_clock(facts, told))
     if not told:
-        return or_passed("clock", findings, "nobody told the time in the last day, so there is nothing to compare")
+        return or_passed("clock", findings, "no peer reported its time in the last day; nothing to compare")
     most = max(abs(peer.clock_offset_ms or 0) for peer in told)
-    return or_passed(
-        "clock", findings, f"at most {most / 1000:.0f} s off, by what {pluralize(len(told), 'other')} told"
-    )
+    return or_passed("clock", findings, f"within {most / 1000:.0f} s of {pluralize(len(told), 'peer')}")
 
 
 def _offsets(told: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
@@ -47,36 +45,35 @@ def _offsets(told: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
         offset = peer.clock_offset_ms or 0
         when = "is" if peer.linked else f"was, {(now_ms - (peer.last_seen_ms or 0)) // 60_000} min ago,"
         found = f"the clock of {peer.name} ({peer.short}) {when} {offset / 1000:+.0f} s off this device's"
-        todo = "set this device's clock right: it is off everybody's" if ours else "set one of the two clocks right"
+        todo = "correct this device's clock; it differs from all peers" if ours else "correct the clock that is wrong"
         if abs(offset) > SKEW_MS:
-            ahead = "what it writes is refused here" if offset > 0 else "what this device writes is refused there"
+            ahead = "this device rejects its writes" if offset > 0 else "it rejects this device's writes"
             yield failed("clock", f"{found}: {ahead}", todo)
         else:
-            yield warned("clock", found, f"{todo}, before what is written is refused at 300 s")
+            yield warned("clock", found, f"{todo}; writes are rejected beyond 300 s")
 
 
 def _own_clock(facts: ClockFacts, told: Sequence[PeerView]) -> Iterator[FindingView]:
     ahead = facts.hlc_ms - facts.now_ms
     linked = [peer for peer in told if peer.linked]
     off = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
-    if len(off) < len(linked) - len(off):  # most of those who tell the time now agree with it
+    if len(off) < len(linked) - len(off):  # most connected peers agree with the local clock
         if ahead > SKEW_MS:
-            found = f"this device's clock agrees with its peers', and what it wrote is dated {ahead / 1000:.0f} s ahead"
+            found = f"this device's clock agrees with its peers, but its writes are dated {ahead / 1000:.0f} s ahead"
             todo = (
-                "nothing is to be set: what it writes goes on from that date, and others take it from "
-                f"{date_text(facts.hlc_ms - SKEW_MS, facts.now_ms)} on; until then they refuse it, "
-                "and it is offered again"
+                "leave the system clock as it is; new writes continue from that date, and peers reject them until "
+                f"{date_text(facts.hlc_ms - SKEW_MS, facts.now_ms)}, when they are resent automatically"
             )
             yield warned("clock", found, todo)
     elif ahead >= CLOCK_OFFSET_NOTICE_MS:
-        found = f"this device's clock is {ahead / 1000:.0f} s behind what was written already"
-        todo = "set it right: it went back; where it is right now and was ahead before, a link to a member shows that"
+        found = f"this device's clock is {ahead / 1000:.0f} s behind the latest write"
+        todo = "correct the clock, which went backwards; if it is right now, connect to a member to confirm that"
         yield failed("clock", found, todo) if ahead > SKEW_MS else warned("clock", found, todo)
 
 
 @dataclass(frozen=True, slots=True)
 class Reachability:
-    """One other member, or one address of the settings, and why there is no link."""
+    """The connection state of a member or configured address."""
 
     who: str
     linked: bool
@@ -86,51 +83,51 @@ class Reachability:
 
 @dataclass(frozen=True, slots=True)
 class LinkFacts:
-    """How it is with every other member that is not retired."""
+    """The connection state of all active members."""
 
     running: bool
     online: bool = True
     members: tuple[Reachability, ...] = ()
-    peers: tuple[Reachability, ...] = ()  # addresses that the settings name
-    retired: bool = False  # this device: nobody links with it
+    peers: tuple[Reachability, ...] = ()  # addresses from the `peers` setting
+    retired: bool = False  # this device is retired
 
 
 def evaluate_links(facts: LinkFacts) -> list[FindingView]:
-    """Who is not linked, and why: the plan of whom to dial says it."""
+    """Report each unreachable peer with the dialer's reason."""
     if not facts.running:
-        return passed("links", f"no node runs here, so none of {pluralize(len(facts.members), 'other')} is dialed")
+        return passed("links", f"the node is not running; not connecting to {pluralize(len(facts.members), 'peer')}")
     if not facts.online:
-        return [warned("links", "this node is cut off from others on purpose", "let it talk again, or start it anew")]
-    todo = "is it on, and in reach? see `interfaces` and `mdns`"
+        return [warned("links", "this node was set offline", "call `set_online(True)` or restart the node")]
+    todo = "check that it is running and reachable; see the `interfaces` and `mdns` checks"
     if facts.retired:
-        todo = "no member links with a device that was retired: see `membership`"
+        todo = "members refuse connections from a retired device; see the `membership` check"
     connected = any(each.linked for each in facts.members)
     relayed = [each for each in facts.members if each.via and connected]
     findings = [
-        warned("links", f"no link to {each.who}: {each.why}", todo)
+        warned("links", f"not connected to {each.who}: {each.why}", todo)
         for each in (*facts.members, *facts.peers)
         if not each.linked and each not in relayed
     ]
     if relayed and not findings:
         names = [f"{each.who} through {each.via}" for each in relayed]
-        return passed("links", f"every member is linked or up to date through another: {format_list(names)}")
+        return passed("links", f"every member is connected or up to date through another: {format_list(names)}")
     if not facts.members and not findings:
-        return passed("links", "no other member yet: `meshnode invite` lets one in")
-    return or_passed("links", findings, f"linked to {pluralize(len(facts.members), 'other')}, to all")
+        return passed("links", "no other members yet; add one with `meshnode invite`")
+    return or_passed("links", findings, f"connected to {len(facts.members)} of {pluralize(len(facts.members), 'peer')}")
 
 
 @dataclass(frozen=True, slots=True)
 class MembershipFacts:
-    """Who is in, and who wants to be."""
+    """Members, invites and join requests."""
 
     members: tuple[MemberView, ...] = ()
-    expired_invites: int = 0  # that nobody used
+    expired_invites: int = 0  # expired without being used
     open_invites: int = 0
-    asking: tuple[str, ...] = ()  # short ids of who waits for a yes
+    asking: tuple[str, ...] = ()  # short ids of devices awaiting approval
 
 
 def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
-    """Whether this device is in, and whether the mesh can still be managed."""
+    """Check that this device is a member and that the mesh has enough authorities."""
     own = next((member for member in facts.members if member.own), None)
     rest = [member for member in facts.members if not member.retired]
     role = "none" if own is None else own.role
@@ -140,30 +137,28 @@ def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
 
 def _own_place(own: MemberView | None) -> Iterator[FindingView]:
     if own is None:
-        todo = "its records may be on their way; otherwise ask for another invite, and join in a new home"
-        yield failed("membership", "this device is no member of its mesh", todo)
+        todo = "wait for its membership records to arrive, or get a new invite and join in a new home"
+        yield failed("membership", "this device is not a member of its mesh", todo)
     elif own.retired:
         found = f"this device was retired{f' by {own.retired_by}' if own.retired_by else ''}"
-        todo = (
-            "nobody takes what it writes: `meshnode identity renew INVITE` makes it another device that keeps the rows"
-        )
+        todo = "peers reject its writes; run `meshnode identity renew INVITE` to rejoin and keep the rows"
         yield failed("membership", found, todo)
 
 
 def _authorities(facts: MembershipFacts) -> Iterator[FindingView]:
     if facts.members and not any(member.seniority is not None for member in facts.members):
-        todo = "`meshnode role SITE authority --recovery FILE` makes one"
-        yield warned("membership", "no device can let others in or retire them", todo)
+        todo = "appoint an authority with `meshnode role SITE authority --recovery FILE`"
+        yield warned("membership", "no device can add or retire members", todo)
     only = only_authority(facts.members)
     if only is not None:
-        todo = "`meshnode role SITE authority` there makes another one, in case it is lost"
-        yield warned("membership", f"{only.name} is the only device that can let others in or retire them", todo)
+        todo = "run `meshnode role SITE authority` on it to appoint a second authority in case it is lost"
+        yield warned("membership", f"{only.name} is the only device that can add or retire members", todo)
 
 
 def _invites(facts: MembershipFacts) -> Iterator[FindingView]:
     if facts.expired_invites:
-        found = f"{pluralize(facts.expired_invites, 'invite')} expired before anybody used them"
-        yield warned("membership", found, "`meshnode invite` makes another one, and takes the expired ones away")
+        found = f"{pluralize(facts.expired_invites, 'invite')} expired unused"
+        yield warned("membership", found, "run `meshnode invite` to create a new one and remove the expired ones")
     if facts.asking:
-        todo = f"`meshnode invite approve {facts.asking[0]}` lets it in, `deny` does not"
-        yield warned("membership", f"waits for a yes to join: {format_list(facts.asking)}", todo)
+        todo = f"run `meshnode invite approve {facts.asking[0]}`, or refuse with `deny`"
+        yield warned("membership", f"waiting for approval to join: {format_list(facts.asking)}", todo)

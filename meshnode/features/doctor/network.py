@@ -1,4 +1,4 @@
-"""The network of this device: its interfaces, the UDP port, mDNS, and whether a node runs at all (profile §7, §11)."""
+"""Checks of the node process, network interfaces, ports and mDNS (profile §7, §11)."""
 
 from __future__ import annotations
 
@@ -10,41 +10,41 @@ from meshnode.features.doctor.findings import MAX_LISTED, failed, format_list, p
 from meshnode.limits import DATAGRAM_BYTES
 from meshnode.net.host.interfaces import ALLOW, DENY
 
-IPV6_MTU = 1280  # bytes of a packet that every link of IPv6 takes (RFC 8200 §5)
+IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
 
 
 @dataclass(frozen=True, slots=True)
 class NodeFacts:
-    """Whether a node runs in the home, and who else holds it."""
+    """The running node, or the process that locks the home."""
 
     running: bool
     pid: int | None = None
     software: str = ""
-    unanswered: str = ""  # why one that should answer does not
-    holder_pid: int | None = None  # of a process that lives and says that it holds the home
-    holder: str = ""  # what that is
+    unanswered: str = ""  # why the node does not respond
+    holder_pid: int | None = None  # the live process that holds the home's lock
+    holder: str = ""  # a description of that process
 
 
 def evaluate_node(facts: NodeFacts) -> list[FindingView]:
-    """Nothing is sent or received unless one runs."""
+    """Check that a node is running and responding."""
     if facts.running:
-        return passed("node", f"runs as process {facts.pid}, {facts.software}")
+        return passed("node", f"running as process {facts.pid}, {facts.software}")
     if facts.unanswered:
-        todo = "what follows was read beside it; where it stays so, stop that process and run `meshnode up`"
+        todo = "the other checks read its files directly; if this persists, stop the process and run `meshnode up`"
         return [failed("node", facts.unanswered, todo)]
     if facts.holder_pid is not None:
-        found = f"process {facts.holder_pid} ({facts.holder}) holds the home, and has no control socket to ask it by"
+        found = f"process {facts.holder_pid} ({facts.holder}) is using the home without a control socket"
         return passed("node", found)
-    return [warned("node", "no node runs here: nothing is sent or received", "start it with `meshnode up`")]
+    return [warned("node", "the node is not running, so nothing is syncing", "start it with `meshnode up`")]
 
 
 @dataclass(frozen=True, slots=True)
 class InterfaceFacts:
-    """One interface, and whether others can be found on it."""
+    """A network interface and whether discovery can use it."""
 
     name: str
-    reason: str = ""  # why it is not used, empty where it is
-    refused: str = ""  # why multicast does not work on one that is
+    reason: str = ""  # why it is unused; empty if it is used
+    refused: str = ""  # why multicast fails on a used interface
     mtu: int | None = None
     loopback: bool = False
     up: bool = True
@@ -52,33 +52,31 @@ class InterfaceFacts:
 
 @dataclass(frozen=True, slots=True)
 class InterfacesFacts:
-    """All of them."""
+    """All network interfaces."""
 
     every: tuple[InterfaceFacts, ...]
-    private: bool = False  # the settings let the node listen on this device alone
+    private: bool = False  # the node is configured to listen on loopback only
 
 
 def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
-    """Which are used, which are not and why, and what is wrong with those that are."""
+    """List used and unused interfaces, and warn about problems with the used ones."""
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
     findings = [finding for each in used for finding in _used(each) or passed("interfaces", _told(each))]
     findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _told(each))]
     if skipped[MAX_LISTED:]:
-        findings += passed(
-            "interfaces", f"not used either: {format_list([each.name for each in skipped[MAX_LISTED:]])}"
-        )
+        findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
     if facts.private or not all(each.loopback for each in used):
         return findings
-    todo = "join a network; where the one that should be used is among these, name it in `allow_interfaces`"
+    todo = "join a network, or add one of the unused interfaces to `allow_interfaces`"
     denied = [each.name for each in skipped if DENY in each.reason]
     if denied:
-        todo = f"take {format_list(denied)} out of `{DENY}`, which wins over `{ALLOW}`; else join a network"
-    return [*findings, warned("interfaces", "no network beyond this device can be announced on", todo)]
+        todo = f"remove {format_list(denied)} from `{DENY}`, which overrides `{ALLOW}`, or join another network"
+    return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 
 def _told(each: InterfaceFacts) -> str:
-    use = f"not used ({each.reason})" if each.reason else "used, its loopback" if each.loopback else "used"
+    use = f"not used ({each.reason})" if each.reason else "used (loopback)" if each.loopback else "used"
     multicast = "" if each.reason or each.refused else ", multicast works"
     return f"{each.name}: {use}{multicast}{'' if each.mtu is None else f', MTU {each.mtu}'}"
 
@@ -89,41 +87,41 @@ def _used(each: InterfaceFacts) -> list[FindingView]:
 
 def _amiss(each: InterfaceFacts) -> Iterator[FindingView]:
     if each.refused:
-        todo = "others are not found there: name their addresses in `peers`, or the interface in `deny_interfaces`"
+        todo = "add the addresses of devices on that network to `peers`, or add the interface to `deny_interfaces`"
         yield warned("interfaces", f"{_told(each)}, but multicast does not work: {each.refused}", todo)
     if each.mtu is not None and each.mtu < IPV6_MTU and not each.loopback:
-        what = f"{each.name} takes packets of {each.mtu} bytes, less than the {IPV6_MTU} of IPv6"
-        todo = f"raise its MTU: links need datagrams of {DATAGRAM_BYTES} bytes, and those do not pass"
+        what = f"{each.name} has an MTU of {each.mtu} bytes, below the IPv6 minimum of {IPV6_MTU}"
+        todo = f"raise its MTU; connections need datagrams of {DATAGRAM_BYTES} bytes"
         yield warned("interfaces", what, todo)
     if not each.up and not each.loopback:
-        todo = "plug in its cable, or switch it on; nobody is found there until then"
-        yield warned("interfaces", f"{each.name} has an address, and nothing at its other end", todo)
+        todo = "plug in its cable or switch it on to discover devices on that network"
+        yield warned("interfaces", f"{each.name} has an address but is disconnected", todo)
 
 
 @dataclass(frozen=True, slots=True)
 class PortFacts:
     """The UDP port of this node."""
 
-    port: int  # what the home says, 0 where none was chosen
+    port: int  # the configured port, or 0 if none was chosen
     listen: str = "::"
     running: bool = False
-    bound: int | None = None  # by the node that runs
+    bound: int | None = None  # the port that the running node uses
     online: bool = True
-    error: str = ""  # why it cannot be bound, where no node runs
+    error: str = ""  # why a test bind failed while the node is stopped
     taken: bool = False
-    taken_by: str = ""  # which process has it, where that can be told
-    by_holder: bool = False  # it is the one that holds the home
-    foreign: tuple[tuple[str, int, str], ...] = ()  # setting, TCP port and who else has it
+    taken_by: str = ""  # the process that uses it, if known
+    by_holder: bool = False  # that process also holds the home's lock
+    foreign: tuple[tuple[str, int, str], ...] = ()  # (setting, TCP port, other process that uses it)
 
 
 def evaluate_port(facts: PortFacts) -> list[FindingView]:
-    """Whether others can reach this node where it says that it is, and this device's programs what it serves them."""
-    served = {"metrics_port": "no metrics are served there", "dashboard_port": "the dashboard does not open"}
+    """Check that the UDP port and the configured TCP ports are available to the node."""
+    served = {"metrics_port": "metrics are not served", "dashboard_port": "the dashboard cannot start"}
     others = [
         warned(
             "port",
             f"TCP port {port} (`{setting}`) is taken by {who}: {served[setting]}",
-            f"stop that program, or `meshnode config set {setting} N`; then start the node anew",
+            f"stop that program or run `meshnode config set {setting} N`, then restart the node",
         )
         for setting, port, who in facts.foreign
     ]
@@ -134,12 +132,12 @@ def _udp_port(facts: PortFacts) -> list[FindingView]:
     if facts.running:
         return [*_bound(facts)]
     if not facts.port:
-        return [warned("port", "no port was chosen yet", "the first `meshnode up` chooses one")]
+        return [warned("port", "no port has been chosen yet", "the first `meshnode up` chooses one")]
     if facts.by_holder:
-        return passed("port", f"UDP port {facts.port} is bound by the process that holds the home")
+        return passed("port", f"UDP port {facts.port} is bound by the process that is using the home")
     if facts.taken:
         who = f" by {facts.taken_by}" if facts.taken_by else ""
-        found = f"UDP port {facts.port} is taken{who}: a node that starts now listens on another until its next start"
+        found = f"UDP port {facts.port} is taken{who}; the node would start on a temporary port"
         return [warned("port", found, _PORT_TAKEN)]
     if facts.error:
         todo = "set `listen` in config.toml to an address of this device, or leave it out"
@@ -148,36 +146,36 @@ def _udp_port(facts: PortFacts) -> list[FindingView]:
 
 
 _PORT_TAKEN = (
-    "stop that program, or give this node another `port` in config.toml; members find it by mDNS meanwhile, those that "
-    "only know its address do not"
+    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
+    "at its usual address"
 )
 
 
 def _bound(facts: PortFacts) -> list[FindingView]:
     if not facts.online:
-        return passed("port", "not bound: this node is cut off on purpose")
+        return passed("port", "not bound, because this node was set offline")
     if facts.bound != facts.port and facts.port:
-        found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until its next start"
+        found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until it restarts"
         return [warned("port", found, _PORT_TAKEN)]
     return passed("port", f"UDP port {facts.bound} is bound by the node")
 
 
 @dataclass(frozen=True, slots=True)
 class MdnsFacts:
-    """How discovery is."""
+    """The state of mDNS discovery."""
 
     enabled: bool
     running: bool
-    state: str = "on"  # of the node; where none runs, what it would meet
+    state: str = "on"  # reported by the node, or probed if it is stopped
 
 
 def evaluate_mdns(facts: MdnsFacts) -> list[FindingView]:
-    """Whether others find this device by themselves."""
+    """Check that peers can discover this device."""
     if not facts.enabled:
-        return passed("mdns", "off by `mdns_enabled = false`: only addresses that are known are dialed")
+        return passed("mdns", "disabled by `mdns_enabled = false`; only known addresses are dialed")
     if facts.state == "on":
-        return passed("mdns", "announced and looking" if facts.running else "can be used once a node runs")
+        return passed("mdns", "announcing and browsing" if facts.running else "available when the node starts")
     if facts.state == "off":
-        return passed("mdns", "off, since the node was told so: only addresses that are known are dialed")
-    todo = "others are still dialed where their address is known: see `interfaces`, or name them in `peers`"
-    return [warned("mdns", f"it does not work as it should: {facts.state}", todo)]
+        return passed("mdns", "disabled for this run; only known addresses are dialed")
+    todo = "known addresses are still dialed; see the `interfaces` check, or add addresses to `peers`"
+    return [warned("mdns", f"discovery is degraded: {facts.state}", todo)]

@@ -1,4 +1,4 @@
-"""Reads the database file through, for a bounded time, and measures what is around it."""
+"""Probes of the database file, its disk and its WAL."""
 
 from __future__ import annotations
 
@@ -17,20 +17,20 @@ from meshnode.home.database_file import is_encrypted
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
 
-QUICK_CHECK_S = 5.0  # seconds that the database is read for at most
-PROBLEMS = 5  # that are named of a damaged database
+QUICK_CHECK_S = 5.0  # time limit of the integrity scan
+PROBLEMS = 5  # most integrity errors to report
 
 
 async def probe_database(patient: DiagnosticContext) -> DatabaseFacts:
-    """All of it, on a connection of its own."""
+    """Scan the database on a separate connection."""
     return await asyncio.to_thread(read_through, patient, QUICK_CHECK_S)
 
 
 def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
-    """For so many seconds at most."""
+    """Scan the database for at most `seconds`."""
     path = patient.home.database_path
     if not path.exists() and not patient.settings_readable:
-        raise CheckSkippedError("the settings cannot be read, and may name another place for it: see `config`")
+        raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
     if not path.exists():
         return DatabaseFacts(str(path), there=False)
     size, encrypted = path.stat().st_size, False
@@ -46,7 +46,7 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     except LockedError:
         return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
     except MeshError as error:
-        begins = "it does not begin as a database that can be read without a key: " if encrypted else ""
+        begins = "the file is encrypted or is not a SQLite database: " if encrypted else ""
         return DatabaseFacts(
             str(path),
             encrypted=encrypted,
@@ -70,7 +70,7 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
 
 
 async def probe_disk(patient: DiagnosticContext) -> DiskFacts:
-    """Room and right to write."""
+    """Measure free space and test write access."""
     return await asyncio.to_thread(_disk, patient)
 
 
@@ -88,7 +88,7 @@ def _place(folder: Path) -> PlaceFacts:
 
 
 async def probe_wal(patient: DiagnosticContext) -> WalFacts:
-    """Its length."""
+    """Measure the WAL file."""
     path = patient.home.database_path
     wal = path.with_name(path.name + "-wal")
     return WalFacts(str(wal), _bytes(wal), patient.running)

@@ -1,4 +1,4 @@
-"""Looks at the folder of a node and its files; reads no key."""
+"""Probes of the home folder and its files. No key is read."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ from meshnode.home.directory import IMPORT, JOINING, Home
 
 
 async def probe_home(patient: DiagnosticContext) -> HomeFacts:
-    """Modes and owners."""
+    """Read the modes and owners of the home's files."""
     return await asyncio.to_thread(_home, patient.home)
 
 
@@ -47,7 +47,7 @@ def _home(home: Home) -> HomeFacts:
 
 
 def _of_the_database(home: Home) -> tuple[Path, ...]:
-    """One that is the application's own has the mode that the application chose."""
+    """Return the database's files, unless an application owns them and chooses their mode."""
     if home.config.database:
         return ()
     path = home.database_path
@@ -71,12 +71,12 @@ def _file(path: Path, *, key: bool = False) -> FileFacts | None:
 
 
 def is_unreadable(path: Path) -> bool:
-    """Whether a file is there, and this user may not read it."""
+    """Return whether the file exists but this user may not read it."""
     return path.exists() and not os.access(path, os.R_OK)
 
 
 async def probe_config(patient: DiagnosticContext) -> ConfigFacts:
-    """The file as it is now, whatever a running node was started with."""
+    """Validate the file on disk, which may differ from what a running node loaded."""
     path = patient.home.config_path
     try:
         await asyncio.to_thread(load_config, path)

@@ -1,4 +1,4 @@
-"""Opens the keys and reads what the database says of itself; tells neither."""
+"""Probes of the keys and the identity stored in the database. The facts contain no secrets."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from meshnode.store.sqlite import meta
 
 @dataclass(frozen=True, slots=True)
 class _Stored:
-    """What the database says of whose it is; nothing where it does not open, which another check tells."""
+    """The identity in the database. Empty if it cannot be opened, which the `database` check reports."""
 
     site: str = ""
     incarnation: str | None = None
@@ -41,7 +41,7 @@ def _stored(patient: DiagnosticContext) -> _Stored:
 
 
 async def probe_key(patient: DiagnosticContext) -> KeyFacts:
-    """The site key, opened by the passphrase of the home where it is under one."""
+    """Read the site key, using the home's passphrase if needed."""
     return await asyncio.to_thread(_key, patient)
 
 
@@ -58,7 +58,7 @@ def _key(patient: DiagnosticContext) -> KeyFacts:
 
 
 def _modes(path: Path) -> bool:
-    """Whether others can read a file, so that a node does not, or this user cannot."""
+    """Return whether the key file is unreadable, or is refused because other users can read it."""
     try:
         return is_unreadable(path) or (os.name == "posix" and bool(path.stat().st_mode & OTHERS))
     except OSError:
@@ -66,16 +66,16 @@ def _modes(path: Path) -> bool:
 
 
 async def probe_recovery(patient: DiagnosticContext) -> RecoveryFacts:
-    """Whether it is still here."""
+    """Look for the recovery key in the home."""
     path = patient.home.recovery_key_path
     try:
         return RecoveryFacts(str(path), path.exists(), path.exists() and is_protected(path))
-    except IdentityError:  # others can read it, which another check tells
+    except IdentityError:  # readable by others, which the `home` check reports
         return RecoveryFacts(str(path), True)
 
 
 async def probe_identity(patient: DiagnosticContext) -> IdentityFacts:
-    """Beside the key and in the database."""
+    """Read the incarnation from both the home and the database."""
     return await asyncio.to_thread(_identity, patient)
 
 

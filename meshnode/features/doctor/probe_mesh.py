@@ -1,4 +1,4 @@
-"""Asks the node, or its store, what it knows of the mesh, of tables and streams, and of itself."""
+"""Probes that query the node, or its store, about peers, tables, streams and versions."""
 
 from __future__ import annotations
 
@@ -20,13 +20,13 @@ PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", 
 
 
 async def probe_clock(patient: DiagnosticContext) -> ClockFacts:
-    """What peers said at hello."""
+    """Read the local clocks and the peers' offsets."""
     status = await patient.require_node.status()
     return ClockFacts(patient.now_ms, status.hlc[0], tuple(status.peers))
 
 
 async def probe_links(patient: DiagnosticContext) -> LinkFacts:
-    """Who is linked, and why the others are not."""
+    """Read each peer's connection and dial state."""
     status = await patient.require_node.status()
     if not patient.running:
         others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
@@ -47,7 +47,7 @@ async def probe_links(patient: DiagnosticContext) -> LinkFacts:
 
 
 async def probe_membership(patient: DiagnosticContext) -> MembershipFacts:
-    """Who is in, and the invites."""
+    """Read the members and invites."""
     status = await patient.require_node.status()
     return MembershipFacts(
         tuple(await patient.require_node.members()),
@@ -58,7 +58,7 @@ async def probe_membership(patient: DiagnosticContext) -> MembershipFacts:
 
 
 async def probe_tables(patient: DiagnosticContext) -> TableFacts:
-    """The registered ones, and what waits for others."""
+    """Read the registered tables and the events held for missing ones."""
     status = await patient.require_node.status()
     return TableFacts(
         tuple(await patient.require_node.tables()),
@@ -71,24 +71,24 @@ async def probe_tables(patient: DiagnosticContext) -> TableFacts:
 
 
 async def probe_conflicts(patient: DiagnosticContext) -> ConflictCounts:
-    """Those that nobody decided."""
+    """Count unresolved conflicts."""
     return (await patient.require_node.status()).conflicts
 
 
 async def probe_streams(patient: DiagnosticContext) -> Sequence[SyncStateView]:
-    """To each other member that is not retired."""
+    """Read the delivery state for each active member."""
     status = await patient.require_node.status()
     retired = {peer.site for peer in status.peers if peer.retired}
     return [state for state in await patient.require_node.sync_state() if state.site not in retired]
 
 
 async def probe_notices(patient: DiagnosticContext) -> Sequence[NoticeView]:
-    """What stands."""
+    """Read the unacknowledged notices."""
     return (await patient.require_node.status()).notices
 
 
 async def probe_versions(patient: DiagnosticContext) -> VersionFacts:
-    """Of what runs this."""
+    """Read the software versions of this process."""
     sqlite = sqlite3 if patient.file is None else patient.file.sqlite
     major, minor, patch = platform.python_version_tuple()
     return VersionFacts(

@@ -1,4 +1,4 @@
-"""Looks at the interfaces, the UDP port and mDNS of this device; nothing is announced, and no port is kept."""
+"""Probes of interfaces, ports and mDNS. They announce nothing and release every port that they bind."""
 
 from __future__ import annotations
 
@@ -24,13 +24,13 @@ from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 from meshnode.net.udp.datagram_socket import open_socket
 
 LOCKS = Path("/proc/locks")
-UDP, TCP = ("udp", "07"), ("tcp", "0A")  # tables of the kernel, and the state of a socket that waits there
-_SOCKETS = 4096  # open files of one process that are looked at for a socket
-_PROCESSES = 8192  # that are looked through
+UDP, TCP = ("udp", "07"), ("tcp", "0A")  # (table in /proc/net, state of a listening socket)
+_SOCKETS = 4096  # most file descriptors to search per process
+_PROCESSES = 8192  # most processes to search
 
 
 async def probe_node(patient: DiagnosticContext) -> NodeFacts:
-    """Whether it runs, else who holds the home."""
+    """Find the running node, or the process that locks the home."""
     if patient.running:
         status = await patient.require_node.status()
         return NodeFacts(True, status.pid, status.software)
@@ -42,7 +42,7 @@ async def probe_node(patient: DiagnosticContext) -> NodeFacts:
 
 
 def _living(patient: DiagnosticContext) -> Holder | None:
-    """Who says that it holds the lock, and does; taking the lock to see would be in the way of a node that starts."""
+    """Return the live holder of the home's lock. Taking the lock to test it could block a starting node."""
     path = patient.home.lock_path
     holder = holder_of(path)
     if holder is None or holder.pid <= 0 or os.name != "posix":
@@ -51,11 +51,11 @@ def _living(patient: DiagnosticContext) -> Holder | None:
         locks = LOCKS.read_text(encoding="ascii").splitlines()
         return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
     except (OSError, UnicodeDecodeError):
-        return holder if _lives(holder.pid) else None  # only Linux tells of locks
+        return holder if _lives(holder.pid) else None  # only Linux lists locks
 
 
 def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
-    """Whether a process holds a file, by lines as `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`."""
+    """Return whether `pid` locks the inode, given lines like `1: FLOCK ADVISORY WRITE pid major:minor:inode 0 EOF`."""
     held = (line.split() for line in locks)
     return any(len(each) > 5 and each[4] == str(pid) and each[5].endswith(f":{inode}") for each in held)
 
@@ -64,20 +64,20 @@ def _lives(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except PermissionError:
-        return True  # as another user's
+        return True  # it belongs to another user
     except (ProcessLookupError, OverflowError):
         return False
     return True
 
 
 async def probe_interfaces(patient: DiagnosticContext) -> InterfacesFacts:
-    """Each one as it is now."""
+    """Inspect each network interface."""
     every = await asyncio.to_thread(_interfaces, await _selection(patient))
     return InterfacesFacts(every, ip_address(patient.config.listen).is_loopback)
 
 
 async def _selection(patient: DiagnosticContext) -> Selection:
-    """What is used, by a running node's word where there is one: it knows on which Wi-Fi it keeps quiet."""
+    """Return the interfaces in use. A running node is asked, since it knows which Wi-Fi networks it avoids."""
     selected = await asyncio.to_thread(select_interfaces, patient.config)
     if not patient.running:
         return selected.without((await make_wifi_guard(patient.config).look(selected.used)).reasons)
@@ -90,7 +90,7 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
     return tuple(
         InterfaceFacts(
             each.name,
-            "" if each.name in used else skipped.get(each.name, "loopback, and there are others"),
+            "" if each.name in used else skipped.get(each.name, "loopback; other interfaces are available"),
             "; ".join(multicast_problems(each)) if each.name in used else "",
             mtu_of(each.name),
             each.loopback,
@@ -101,7 +101,7 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
 
 
 async def probe_mdns(patient: DiagnosticContext) -> MdnsFacts:
-    """The node's word, else whether multicast could be used."""
+    """Read the node's discovery state, or test multicast if it is stopped."""
     enabled = patient.config.mdns_enabled
     if patient.running:
         return MdnsFacts(enabled, True, (await patient.require_node.status()).discovery)
@@ -112,18 +112,18 @@ async def probe_mdns(patient: DiagnosticContext) -> MdnsFacts:
         paths = await asyncio.to_thread(multicast_paths, selected)
     except MeshError as error:
         return MdnsFacts(True, False, str(error))
-    return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback is left")))
+    return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback works")))
 
 
 async def probe_port(patient: DiagnosticContext) -> PortFacts:
-    """Bound by the node; else whether it could be."""
+    """Read the node's port, or try to bind it if the node is stopped."""
     port, listen = patient.config.port or patient.home.port, patient.config.listen
     if patient.running:
         status = await patient.require_node.status()
         foreign = await asyncio.to_thread(_foreign, patient.config, status.pid)
         return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=foreign)
     if not patient.settings_readable:
-        raise CheckSkippedError("the settings cannot be read: see `config`")
+        raise CheckSkippedError("the settings cannot be read (see the `config` check)")
     found = await asyncio.to_thread(_free_port, patient, port, listen)
     holder = _living(patient)
     foreign = await asyncio.to_thread(_foreign, patient.config, None if holder is None else holder.pid)
@@ -131,7 +131,7 @@ async def probe_port(patient: DiagnosticContext) -> PortFacts:
 
 
 def _foreign(config: Config, own: int | None) -> tuple[tuple[str, int, str], ...]:
-    """TCP ports of the settings that a process other than `own`, the node, listens on; its name where that is told."""
+    """Return the configured TCP ports that a process other than `own` listens on."""
     named = [("metrics_port", config.metrics_port), ("dashboard_port", config.dashboard_port)]
     found = [(setting, port, process_at(port, TCP)) for setting, port in named if port and _listened_at(port)]
     return tuple(
@@ -143,7 +143,7 @@ def _foreign(config: Config, own: int | None) -> tuple[tuple[str, int, str], ...
 
 def _listened_at(port: int) -> bool:
     with closing(socket.socket(socket.AF_INET, socket.SOCK_STREAM)) as probe:
-        if os.name == "posix":  # a port whose connections ended lately is free
+        if os.name == "posix":  # a port in TIME_WAIT counts as free
             probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
             probe.bind(("127.0.0.1", port))
@@ -167,7 +167,7 @@ def _free_port(patient: DiagnosticContext, port: int, listen: str) -> PortFacts:
 
 
 def process_at(port: int, kind: tuple[str, str] = UDP, proc: Path = Path("/proc")) -> int | None:
-    """The process that has a port, of the kernel's tables of that kind, as far as Linux tells whoever runs this."""
+    """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user."""
     name, state = kind
     tables = (proc / "net" / name, proc / "net" / f"{name}6")
     sockets = {f"socket:[{inode}]" for table in tables for inode in _inodes(table, port, state)}
@@ -184,7 +184,7 @@ def process_at(port: int, kind: tuple[str, str] = UDP, proc: Path = Path("/proc"
 
 
 def _inodes(table: Path, port: int, state: str) -> list[str]:
-    """Of the sockets that are bound to a port; `sl local_address rem_address st … uid timeout inode`."""
+    """Return the inodes of sockets on a port. Columns: `sl local_address rem_address st … uid timeout inode`."""
     try:
         lines = table.read_text(encoding="ascii").splitlines()[1:]
     except (OSError, UnicodeDecodeError):

@@ -1,4 +1,4 @@
-"""Tables, rows and streams: what is held, withheld or stuck, and what the schema has to do with it (SSP/1 §13.6)."""
+"""Checks of schemas, held events, withheld rows, conflicts, streams and notices (SSP/1 §13.6)."""
 
 from __future__ import annotations
 
@@ -15,25 +15,25 @@ from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.log.event_log import RECOVERY_HINT
 from meshnode.store.log.stalled_groups import HELD, REJECTED
 
-DRIFT = "schema-drift"  # a notice: columns that others write are not here
+DRIFT = "schema-drift"  # notice kind: peers write columns that are missing locally
 
 
 @dataclass(frozen=True, slots=True)
 class TableFacts:
-    """The registered tables, and what waits for others."""
+    """The registered tables and the events that are not yet applied."""
 
     tables: tuple[TableView, ...] = ()
     drift: tuple[NoticeView, ...] = ()
     unresolved: tuple[NoticeView, ...] = ()
-    waiting: Mapping[str, int] = field(default_factory=dict)  # tables that are not here, and events held for each
+    waiting: Mapping[str, int] = field(default_factory=dict)  # held events per missing table
     lagging: tuple[LaggingView, ...] = ()
     now_ms: int = 0
 
 
 def evaluate_schema(facts: TableFacts) -> list[FindingView]:
-    """Whether every table can take part, with all of its columns."""
+    """Check that every table can be replicated with all of its columns."""
     findings = [
-        failed("schema", f"table {each.table} takes no part: {each.unusable}", "change the table as that says")
+        failed("schema", f"table {each.table} cannot sync: {each.unusable}", "change the table as described")
         for each in facts.tables
         if each.unusable
     ]
@@ -41,80 +41,80 @@ def evaluate_schema(facts: TableFacts) -> list[FindingView]:
         warned(
             "schema",
             f"table {each.table}: {each.sample}",
-            "add the columns here (ALTER TABLE): what was written there then appears",
+            "add the columns with ALTER TABLE; their values then appear",
         )
         for each in facts.drift
     ]
     findings += [_unresolved(each) for each in facts.unresolved]
-    return or_passed("schema", findings, f"{pluralize(len(facts.tables), 'table')}, and nothing drifts")
+    return or_passed("schema", findings, f"{pluralize(len(facts.tables), 'table')}, no schema drift")
 
 
 def _unresolved(each: NoticeView) -> FindingView:
-    found = f"table {each.table}: {pluralize(each.count, 'event')} of {each.site[:8]} with a key that names no row here"
-    return warned("schema", found, f"{key_mismatch_message(each.table)}; `meshnode verify` names every difference")
+    found = f"table {each.table}: {pluralize(each.count, 'event')} from {each.site[:8]} with an incompatible key"
+    return warned("schema", found, f"{key_mismatch_message(each.table)}; `meshnode verify` lists the differences")
 
 
 def evaluate_held(facts: TableFacts) -> list[FindingView]:
-    """Whether events wait for tables that are not here."""
+    """Report events that are held, rejected or missing."""
     unusable = {each.table for each in facts.tables if each.unusable}
     findings = [_held(table, events, table in unusable) for table, events in facts.waiting.items()]
     refused = [each for each in facts.lagging if each.reason == REJECTED]
     findings += [_refused(each, facts.now_ms) for each in refused]
     others = [each for each in facts.lagging if each.reason not in (HELD, REJECTED)]
     if others:
-        groups = format_list([f"{each.table} of {each.name or each.site[:8]} ({each.reason})" for each in others])
-        todo = "`meshnode request-sync` asks for what may be missing; `meshnode status` shows how far behind it is"
-        findings.append(warned("held", f"not all is applied here yet: {groups}", todo))
-    return or_passed("held", findings, "nothing is held, nothing is known to be missing")
+        groups = format_list([f"{each.table} from {each.name or each.site[:8]} ({each.reason})" for each in others])
+        todo = "run `meshnode request-sync` to request missing events; `meshnode status` shows the progress"
+        findings.append(warned("held", f"some events are not applied yet: {groups}", todo))
+    return or_passed("held", findings, "no events are held or known to be missing")
 
 
 def _refused(each: LaggingView, now_ms: int) -> FindingView:
-    whose = f"events of {each.name or each.site[:8]} for table {each.table} are refused, and offered again"
+    whose = f"events from {each.name or each.site[:8]} for table {each.table} were rejected and will be resent"
     taken_ms = each.known[0] - SKEW_MS
     if taken_ms > now_ms:
-        todo = f"they are dated ahead, and taken from {date_text(taken_ms, now_ms)} on if this device's clock is right"
-        return warned("held", whose, f"{todo}: nothing else helps")
-    return warned("held", whose, "`meshnode notices` says which bound they are beyond; asking for them does not help")
+        todo = f"they are dated in the future and will be accepted from {date_text(taken_ms, now_ms)}"
+        return warned("held", whose, f"{todo}; if this device's clock is correct, wait until then")
+    return warned("held", whose, "see `meshnode notices` for the limit they exceed; requesting them does not help")
 
 
 def _held(table: str, events: int, unusable: bool) -> FindingView:
     found = f"{pluralize(events, 'event')} held for table {table}"
     if unusable:
-        return warned("held", f"{found}, which cannot be used", "the check `schema` says why")
-    return warned("held", f"{found}, which is not here", f"`meshnode table add {table} …` with its columns")
+        return warned("held", f"{found}, which cannot be used", "see the `schema` check")
+    return warned("held", f"{found}, which is missing", f"create it with `meshnode table add {table} …`")
 
 
 def evaluate_withheld(facts: TableFacts) -> list[FindingView]:
-    """Whether rows are kept out of their tables (profile §5)."""
+    """Report rows that their table's constraints reject (profile §5)."""
     findings = [
         warned(
             "withheld",
-            f"{pluralize(each.withheld, 'row')} of table {each.table} withheld, which its constraints do not allow",
-            f"`meshnode get {each.table} KEY --explain` tells why; they appear once the missing column is written",
+            f"{pluralize(each.withheld, 'row')} of table {each.table} withheld for violating its constraints",
+            f"see `meshnode get {each.table} KEY --explain`; a row appears once it satisfies the constraints",
         )
         for each in facts.tables
         if each.withheld
     ]
-    return or_passed("withheld", findings, "every row is in its table")
+    return or_passed("withheld", findings, "no rows are withheld")
 
 
 def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
-    """Whether somebody has to say which of two concurrent writes is to show (NEOTH, conflict records)."""
+    """Report unresolved conflicts (NEOTH, conflict records)."""
     open_ones = counts.certain + counts.possible
     if not open_ones:
-        return passed("conflicts", "none that nobody decided")
-    possible = f", {counts.possible} of them only possible" if counts.possible else ""
-    found = f"{pluralize(open_ones, 'conflict')} that nobody decided{possible}"
-    return [warned("conflicts", found, "`meshnode conflicts` shows them; `resolve ID --prefer SITE` decides one")]
+        return passed("conflicts", "no unresolved conflicts")
+    possible = f" ({counts.possible} possible)" if counts.possible else ""
+    found = f"{pluralize(open_ones, 'unresolved conflict')}{possible}"
+    return [warned("conflicts", found, "list them with `meshnode conflicts`, then use `resolve ID --prefer SITE`")]
 
 
 def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
-    """Whether delivery moves, as far as what is stored of it can be read (profile §8)."""
+    """Report stalled or failing delivery streams (profile §8)."""
     told = list(states)
     findings = [finding for state in told for finding in _stream(state)]
     if not told:
-        return passed("streams", "no other member yet")
-    return or_passed("streams", findings, f"delivery to and from {pluralize(len(told), 'member')} can go on")
+        return passed("streams", "no other members yet")
+    return or_passed("streams", findings, f"no delivery problems with {pluralize(len(told), 'member')}")
 
 
 def _stream(state: SyncStateView) -> Iterator[FindingView]:
@@ -122,22 +122,22 @@ def _stream(state: SyncStateView) -> Iterator[FindingView]:
     if state.stuck:
         todo = "`meshnode check --repair` restarts the stream; see `meshnode sync-state`"
         if RECOVERY_HINT in f"{state.why} {state.last_error}":
-            todo = "run that; it goes on by itself within a minute"
-        yield failed("streams", f"delivery with {who} stands still: {state.why or state.last_error}", todo)
+            todo = "run that command; sync then resumes within a minute"
+        yield failed("streams", f"sync with {who} is stalled: {state.why or state.last_error}", todo)
     elif state.rejected:
-        todo = "it takes them once its clock is right and its bounds allow: `meshnode sync-state` shows how many"
-        yield warned("streams", f"{pluralize(state.rejected, 'event')} rejected by {who}, and offered again", todo)
+        todo = "check that device's clock and storage limits; `meshnode sync-state` shows the count"
+        yield warned("streams", f"{pluralize(state.rejected, 'event')} rejected by {who} will be resent", todo)
     elif state.last_error:
-        todo = "it is tried again by itself; where it stays, `meshnode sync-state` shows more"
-        yield warned("streams", f"delivery with {who} met an error: {state.last_error}", todo)
+        todo = "the node retries automatically; if the error persists, see `meshnode sync-state`"
+        yield warned("streams", f"sync with {who} failed: {state.last_error}", todo)
 
 
 def evaluate_notices(notices: Iterable[NoticeView]) -> list[FindingView]:
-    """Whether there is something that nobody has seen to (profile §6)."""
+    """Report unacknowledged notices (profile §6)."""
     kinds: dict[str, int] = {}
     for notice in notices:
         kinds[notice.kind] = kinds.get(notice.kind, 0) + notice.count
     if not kinds:
         return passed("notices", "none")
     found = format_list([f"{kind} ×{count}" for kind, count in sorted(kinds.items(), key=lambda each: -each[1])])
-    return [warned("notices", found, "`meshnode status` shows each with a sample of what happened")]
+    return [warned("notices", found, "run `meshnode status` for details")]

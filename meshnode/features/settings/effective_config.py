@@ -1,4 +1,4 @@
-"""The settings of one run as a value: what is in force, what the file says by now, and what it said at the start."""
+"""The configuration in effect, compared with the file now and at startup."""
 
 from __future__ import annotations
 
@@ -19,22 +19,21 @@ DEFAULT, FILE, COMMAND_LINE = "default", "file", "command line"
 
 @dataclass(frozen=True, slots=True)
 class EffectiveConfig:
-    """One moment of it."""
+    """An immutable snapshot of a running node's configuration."""
 
-    config: Config  # in force
-    said: ParsedConfig  # what `config.toml` says, as it was read last
-    started: ParsedConfig  # what it said when this run began
+    config: Config  # in effect
+    said: ParsedConfig  # `config.toml` as last read
+    started: ParsedConfig  # `config.toml` at startup
 
     @classmethod
     def begin(cls, said: ParsedConfig, given: Config | None = None) -> EffectiveConfig:
-        """`given` is what a node was started with instead of the file's settings."""
+        """Return the initial snapshot. `given`, if set, overrides the file."""
         return cls(given or said.config, said, said)
 
     def with_file_config(self, said: ParsedConfig, named: Iterable[str] = ()) -> tuple[EffectiveConfig, list[str]]:
-        """With what the file says now, and which settings are another by that.
+        """Apply a reloaded file, returning the new snapshot and the names of the settings that changed.
 
-        What is live follows the file where that changed, or where somebody named it; what this run was started with
-        stands otherwise, as it does for all that takes a new start.
+        A live setting follows the file if it changed there or is in `named`. All others keep their current values.
         """
         asked = set(named)
         follow = [
@@ -48,7 +47,7 @@ class EffectiveConfig:
 
     @property
     def pending(self) -> tuple[str, ...]:
-        """The settings that wait for the next start."""
+        """The changed settings that require a restart."""
         return tuple(
             name
             for name, setting in SETTINGS.items()
@@ -57,18 +56,18 @@ class EffectiveConfig:
 
     @property
     def overridden(self) -> tuple[str, ...]:
-        """The settings that this run was started with, whatever the file says."""
+        """The settings that startup options override."""
         return tuple(name for name in SETTINGS if self.source(name) == COMMAND_LINE)
 
     def source(self, name: str) -> str:
-        """Where the value that is in force comes from."""
+        """Return the origin of a setting's effective value."""
         said = self.said if SETTINGS[name].live else self.started
         if getattr(self.config, name) != getattr(said.config, name):
             return COMMAND_LINE
         return FILE if name in said.named else DEFAULT
 
     def view(self, name: str) -> SettingView:
-        """One setting as people see it."""
+        """Describe one setting for display."""
         setting = SETTINGS[name]
         return SettingView(
             setting=name,
@@ -82,10 +81,10 @@ class EffectiveConfig:
 
 
 def config_digest(config: Config) -> str:
-    """The digest of a snapshot: BLAKE3 of all settings in deterministic CBOR."""
+    """Return the BLAKE3 digest of all settings in deterministic CBOR."""
     return blake3_256(cbor.encode(settings_dict(config))).hex()
 
 
 def settings_dict(config: Config) -> dict[str, Any]:
-    """Every setting by its name."""
+    """Return all settings by name."""
     return {name: getattr(config, name) for name in SETTINGS}

@@ -1,4 +1,4 @@
-"""The retained log read for people: one view per event, and what may be wrong with it."""
+"""Paged queries of the event log, with optional verification."""
 
 from __future__ import annotations
 
@@ -22,13 +22,13 @@ from meshnode.store.log.search import Entry, LogFilter
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-PAGE_BYTES: Final = 1 * MIB  # of events in one page, which as hex are twice as many
+PAGE_BYTES: Final = 1 * MIB  # event bytes per page; hex encoding doubles this
 _VERDICT_OF: Final = dict(zip((event_log.APPLIED, event_log.HELD, event_log.UNRESOLVED), VERDICTS, strict=True))
 _NOBODY: Final = -1
 
 
 def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, limit: int) -> EventPage:
-    """The next events beyond a position, over one snapshot."""
+    """Return a page of the events after a log position."""
     found = search.entries_after(tx, after, _wanted(tx, membership, query), limit, PAGE_BYTES)
     page, views, before = _Page(tx, membership, query), [], after
     for entry in found.entries:
@@ -38,7 +38,7 @@ def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, li
 
 
 def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: int, limit: int) -> EventPage:
-    """The events below a position, the newest first, over one snapshot."""
+    """Return a page of the events before a log position, newest first."""
     found = search.entries_before(tx, before, _wanted(tx, membership, query), limit, PAGE_BYTES)
     page, views, older = _Page(tx, membership, query), [], found.position
     for entry in reversed(found.entries):
@@ -50,7 +50,7 @@ def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: i
 def _wanted(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
     states = {text: state for state, text in _VERDICT_OF.items()}
     if query.verdict is not None and query.verdict not in states:
-        raise UsageError(f"{quoted(query.verdict)} is no verdict of a retained event: there are {', '.join(states)}")
+        raise UsageError(f"unknown verdict {quoted(query.verdict)}; choose from {', '.join(states)}")
     return LogFilter(
         None if query.table is None else _table_no(tx, query.table),
         None if query.site is None else _site_no(tx, find_site(query.site, named_sites(tx, membership.members()))),
@@ -63,7 +63,7 @@ def _wanted(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
 def _table_no(tx: Tx, table: str) -> int:
     row = tx.execute("SELECT no FROM meshnode_tables WHERE schema = ? AND name = ?", parse_table(table)).fetchone()
     if row is None:
-        raise NotFoundError(f"no event ever named table {quoted(table)} here")
+        raise NotFoundError(f"this node has no events for table {quoted(table)}")
     return int(row[0])
 
 
@@ -73,7 +73,7 @@ def _site_no(tx: Tx, site: bytes) -> int:
 
 
 class _Page:
-    """What the events of one page have in common."""
+    """Builds the views of one page, caching site and table lookups."""
 
     def __init__(self, tx: Tx, membership: Membership, query: EventQuery) -> None:
         self._tx = tx
@@ -84,13 +84,13 @@ class _Page:
         self._tables: dict[int, tuple[str, str] | None] = {}
 
     def view(self, entry: Entry, before: int) -> EventView:
-        """One event; `before` is the position of the one shown before."""
+        """Describe one event. `before` is the position of the previous event shown."""
         site, table, verify = self._site(entry.site_no), self._table(entry.table_no), self._query.verify
         prefix, data = search.event_at(self._tx, entry.position)
         row = StoredRow(site, entry.hlc, prefix, table, data)
         event, fault = check_log_row(row, self._mesh_id, self._key_of if verify else _no_key)
         if verify and event is not None and not fault and self._key_of(event.site) is None:
-            fault = "unknown-signer: its author is no member, so its signature cannot be verified"
+            fault = "unknown-signer: the author is not a member, so the signature cannot be verified"
         return EventView(
             position=entry.position,
             id=(blake3_256(data) if event is None else event.event_id).hex(),
@@ -121,5 +121,5 @@ class _Page:
 
 
 def _no_key(_site: bytes) -> bytes | None:
-    """Signatures are not asked for."""
+    """Return no key, which skips signature verification."""
     return None

@@ -1,4 +1,4 @@
-"""How one node is, read from its store: what `status` shows of it whether it runs or not."""
+"""The part of `status` that comes from the store and needs no running node."""
 
 from __future__ import annotations
 
@@ -25,7 +25,7 @@ SOFTWARE: Final = f"meshnode/{__version__}"
 
 
 def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, encrypted: bool) -> Status:
-    """`incarnation` is that beside the key, None where it cannot be read (profile §8)."""
+    """Build the status. `incarnation` comes from the home and is None if unreadable (profile §8)."""
     tx, site, member = mesh.tx, mesh.own, mesh.membership.by_site.get(mesh.own)
     lagging, gone = lagging_groups(mesh), read_move_marker(home)
     tables = row_queries.table_views(tx)
@@ -68,6 +68,5 @@ def read_status(mesh: MeshSnapshot, home: Home, incarnation: bytes | None, *, en
 
 
 def _unresolved(tx: Tx) -> ConflictCounts:
-    """How many are open."""
     certain, possible = conflict_store.count_open(tx)
     return ConflictCounts(certain=certain, possible=possible)

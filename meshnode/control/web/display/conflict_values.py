@@ -1,6 +1,6 @@
-"""What two devices wrote, and which row it is of, as a page shows it: the kind of a value in words, its text, cut.
+"""Formatting of the keys and values on a conflict card.
 
-Pure. A card has to stay small whatever its values are: a page holds some of them, and is sent anew when one changes.
+Values are truncated because all cards on a page are resent whenever one changes.
 """
 
 from __future__ import annotations
@@ -12,24 +12,24 @@ from typing import Final
 from meshnode.api.views.common import Value
 from meshnode.api.views.conflicts import ConflictView, SideView
 
-CHARACTERS: Final = 4000  # of a value in a card; `meshnode conflicts -o json` has all
-CHARACTERS_OF_ROW: Final = 800  # the same of each value, where a whole row was written
-COLUMNS: Final = 16  # of a row that are shown
-KEY_CHARACTERS: Final = 60  # of each part of a row's key
+CHARACTERS: Final = 4000  # per value; `meshnode conflicts -o json` prints it in full
+CHARACTERS_OF_ROW: Final = 800  # per value, when a whole row is shown
+COLUMNS: Final = 16  # columns shown per row
+KEY_CHARACTERS: Final = 60  # per key column
 
 
 @dataclass(frozen=True, slots=True)
 class ConflictValue:
-    """One value: `kind` says in a word what it is, and is all there is to say where `text` is empty."""
+    """A formatted value. If `text` is empty, `kind` alone describes it."""
 
     kind: str
     text: str = ""
-    left_out: str = ""  # how much more of it there is
-    name: str = ""  # of the column, where a row was written
+    left_out: str = ""  # how much was truncated
+    name: str = ""  # the column name, when a whole row is shown
 
 
 def written(value: Value, most: int = CHARACTERS, name: str = "") -> ConflictValue:
-    """A value as text with its kind: `1`, `1.0`, `true` and the text `1` are four."""
+    """Format a value with its type, so that `1`, `1.0`, `true` and the text `1` are distinguishable."""
     if value is None:
         return ConflictValue("no value (null)", name=name)
     if isinstance(value, bool):
@@ -48,11 +48,11 @@ def written(value: Value, most: int = CHARACTERS, name: str = "") -> ConflictVal
 
 
 def values_of(conflict: ConflictView, side: SideView) -> list[ConflictValue]:
-    """What one of the two wrote: one value, or some columns of a row, or that it is deleted."""
+    """Format one side's write: a value, the columns of a row, or a delete."""
     if not side.kept:
-        return [ConflictValue("not kept any more: it is not in the log, and was too large for the ledger")]
+        return [ConflictValue("no longer available: removed from the log and too large for the conflict record")]
     if side.left_out:
-        return [ConflictValue("too large for this list: `meshnode events` has it")]
+        return [ConflictValue("too large for this list; see `meshnode events`")]
     if conflict.column is not None:
         return [written(side.value)]
     value: object = side.value
@@ -60,11 +60,11 @@ def values_of(conflict: ConflictView, side: SideView) -> list[ConflictValue]:
         return [ConflictValue("deleted the row")]
     shown = [written(each, CHARACTERS_OF_ROW, name) for name, each in list(value.items())[:COLUMNS]]
     more = [ConflictValue(f"and {len(value) - COLUMNS} more columns")] if len(value) > COLUMNS else []
-    return [*shown, *more] or [ConflictValue("wrote the row, without a column")]
+    return [*shown, *more] or [ConflictValue("wrote only the row's key")]
 
 
 def key_of(conflict: ConflictView) -> str:
-    """Which row: its key's value, with names where there are several."""
+    """Format the row's key, with column names if it is composite."""
     parts = {name: _short(value) for name, value in conflict.key.items()}
     if not parts:
         return "a key too large to show"

@@ -1,6 +1,6 @@
-"""The mesh as a drawing: where this node, the others and the links between stand; templates draw it (pure).
+"""Layout of the mesh diagram, which a template renders as SVG.
 
-Everybody keeps a place by the order of site ids, so that a look at it again finds the same device there.
+Members are ordered by site id, so that each keeps its position between refreshes.
 """
 
 from __future__ import annotations
@@ -14,22 +14,22 @@ from meshnode.api.views.common import PeerView, Status
 from meshnode.control.web.display.texts import count, hue, label, rate, shown
 from meshnode.control.web.throughput import Rate
 
-DRAWN: Final = 60  # members at most, linked ones first; the table beside has all
+DRAWN: Final = 60  # most members drawn, connected ones first; the table lists the rest
 
-ROOMY: Final = 20  # members on a ring up to which labels are as large as elsewhere
-THIN: Final = 1.5  # of a line over which nothing passes
+ROOMY: Final = 20  # most members on a ring with full-size labels
+THIN: Final = 1.5  # line width of an idle connection
 
 
 @dataclass(frozen=True, slots=True)
 class Canvas:
-    """One size of the picture."""
+    """The dimensions of one version of the diagram."""
 
     name: str
     width: int
     height: int
-    few: int  # members up to which each is a card on an ellipse; beyond, a ring with labels
+    few: int  # most members drawn as cards on an ellipse; more use a ring
     label: int  # characters of a name on a card
-    ring_label: int  # on the ring
+    ring_label: int  # characters of a name on the ring
 
 
 WIDE: Final = Canvas("wide", 880, 410, few=8, label=16, ring_label=13)
@@ -39,7 +39,7 @@ NARROW: Final = Canvas("narrow", 340, 340, few=6, label=11, ring_label=8)
 
 @dataclass(frozen=True, slots=True)
 class Standing:
-    """How one member is, in a word for the eye and one for the ear."""
+    """A peer's state as a colour class and a label."""
 
     kind: str  # good, warn, bad, idle
     text: str
@@ -47,7 +47,7 @@ class Standing:
 
 @dataclass(frozen=True, slots=True)
 class Spot:
-    """One member."""
+    """A member's position and label."""
 
     x: float
     y: float
@@ -58,12 +58,12 @@ class Spot:
     turn: float = 0.0  # degrees of the label, on a ring
     anchor: str = "middle"
     label_x: float = 0.0
-    above: bool = False  # the label stands above it, out of the way of the line
+    above: bool = False  # put the label above, clear of the line
 
 
 @dataclass(frozen=True, slots=True)
 class Line:
-    """Between this node and one member."""
+    """The line between this node and a member."""
 
     x1: float
     y1: float
@@ -71,8 +71,8 @@ class Line:
     y2: float
     kind: str
     width: float
-    flow: str  # out, in, both, or empty where nothing passes
-    arrow: str  # points of the mark that tells who dialed whom; empty where there is no link
+    flow: str  # out, in, both, or empty if idle
+    arrow: str  # SVG points of the arrow that shows the dial direction; empty if disconnected
     rates: tuple[str, ...]
     rate_x: float
     rate_y: float
@@ -80,7 +80,7 @@ class Line:
 
 @dataclass(frozen=True, slots=True)
 class Picture:
-    """All of it."""
+    """A complete diagram."""
 
     name: str
     width: int
@@ -88,32 +88,32 @@ class Picture:
     x: float
     y: float
     ring: bool
-    roomy: bool  # a ring with few on it
+    roomy: bool  # few enough members for full-size labels
     spots: list[Spot]
     lines: list[Line]
     left_out: int
 
 
 def peer_state(peer: PeerView) -> Standing:
-    """The state of one member."""
+    """Return a peer's sync state."""
     if peer.stuck:
-        return Standing("bad", "stands still")
+        return Standing("bad", "stalled")
     if not peer.linked:
-        return Standing("idle", "relayed" if peer.via else "not linked")
+        return Standing("idle", "relayed" if peer.via else "disconnected")
     if peer.behind or peer.ahead:
-        return Standing("warn", "catching up")
+        return Standing("warn", "syncing")
     if peer.groups_behind or peer.groups_ahead:
-        return Standing("warn", "not all applied")
-    return Standing("good", "level")
+        return Standing("warn", "partly applied")
+    return Standing("good", "up to date")
 
 
 def lag_of(peer: PeerView) -> str:
-    """How far the two are from each other."""
+    """Describe what remains to be synced with a peer."""
     parts = []
     if peer.behind:
         parts.append(f"{count(peer.behind, 'event')} to send")
     if peer.ahead:
-        parts.append(f"{count(peer.ahead, 'group')} to get")
+        parts.append(f"{count(peer.ahead, 'group')} to receive")
     if not parts and peer.groups_behind:
         parts.append(f"{count(peer.groups_behind, 'group')} not applied there: is a table missing?")
     if not parts and peer.groups_ahead:
@@ -122,23 +122,23 @@ def lag_of(peer: PeerView) -> str:
 
 
 def members_of(status: Status) -> list[PeerView]:
-    """Those that are in, in the order of the picture."""
+    """Return the active peers in diagram order."""
     return sorted((peer for peer in status.peers if not peer.retired), key=lambda peer: peer.site)
 
 
 def summary_of(status: Status) -> str:
-    """The picture in a sentence."""
+    """Summarize the diagram in one sentence."""
     members = members_of(status)
     if not members:
         return f"{shown(status.name, 40)} is the only member of this mesh."
     linked = [peer for peer in members if peer.linked]
     behind = sum(peer_state(peer).kind == "warn" for peer in linked)
-    more = f"; {behind} of them not level" if behind else ""
-    return f"{shown(status.name, 40)} is linked to {len(linked)} of {count(len(members), 'other member')}{more}."
+    more = f"; {behind} still syncing" if behind else ""
+    return f"{shown(status.name, 40)} is connected to {len(linked)} of {count(len(members), 'other member')}{more}."
 
 
 def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -> Picture:
-    """Where everything stands on a canvas."""
+    """Lay out the diagram on a canvas."""
     members = members_of(status)
     drawn = sorted(sorted(members, key=lambda peer: not peer.linked)[:DRAWN], key=lambda peer: peer.site)
     if canvas is WIDE and len(drawn) > WIDE.few:
@@ -163,7 +163,7 @@ def picture_of(status: Status, rate_of: Callable[[str], Rate], canvas: Canvas) -
 
 
 def build_diagrams(status: Status, rate_of: Callable[[str], Rate]) -> Sequence[Picture]:
-    """One for each width of page."""
+    """Return a wide and a narrow diagram."""
     return [picture_of(status, rate_of, canvas) for canvas in (WIDE, NARROW)]
 
 
@@ -173,7 +173,7 @@ def _ellipse(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     x = canvas.width / 2 + (canvas.width / 2 - (110 if canvas is WIDE else 52)) * math.cos(angle)
     y = canvas.height / 2 + (canvas.height / 2 - 76) * math.sin(angle)
     standing = peer_state(peer)
-    detail = lag_of(peer).partition(":")[0] if canvas is WIDE else ""  # there is no room for what it may be due to
+    detail = lag_of(peer).partition(":")[0] if canvas is WIDE else ""  # no room for the likely cause
     return Spot(
         _round(x),
         _round(y),
@@ -214,7 +214,7 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, passing: Rate, ring: b
         passing.received >= 1.0
     )
     middle = near + (length - near - far) * 0.55
-    side = 1.0 if dx >= 0 else -1.0  # beside the line: above it, or right of one that is steep
+    side = 1.0 if dx >= 0 else -1.0  # put the rate above the line, or to the right of a steep one
     away = 12.0 + 34.0 * abs(dy)
     return Line(
         _round(x + dx * near),
@@ -232,12 +232,12 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, passing: Rate, ring: b
 
 
 def _thickness(passing: Rate, ring: bool) -> float:
-    """More bytes, a thicker line: a step for each power of ten, up to a megabyte a second."""
+    """Return a line width that grows logarithmically with traffic, up to 1 MB/s."""
     return _round(THIN + min(math.log10(1 + passing.sent + passing.received), 6.0) * (0.25 if ring else 0.5))
 
 
 def _arrow(x: float, y: float, dx: float, dy: float, at: float, peer: PeerView) -> str:
-    """A small triangle near the member, which points to whoever was dialed."""
+    """Return a triangle near the member that points to the dialed side."""
     way = 1.0 if peer.opened_by_us else -1.0
     px, py = x + dx * at, y + dy * at
     tip = (px + dx * 6 * way, py + dy * 6 * way)

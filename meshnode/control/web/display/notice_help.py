@@ -1,4 +1,4 @@
-"""What each kind of notice means in words, and what its owner can do (profile §6). Pure."""
+"""A title and advice for each kind of notice (profile §6)."""
 
 from __future__ import annotations
 
@@ -10,14 +10,14 @@ from typing import Final
 
 @dataclass(frozen=True, slots=True)
 class NoticeHelp:
-    """`todo` is empty where nothing is to be done, or where the sample says it."""
+    """Help for one kind. `todo` is empty if no action is needed or the notice itself gives the advice."""
 
     title: str
     todo: str = ""
 
     @property
     def see(self) -> tuple[str, str, str, str]:
-        """`todo` around the page that it sends its reader to: before, the page's title and address, behind."""
+        """`todo` split around the page that it names: (text before, page title, URL, text after)."""
         named = _SEE.search(self.todo)
         if named is None:
             return self.todo, "", "", ""
@@ -25,116 +25,104 @@ class NoticeHelp:
 
 
 _SEE: Final = re.compile(r"\b(Members|Tables|Conflicts|Doctor)\b")
-_UPDATE: Final = "If this goes on, bring that device to the release that runs here."
-_REMAINS: Final = "Nothing is to be done: it is written down so that you know."
+_UPDATE: Final = "If this continues, install the same meshnode version on both devices."
+_REMAINS: Final = "No action is needed."
 
 KINDS: Final[Mapping[str, NoticeHelp]] = {
     "skew": NoticeHelp(
-        "A clock is far ahead", "Set the clock of that device; what it wrote comes again once time has passed."
+        "A clock is far ahead", "Correct that device's clock. Its writes are accepted once their dates are reached."
     ),
-    "clock-offset": NoticeHelp(
-        "Two clocks differ", "Set the clocks of both devices: the later clock decides what shows."
-    ),
-    "clock-behind": NoticeHelp("This device's clock is behind what it wrote", "Set the clock of this device."),
+    "clock-offset": NoticeHelp("Two clocks differ", "Correct both clocks: the write with the later timestamp wins."),
+    "clock-behind": NoticeHelp("This device's clock is behind its latest write", "Correct this device's clock."),
     "clock-ahead": NoticeHelp(
         "This device dates its changes in the future", "Check the time, then run `meshnode clock --repair`."
     ),
-    "clock-recovered": NoticeHelp("Future-dated changes were reissued", "No action is needed."),
-    "voided": NoticeHelp("A change that its author has since reissued was ignored", "No action is needed."),
-    "quota": NoticeHelp(
-        "One device brings more than is kept for it", "Add the tables that its events wait for: see Tables."
-    ),
+    "clock-recovered": NoticeHelp("Future-dated changes were reissued", _REMAINS),
+    "voided": NoticeHelp("A change that its author has since reissued was ignored", _REMAINS),
+    "quota": NoticeHelp("A device exceeded its quota of held events", "Add the missing tables: see Tables."),
     "hlc-reuse": NoticeHelp(
-        "One device wrote two events with one clock",
+        "A device wrote two events with the same timestamp",
         "Its home was copied, or restored from a backup: run `meshnode identity resume` on the copy to keep, and "
         "`meshnode identity renew INVITE` on the other.",
     ),
-    "malformed": NoticeHelp("Something that is no event was sent", _UPDATE),
+    "malformed": NoticeHelp("A malformed event was received", _UPDATE),
     "unknown-signer": NoticeHelp(
-        "Events of a device that is no member", "If it should be one, let it in: see Members."
+        "Events from a non-member", "If the device should be a member, invite it: see Members."
     ),
     "bad-signature": NoticeHelp(
-        "Events whose signature is wrong", "Look at that device: what was sent is not what it wrote."
+        "Events with an invalid signature", "Check that device: the events differ from what was signed."
     ),
-    "retired-signer": NoticeHelp("A retired device wrote on", "Nothing it wrote was taken in. See Members."),
-    "late-below-cutoff": NoticeHelp("Events of a retired device, from before", _REMAINS),
+    "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Members."),
+    "late-below-cutoff": NoticeHelp("Events arrived from before a device's retirement", _REMAINS),
     "retired-claim": NoticeHelp(
-        "A device says that it is retired", "Retire it here as well if that is so: see Members."
+        "A device claims to be retired", "If that is correct, retire it here too: see Members."
     ),
-    "own-retirement": NoticeHelp(
-        "This device is retired", "Its rows stay; to take part again it joins as a new device."
-    ),
-    "role": NoticeHelp("A reader wrote", "Give it the role of a member if it is to write: see Members."),
-    "scope": NoticeHelp("Rows that this device does not take in", "`meshnode policy` shows and changes what crosses."),
-    "reserved-name": NoticeHelp("A table whose name cannot take part", "Rename it where it is written."),
+    "own-retirement": NoticeHelp("This device is retired", "Its rows are kept. To sync again, join as a new device."),
+    "role": NoticeHelp("A read-only device wrote data", "To allow writes, give it the member role: see Members."),
+    "scope": NoticeHelp("Rows excluded by this device's policy", "Review it with `meshnode policy`."),
+    "reserved-name": NoticeHelp("A table has a reserved name", "Rename it on the device that writes to it."),
     "empty-key": NoticeHelp("A row without a key", "Write it with a key."),
     "unresolved-key": NoticeHelp(
-        "A row whose key cannot be read here", "Compare the table's key here and there: see Tables."
+        "A row has an incompatible key", "Compare the table's primary key on both devices: see Tables."
     ),
-    "forgotten": NoticeHelp("Writes of a row that was forgotten", _REMAINS),
-    "schema-drift": NoticeHelp("Others write columns that are not here", "Add the columns here: see Tables."),
-    "table-unusable": NoticeHelp(
-        "A table cannot take part as it stands", "See Tables for why, and change it in SQLite."
-    ),
+    "forgotten": NoticeHelp("Writes to a forgotten row", _REMAINS),
+    "schema-drift": NoticeHelp("Peers write columns that are missing here", "Add the columns here: see Tables."),
+    "table-unusable": NoticeHelp("A table cannot sync", "See Tables for the reason, then alter the table in SQLite."),
     "withheld": NoticeHelp(
-        "Rows that the table here does not take", "Loosen what refuses them: a CHECK, a NOT NULL, a trigger."
+        "Rows violate a table's constraints", "Relax the CHECK, NOT NULL or trigger that rejects them."
     ),
     "partial": NoticeHelp(
-        "Rows of which earlier writes are not here", "`meshnode rehydrate` asks the others for the past."
+        "Rows may be missing earlier writes", "Run `meshnode rehydrate` to request the history from peers."
     ),
     "history-incomplete": NoticeHelp(
         "Reverted rows may be missing older values", "Bring the other members online, then check the table."
     ),
     "evicted-unconfirmed": NoticeHelp("A member may lack evicted events"),
-    "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if it is to stay away."),
+    "resurrected": NoticeHelp("A deleted row exists again", "Delete it again if you do not want it."),
     "joined": NoticeHelp("A device joined", "If you do not know it, retire it: see Members."),
-    "pairing-refused": NoticeHelp("Somebody tried to join and was refused", "Make another invite if it was you."),
-    "twin": NoticeHelp("Another device runs with this device's key", "Stop one of the two, and join it anew."),
-    "incarnation": NoticeHelp("This home was copied or restored", "`meshnode identity --help` says how to go on."),
-    "rolled-back": NoticeHelp("A database went back in time", "Nothing is to be done: what is missing was asked for."),
-    "port-taken": NoticeHelp("The UDP port is taken", "Stop what has it, or set `port` in config.toml."),
-    "config-refused": NoticeHelp("The settings cannot be used", "`meshnode config check` names the line."),
-    "discovery": NoticeHelp("Discovery is degraded", "See the check mdns on the page Doctor."),
+    "pairing-refused": NoticeHelp("A join attempt was refused", "If it was you, create a new invite."),
+    "twin": NoticeHelp("Another device is using this device's key", "Stop one of them and rejoin it as a new device."),
+    "incarnation": NoticeHelp("This home was copied or restored", "See `meshnode identity --help` to resume syncing."),
+    "rolled-back": NoticeHelp("A database was rolled back", "No action is needed: the missing data was requested."),
+    "port-taken": NoticeHelp("The UDP port is taken", "Stop the program using it, or set `port` in config.toml."),
+    "config-refused": NoticeHelp("The configuration is invalid", "Run `meshnode config check` to find the line."),
+    "discovery": NoticeHelp("Discovery is degraded", "See the mdns check on the Doctor page."),
     "announcement-ignored": NoticeHelp("An announcement was ignored", _UPDATE),
-    "unreadable-state": NoticeHelp("Stored state cannot be read", "`meshnode check --repair` mends it."),
-    "request-limit": NoticeHelp("A device asks for more than is answered at once", _UPDATE),
-    "frontier-full": NoticeHelp("More devices than a mesh may have", "Retire those that are gone: see Members."),
-    "conflicts-dropped": NoticeHelp(
-        "Conflicts were dropped, since there were too many", "Decide those that are open: see Conflicts."
+    "unreadable-state": NoticeHelp("Stored state cannot be read", "Run `meshnode check --repair`."),
+    "request-limit": NoticeHelp("A device sent too many requests", _UPDATE),
+    "frontier-full": NoticeHelp(
+        "The device limit was reached",
+        "A node can connect to at most 255 other devices over its lifetime. Retiring a device does not free its "
+        "slot. To add more devices, create a new mesh.",
     ),
-    "unsigned": NoticeHelp("Rows that stay on this device for now", "They are signed once it may write: see Members."),
-    "unsyncable": NoticeHelp("Rows that cannot be events", "Change what the line names in the application's database."),
-    "unwatched": NoticeHelp("An adopted table was not watched for a time", _REMAINS),
-    "mended": NoticeHelp("Rows or clocks were mended", _REMAINS),
+    "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the open ones: see Conflicts."),
+    "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Members."),
+    "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
+    "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _REMAINS),
+    "mended": NoticeHelp("Rows or clocks were repaired", _REMAINS),
     "too-many-peers": NoticeHelp(
-        "More links than this device keeps", "Raise `max_links` where it has the memory for more."
+        "The connection limit was reached", "Raise `max_links` if this device has enough memory."
     ),
-    "handshakes": NoticeHelp(
-        "Many handshakes failed", "Look which device tries: see the check links on the page Doctor."
-    ),
-    "handshake-failed": NoticeHelp("A handshake failed", "See the check links on the page Doctor."),
-    "taking-back": NoticeHelp(
-        "Rows are being taken back", "Until it ends, rows may show what is not acceptable any more."
-    ),
-    "taken-back": NoticeHelp("Rows were taken back", _REMAINS),
+    "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check on the Doctor page."),
+    "handshake-failed": NoticeHelp("A handshake failed", "See the links check on the Doctor page."),
+    "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
+    "taken-back": NoticeHelp("Revoked writes were reverted", _REMAINS),
     "retired": NoticeHelp(
-        "A retired device was refused", "It stays out. To have it back, let it in as a new device: see Members."
+        "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Members."
     ),
-    "not-a-member": NoticeHelp(
-        "A device that is no member was refused", "If it should be one, let it in: see Members."
-    ),
-    "not-authenticated": NoticeHelp("Somebody could not prove who they are", _UPDATE),
-    "protocol-error": NoticeHelp("A device says what cannot be understood", _UPDATE),
-    "version": NoticeHelp("A device speaks another version of the protocol", "Bring both to the same release."),
-    "limit": NoticeHelp("A device was turned away: there are too many", _REMAINS),
-    "internal": NoticeHelp("Something failed in a way that the node does not know", "The node's log says more."),
+    "not-a-member": NoticeHelp("A non-member was refused", "If the device should be a member, invite it: see Members."),
+    "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
+    "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
+    "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),
+    "limit": NoticeHelp("A device was refused because a limit was reached", _REMAINS),
+    "internal": NoticeHelp("An internal error occurred", "See the node's log."),
     "erasure-due": NoticeHelp(
-        "A forgotten row may still be in a file", "It goes by itself; other programs that read may delay it."
+        "A forgotten row may still be on disk", "It is erased automatically; other readers may delay this."
     ),
 }
 
 
 def help_for_notice(name: str) -> NoticeHelp:
-    """What it means; a kind that has no words of its own is called what it is called."""
+    """Return the help for a kind, deriving a title from its name if it is unknown."""
     found = KINDS.get(name)
     return found if found is not None else NoticeHelp(name.replace("-", " ").capitalize())

@@ -1,4 +1,4 @@
-"""Pages of a list, by address: which part is shown, and where the one before and the one after it are. Pure."""
+"""Pagination of a list by the `page` query parameter."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ class Part(Generic[T]):
     """One page of a list."""
 
     items: Sequence[T]
-    previous: str  # an address, or empty
+    previous: str  # a URL, or empty
     next: str
-    text: str  # which of how many
+    text: str  # such as "11 to 20 of 35"
 
 
 def number_of(query: Mapping[str, str], most: int) -> int:
-    """The page that an address names, from 1 on; what is no number, or beyond, is the first or the last."""
+    """Return the requested page number, clamped to 1..`most`. Invalid input means page 1."""
     text = query.get("page", "1")
     return min(max(int(text), 1), most) if text.isascii() and text.isdigit() and len(text) < 9 else 1
 
 
 def paginate(found: Sequence[T], size: int, path: str, query: Mapping[str, str]) -> Part[T]:
-    """The page that the address names, or the last one where there are fewer by now."""
+    """Return the requested page, or the last one if the list has shrunk."""
     pages = max(-(-len(found) // size), 1)
     number = number_of(query, pages)
     first = (number - 1) * size

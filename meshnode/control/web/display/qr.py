@@ -1,4 +1,4 @@
-"""A text as a QR code: one path, drawn by a template like any other picture."""
+"""QR codes as SVG paths."""
 
 from __future__ import annotations
 
@@ -7,20 +7,20 @@ from dataclasses import dataclass
 from itertools import groupby
 from typing import Final
 
-QUIET: Final = 4  # modules of white around it, without which cameras do not find it (ISO/IEC 18004)
+QUIET: Final = 4  # width in modules of the quiet zone that scanners need (ISO/IEC 18004)
 
 
 @dataclass(frozen=True, slots=True)
 class QrCode:
-    """A square of `size` modules, the white around it included; `path` fills the dark ones."""
+    """A square of `size` modules, including the quiet zone. `path` fills the dark ones."""
 
     size: int
     path: str
 
 
 def qr_of(text: str) -> QrCode:
-    """In capitals, which mean the same in an invite (profile §10): that takes a third less room."""
-    import segno  # 15 ms, and most pages show none
+    """Encode an invite in upper case, which is equivalent (profile §10) and a third smaller."""
+    import segno  # takes 15 ms, and most pages do not need it
 
     rows = list(segno.make(text.upper(), error="l", micro=False).matrix_iter(border=QUIET))
     return QrCode(len(rows), "".join(_line(row, y) for y, row in enumerate(rows)))

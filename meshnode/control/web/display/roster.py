@@ -1,6 +1,6 @@
-"""Who is in, as the members page says it: how each stands, what can be done here, and why it cannot (profile §9).
+"""Member states and available actions for the Members page (profile §9).
 
-Pure. What is offered here is a help: whether a record counts, the node decides when it is asked to sign it.
+These only guide the user. The node enforces the rules when it signs a record.
 """
 
 from __future__ import annotations
@@ -12,85 +12,85 @@ from meshnode.api.views.members import MemberView, only_authority
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.navigation import State
 
-NAMED: Final = 3  # devices that a sentence names
+NAMED: Final = 3  # most devices named in one sentence
 ROLE_DESCRIPTIONS: Final = {
-    "authority": "lets others in, ranks and retires them; reads and writes",
+    "authority": "reads and writes; adds and retires devices and sets roles",
     "member": "reads and writes",
-    "reader": "receives everything, writes nothing",
+    "reader": "receives everything but cannot write",
 }
 
 
 def member_state(member: MemberView) -> State:
-    """How it is with one device now."""
+    """Return a member's connection state."""
     if member.retired:
         return State("idle", "retired")
     if member.own:
         return State("good", "this device")
     if member.linked:
-        return State("good", "linked")
+        return State("good", "connected")
     if member.via:
         return State("idle", "relayed")
     if member.last_seen_ms is None:
-        return State("warn", "let in, not seen yet")
-    return State("idle", "not linked")
+        return State("warn", "never connected")
+    return State("idle", "disconnected")
 
 
 def rank_of(member: MemberView) -> str:
-    """Where it stands among those that let others in."""
+    """Describe an authority's seniority. Empty for other roles."""
     if member.seniority is None:
         return ""
-    return "most senior" if member.seniority == 1 else f"senior no. {member.seniority}"
+    return "most senior" if member.seniority == 1 else f"seniority {member.seniority}"
 
 
 def own_of(members: Sequence[MemberView]) -> MemberView | None:
-    """This very device, None where it is no member."""
+    """Return this device, or None if it is not a member."""
     return next((each for each in members if each.own), None)
 
 
 def own_site(members: Sequence[MemberView]) -> str:
-    """Its id, empty where it is no member."""
+    """Return this device's site id, or an empty string if it is not a member."""
     own = own_of(members)
     return "" if own is None else own.site
 
 
 def cannot_manage_reason(members: Sequence[MemberView]) -> str:
-    """Why nobody can be let in, ranked or retired on this device, and where that can be done; empty where it can."""
+    """Explain why this device cannot manage members and which devices can. Empty if it can."""
     own = own_of(members)
     if own is not None and own.seniority is not None:
         return ""
     if own is None:
-        why = "This device is no member of the mesh any more: what it signs counts nowhere."
+        why = "This device is no longer a member, so it cannot manage the mesh."
     elif own.retired:
-        why = "This device was retired from the mesh: it can sign nothing."
+        why = "This device was retired, so it cannot manage the mesh."
     else:
-        why = f"This device is a {own.role}: letting others in, roles and retiring are for authorities."
+        why = f"This device is a {own.role}. Only authorities can add or retire devices and set roles."
     able = [shown(each.name or each.short, 40) for each in members if each.seniority is not None]
     if not able:
-        return f"{why} No device is one: `meshnode role SITE authority --recovery FILE` makes one."
+        return f"{why} The mesh has no authority; appoint one with `meshnode role SITE authority --recovery FILE`."
     more = f" and {len(able) - NAMED} more" if len(able) > NAMED else ""
-    return f"{why} Do it on {', '.join(able[:NAMED])}{more}."
+    return f"{why} Manage members on {', '.join(able[:NAMED])}{more}."
 
 
 def cannot_edit_reason(member: MemberView, members: Sequence[MemberView]) -> str:
-    """Why nothing can be changed about this member on this device; empty where something can."""
+    """Explain why this device cannot change a member. Empty if it can."""
     own = own_of(members)
     if own is None or own.seniority is None:
         return cannot_manage_reason(members)
     if member.retired:
-        return "A retired device stays retired: it can come back as a new one, by a new invite."
+        return "Retirement is permanent. The device can rejoin as a new one with a new invite."
     if member.own:
-        return "This is the device that you look at: it leaves the mesh by `meshnode leave`."
+        return "To remove this device from the mesh, run `meshnode leave`."
     if member.seniority is not None and member.seniority < own.seniority:
-        return "It is senior to this device, and nothing that a junior signs touches a senior."
+        return "That authority is senior to this device, so it cannot be changed from here."
     return ""
 
 
 def is_only_authority(members: Sequence[MemberView]) -> bool:
-    """Whether this device alone can let others in, and could make another one able to."""
+    """Return whether this device is the only authority and has a member that it could promote."""
     only = only_authority(members)
     return only is not None and only.own
 
 
 def find_member(members: Sequence[MemberView], site: str) -> MemberView | None:
-    """The one with this id."""
+    """Return the member with this site id, or None."""
     return next((each for each in members if each.site == site), None)

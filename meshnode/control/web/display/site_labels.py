@@ -1,4 +1,4 @@
-"""Sites as a page names them: the members that this node knows of, itself included. Pure."""
+"""Display names for this node and the members that it knows."""
 
 from __future__ import annotations
 
@@ -9,7 +9,7 @@ from meshnode.api.views.common import Status
 
 @dataclass(frozen=True, slots=True)
 class SiteLabel:
-    """What a chip of a site shows."""
+    """The name and ids shown for a site."""
 
     site: str
     short: str
@@ -18,7 +18,7 @@ class SiteLabel:
 
 
 class SiteLabels:
-    """By site id."""
+    """Labels indexed by site id."""
 
     def __init__(self, status: Status) -> None:
         own = SiteLabel(status.site, status.short, status.name, own=True)
@@ -26,5 +26,5 @@ class SiteLabels:
         self._by_site = {each.site: each for each in self.all}
 
     def of(self, site: str) -> SiteLabel:
-        """Whoever that is; a site that was never a member has no name."""
+        """Return a site's label. A site that was never a member has no name."""
         return self._by_site.get(site) or SiteLabel(site, site[:8], "")

@@ -1,7 +1,7 @@
-"""How values read on a page: cut to a sane length, times and sizes as people say them, what steers text made visible.
+"""Formatting of text, times and sizes for the dashboard.
 
-Pure, but for the zone of this machine. Markup is escaped by the templates, always; this is about what would still lie
-to a reader once it is escaped.
+Templates always escape markup. These functions also expose control and bidirectional characters, which could still
+mislead a reader. They are pure except for the local time zone.
 """
 
 from __future__ import annotations
@@ -16,11 +16,11 @@ _KEEPS: Final = frozenset("\n\t")
 _HUES: Final = 12
 _BYTES: Final = ("B", "KiB", "MiB", "GiB", "TiB")
 _SPANS: Final = (("day", 86_400), ("h", 3_600), ("min", 60), ("s", 1))
-_LATEST_MS: Final = 253_402_300_799_999  # the last moment of year 9999: later ones have no date
+_LATEST_MS: Final = 253_402_300_799_999  # the end of year 9999, the limit of `datetime`
 
 
 def shown(value: object, most: int = SHOWN) -> str:
-    """One line: controls and marks that turn the line around as escapes, and cut."""
+    """Return one truncated line, with control and bidirectional characters escaped."""
     text = str(value)
     cut = text[: most + 1]
     line = _STEERS.sub(_escape, cut[:most]).encode("utf-8", "backslashreplace").decode()
@@ -28,7 +28,7 @@ def shown(value: object, most: int = SHOWN) -> str:
 
 
 def label(value: object, most: int) -> str:
-    """The same for little room: what is left out is in the middle, since names of one kind end differently."""
+    """Format like `shown`, but truncate in the middle, since similar names tend to differ at the end."""
     text = shown(value, 4 * most)
     if len(text) <= most:
         return text
@@ -37,7 +37,7 @@ def label(value: object, most: int) -> str:
 
 
 def whole(value: object, most: int = 100_000) -> str:
-    """For a view of details: line ends and tabs stay, the rest as above."""
+    """Format like `shown`, but keep newlines and tabs."""
     text = str(value)
     kept = "".join(c if c in _KEEPS else _STEERS.sub(_escape, c) for c in text[:most])
     kept = kept.encode("utf-8", "backslashreplace").decode()
@@ -45,7 +45,7 @@ def whole(value: object, most: int = 100_000) -> str:
 
 
 def hue(site: str) -> int:
-    """The colour of a site, always the same: a number from 0 on."""
+    """Return a stable colour index for a site."""
     try:
         return int(site[:4], 16) % _HUES
     except ValueError:
@@ -53,7 +53,7 @@ def hue(site: str) -> int:
 
 
 def size(number: float) -> str:
-    """Bytes, as the command line says them: `12 KiB`."""
+    """Format a byte count as the CLI does: `12 KiB`."""
     at = 0
     while number >= 1024 and at < len(_BYTES) - 1:
         number, at = number / 1024, at + 1
@@ -61,12 +61,12 @@ def size(number: float) -> str:
 
 
 def rate(number: float) -> str:
-    """Bytes a second."""
+    """Format bytes per second."""
     return f"{size(number)}/s"
 
 
 def span(ms: float) -> str:
-    """`5 min`."""
+    """Format a duration: `5 min`."""
     seconds = max(int(ms // 1000), 0)
     for unit, length in _SPANS:
         if seconds >= length:
@@ -76,7 +76,7 @@ def span(ms: float) -> str:
 
 
 def ago(ms: int, now_ms: int) -> str:
-    """`5 min ago`, `in 5 min`: what is past in whole units that went by, what is to come to the nearest one."""
+    """Format a relative time: `5 min ago` (rounded down) or `in 5 min` (rounded to the nearest unit)."""
     if abs(now_ms - ms) < 2000:
         return "now"
     return f"{span(now_ms - ms)} ago" if ms < now_ms else f"in {_nearest(ms - now_ms)}"
@@ -88,34 +88,34 @@ def _nearest(ms: int) -> str:
 
 
 def left(ms: int, now_ms: int) -> str:
-    """`1:05`, of something that ends soon."""
+    """Format a countdown: `1:05`."""
     seconds = max(ms - now_ms, 0) // 1000
     return f"{seconds // 60}:{seconds % 60:02}"
 
 
 def moment(ms: int) -> datetime.datetime:
-    """For the absolute time; clocks that peers chose stay within what a date can be."""
+    """Convert a timestamp to UTC, clamping it because peers can send any value."""
     at = min(max(ms, 0), _LATEST_MS)
     return datetime.datetime.fromtimestamp(at / 1000, datetime.UTC)
 
 
 def iso(ms: int) -> str:
-    """`2026-12-01T12:00:00Z`."""
+    """Format a timestamp as `2026-12-01T12:00:00Z`."""
     return moment(ms).strftime("%Y-%m-%dT%H:%M:%SZ")
 
 
 def absolute(ms: int) -> str:
-    """`2026-12-01 14:00:00 UTC+2`, where this machine is: its own person looks at the page."""
+    """Format a timestamp in the local time zone, which is also the viewer's: `2026-12-01 14:00:00 UTC+2`."""
     at = moment(ms)
     try:
         at = at.astimezone()
-    except (OverflowError, OSError, ValueError):  # the zone of a day at the end of the calendar
+    except (OverflowError, OSError, ValueError):  # the conversion overflows near the end of year 9999
         return at.strftime("%Y-%m-%d %H:%M:%S UTC")
     return f"{at:%Y-%m-%d %H:%M:%S} {zone(at.utcoffset() or datetime.timedelta())}"
 
 
 def zone(offset: datetime.timedelta) -> str:
-    """`UTC`, `UTC+2`, `UTC-3:30`."""
+    """Format a UTC offset: `UTC`, `UTC+2`, `UTC-3:30`."""
     minutes = round(offset.total_seconds() / 60)
     if not minutes:
         return "UTC"
@@ -124,20 +124,20 @@ def zone(offset: datetime.timedelta) -> str:
 
 
 def count(number: int, one: str, many: str = "") -> str:
-    """`1 event`, `2 events`."""
+    """Format a count with its noun: `1 event`, `2 events`."""
     return f"{number:,} {one if number == 1 else many or one + 's'}"
 
 
 def asked(what: str, members: int, linked: int) -> str:
-    """Who was asked for something, and who hears of it later."""
+    """Describe a sync request, including how many members receive it later."""
     if not members:
-        return f"Nobody was asked for {what}: there is no other member yet."
+        return f"There are no other members to ask for {what}."
     later = members - linked
-    whom = "it hears" if later == members == 1 else f"{later} of them {'hears' if later == 1 else 'hear'}"
+    whom = "it" if later == members == 1 else f"{later} of them"
     return (
         f"Asked {count(members, 'member')} for {what}."
         if not later
-        else (f"Asked {count(members, 'member')} for {what}: {whom} of it at the next link.")
+        else (f"Asked {count(members, 'member')} for {what}; {whom} will get the request after reconnecting.")
     )
 
 

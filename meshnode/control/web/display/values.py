@@ -1,4 +1,4 @@
-"""Values of rows as pages show them: of what kind each is, its beginning, how large all of it is (profile §5). Pure."""
+"""Formatting of row values, and the encoding of row keys in URLs (profile §5)."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from meshnode.control.web.display.texts import count, shown, size, whole
 from meshnode.errors import UsageError
 
 CUT: Final = 60  # characters of a value in a table, and half as many bytes
-ADDRESS: Final = 3500  # characters of a key that fit the address of a page
+ADDRESS: Final = 3500  # maximum URL length
 _INTEGER: Final = re.compile(r"[+-]?[0-9]{1,19}", re.ASCII)
 
 
 @dataclass(frozen=True, slots=True)
 class DisplayValue:
-    """One value: `text` is its beginning, on one line."""
+    """A formatted value. `text` is a single-line preview."""
 
     kind: str  # text, empty, number, truth, bytes, null, cleared or unmaterialized
     text: str
-    large: str = ""  # how large all of it is, where `text` is not all
-    inside: str = ""  # more of it, or all
-    whole: bool = True  # `inside`, or `text` where there is none, is all of it
+    large: str = ""  # the full size, if `text` is truncated
+    inside: str = ""  # the expanded text
+    whole: bool = True  # whether `inside`, or else `text`, is complete
 
 
 CLEARED: Final = DisplayValue("cleared", "cleared")
@@ -38,7 +38,7 @@ _EMPTY: Final = DisplayValue("empty", "empty text")
 
 
 def display_value(value: Any, inside: int = 0, most: int = CUT) -> DisplayValue:
-    """One value; `inside` is how many characters of a long one there is room for where it is opened."""
+    """Format a value. `inside` limits the characters shown when a long value is expanded."""
     if value is None:
         return _NULL
     if isinstance(value, bytes):
@@ -66,7 +66,7 @@ def _dumped(data: bytes) -> list[str]:
 
 
 def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> list[DisplayValue]:
-    """The cells of one row in a table: what no write reached is absent, what a delete cleared is null (profile §5)."""
+    """Format a row's cells, distinguishing cleared and never-written columns from null (profile §5)."""
     gone = frozenset(cleared)
     return [
         CLEARED if name in gone else display_value(values[name]) if name in values else UNMATERIALIZED
@@ -75,22 +75,22 @@ def cells_of(columns: Sequence[str], values: Values, cleared: Sequence[str]) -> 
 
 
 def key_token(key: Values) -> str:
-    """A key in an address: one line of JSON."""
+    """Encode a row key as one line of JSON for a URL."""
     return to_json(key)
 
 
 def key_of(token: str) -> Values:
-    """The key that an address names; UsageError."""
+    """Decode a row key from a URL. Raises UsageError."""
     if not token:
-        raise UsageError("the address names no row: it lacks its `key`; choose the row on the page of its table")
+        raise UsageError("the URL has no `key` parameter; select the row on its table's page")
     found = parse_json(token)
     if not isinstance(found, dict):
-        raise UsageError("the key in the address is no JSON object of its columns")
+        raise UsageError("the key in the URL must be a JSON object of the key columns")
     return validate_values(found)
 
 
 def parse_typed_key(table: TableView, typed: Mapping[str, str]) -> Values:
-    """The key that somebody typed, a text for each of its columns in their order; UsageError."""
+    """Parse a key from the form fields `k0`, `k1` and so on. Raises UsageError."""
     return {column.name: _typed(typed.get(f"k{at}", ""), column) for at, column in enumerate(table.key)}
 
 
@@ -98,22 +98,22 @@ def _typed(text: str, column: ColumnView) -> int | str | bytes:
     kind = column.type.upper()
     if "INT" in kind:
         if not _INTEGER.fullmatch(text.strip()):
-            raise UsageError(f"the key column {shown(column.name, 40)} takes a whole number, not {shown(text, 40)!r}")
+            raise UsageError(f"key column {shown(column.name, 40)} must be an integer, got {shown(text, 40)!r}")
         return int(text)
     if "BLOB" in kind:
         try:
             return bytes.fromhex(text)
         except ValueError:
-            raise UsageError(f"the key column {shown(column.name, 40)} takes bytes as hex digits") from None
+            raise UsageError(f"key column {shown(column.name, 40)} must be written as hex digits") from None
     return text
 
 
 def address(path: str, **query: str) -> str:
-    """A page's address; empty where it would be too long for one."""
+    """Build a URL, or return an empty string if it would be too long."""
     found = f"{path}?{urlencode({name: value for name, value in query.items() if value})}"
     return found if len(found) <= ADDRESS else ""
 
 
 def element_id(*parts: str) -> str:
-    """An id for a part of a page that is about this: the same as long as it is."""
+    """Return a stable HTML id derived from `parts`."""
     return blake3_256("\0".join(parts).encode("utf-8", "replace")).hex()[:16]

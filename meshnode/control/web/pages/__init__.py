@@ -1,4 +1,4 @@
-"""The pages of the dashboard, in the order of its navigation; `control/web/__init__.py` says how to add to one."""
+"""The dashboard's pages in navigation order. See `control/web/__init__.py` for how to add one."""
 
 from __future__ import annotations
 
@@ -17,4 +17,4 @@ PAGES: Final[tuple[Page, ...]] = (
     doctor.PAGE,
 )
 EVERY: Final[tuple[Page, ...]] = (*PAGES, *tables.PARTS, *events.PARTS)
-"""With those that other pages lead to."""
+"""All pages, including detail pages that are not in the navigation."""

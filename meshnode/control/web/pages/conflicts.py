@@ -1,4 +1,4 @@
-"""Concurrent writes of one cell, and deciding them: both values side by side, and a button for each of the two."""
+"""The Conflicts page, which shows concurrent writes side by side and resolves them."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ from meshnode.errors import NotFoundError
 CARDS: Final = 10  # conflicts on a page
 PATH: Final = "/conflicts"
 NAME: Final = 32  # characters of a device's name on a button
-_UNDECIDED: Final = ("open", "acknowledged")  # what may be decided, or decided otherwise
+_UNDECIDED: Final = ("open", "acknowledged")  # statuses that can still be resolved
 _OUTCOMES: Final = {"ours": 0, "theirs": 1}
 
 
@@ -34,7 +34,7 @@ class SideCard:
 
     site: str
     name: str
-    here: bool  # this very device
+    here: bool  # written by this device
     values: Sequence[ConflictValue]
     written_ms: int
     shows: bool
@@ -59,8 +59,8 @@ class ConflictCard:
 
     @property
     def what(self) -> str:
-        """Which conflict it is, for a button's name."""
-        column = "whether it exists" if self.column is None else f"column {shown(self.column, NAME)}"
+        """A description of the conflict for a button's accessible name."""
+        column = "row existence" if self.column is None else f"column {shown(self.column, NAME)}"
         return f"{shown(self.table, NAME)}, row {shown(self.key, NAME)}, {column}"
 
 
@@ -87,7 +87,7 @@ async def _cards(web: Web, query: Query) -> Context:
 
 
 def card_of(conflict: ConflictView, own: str) -> ConflictCard:
-    """What a card shows of it."""
+    """Build the card for a conflict."""
     names = distinct_names(conflict.ours, conflict.theirs)
     views = list(zip((conflict.ours, conflict.theirs), names, ("ours", "theirs"), strict=True))
     sides = [
@@ -118,7 +118,7 @@ def card_of(conflict: ConflictView, own: str) -> ConflictCard:
 
 
 def distinct_names(*sides: SideView) -> list[str]:
-    """What each side's button calls it: by name, and by its id too where that alone would not tell them apart."""
+    """Return each side's name, with short ids added if the names are equal."""
     names = [shown(side.name, NAME) or side.site[:8] for side in sides]
     if len(set(names)) == len(names):
         return names
@@ -126,27 +126,27 @@ def distinct_names(*sides: SideView) -> list[str]:
 
 
 def certainty_of(certainty: str, ours: str, theirs: str) -> str:
-    """How sure it is that it is one."""
+    """Explain how certain it is that the writes were concurrent."""
     if certainty == "certain":
-        return "Certain: neither of the two had seen what the other wrote."
-    return f"Possible: nothing tells whether {theirs} had seen what {ours} wrote."
+        return "Certain: neither device had seen the other's write."
+    return f"Possible: it is unknown whether {theirs} had seen the write by {ours}."
 
 
 def reason_of(reason: str, names: Mapping[str, str]) -> str:
-    """Why it is over, as a sentence with the names that its card has."""
+    """Format the reason for closing a conflict as a sentence, replacing site ids with names."""
     for site, name in names.items():
         reason = re.sub(rf"\b{site[:8]}(?:{site[8:]})?\b", lambda _, name=name: name, reason)  # type: ignore[misc]
     return f"{reason[:1].upper()}{reason[1:].removesuffix('.')}." if reason else ""
 
 
 def outcome(receipt: ConflictReceipt, name: str) -> str:
-    """What deciding it did."""
-    now = {"ours": "What this device wrote shows.", "theirs": "What the other device wrote shows."}
-    shows = now.get(receipt.shown, "Something that was written since shows.")
+    """Describe the result of resolving or dismissing a conflict."""
+    now = {"ours": "This device's value is current.", "theirs": "The other device's value is current."}
+    shows = now.get(receipt.shown, "A later write has replaced both values.")
     if receipt.preferred is None:
-        return f"Conflict {receipt.id[:8]} is left as it is. {shows}"
-    did = "showed already" if receipt.event is None else f"was written again, as event {receipt.event[:8]}, and shows"
-    return f"Conflict {receipt.id[:8]} is decided: what {name} wrote {did}."
+        return f"Conflict {receipt.id[:8]} dismissed. {shows}"
+    did = "was already current" if receipt.event is None else f"was written again as event {receipt.event[:8]}"
+    return f"Conflict {receipt.id[:8]} resolved: the value from {name} {did}."
 
 
 def _name_of(status: Status, site: str) -> str:

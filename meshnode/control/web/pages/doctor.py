@@ -1,4 +1,4 @@
-"""What is wrong with this node, and what to do: the checks of `meshnode doctor`, the worst on top."""
+"""The Doctor page, which shows the results of `meshnode doctor`, worst first."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 
-_SEE: Final[Mapping[str, tuple[str, str]]] = {  # which page helps further
+_SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
     "node": ("Mesh", "/"),
     "links": ("Mesh", "/"),
     "streams": ("Mesh", "/"),
@@ -28,34 +28,34 @@ _SEE: Final[Mapping[str, tuple[str, str]]] = {  # which page helps further
     "conflicts": ("Conflicts", "/conflicts"),
     "notices": ("Notices", "/notices"),
 }
-_SYNC: Final = frozenset({"links", "streams", "held"})  # what a sync may be asked for about
+_SYNC: Final = frozenset({"links", "streams", "held"})  # checks that offer a "Request sync" button
 _BADGES: Final = {PASS: "good", WARN: "warn", FAIL: "bad"}
 _ONES: Final = {PASS: "pass", WARN: "warn", FAIL: "fail"}
 
 
 @dataclass(frozen=True, slots=True)
 class CheckRow:
-    """One check as it is shown."""
+    """One check in the list."""
 
     name: str
-    looked: CheckResult | None  # None before it was made
-    current: bool  # it is being made
+    looked: CheckResult | None  # None until it has run
+    current: bool  # running now
 
     @property
     def badge(self) -> tuple[str, str]:
-        """Kind and text."""
+        """The badge's colour class and label."""
         if self.current:
-            return "idle", "looking"
-        return ("idle", "waits") if self.looked is None else (_BADGES[self.looked.verdict], self.looked.verdict)
+            return "idle", "running"
+        return ("idle", "pending") if self.looked is None else (_BADGES[self.looked.verdict], self.looked.verdict)
 
     @property
     def see(self) -> tuple[str, str] | None:
-        """The page that helps further, where there is something."""
+        """The related page, if the check found a problem."""
         return None if self._fine else _SEE.get(self.name)
 
     @property
     def sync(self) -> bool:
-        """Whether asking the others for everything may help."""
+        """Whether requesting a full sync may help."""
         return not self._fine and self.name in _SYNC
 
     @property
@@ -66,7 +66,7 @@ class CheckRow:
 async def _checks(web: Web, _query: Query) -> Context:
     examination = web.examination
     if not examination.begun:
-        examination.begin()  # what a page that is opened first begins, all the others share
+        examination.begin()  # the first page load starts a run that all pages share
     return {
         "retired": (await web.looks.status()).retired,
         "rows": rows_of(examination),
@@ -80,15 +80,15 @@ async def _checks(web: Web, _query: Query) -> Context:
 
 
 def rows_of(examination: DoctorRunner) -> list[CheckRow]:
-    """The worst first; of one verdict in the order of the checks, which goes from the home to the mesh."""
+    """Return the checks, worst verdict first and otherwise in run order."""
     rows = [CheckRow(name, examination.looked.get(name), name == examination.current) for name in NAMES]
     return sorted(rows, key=lambda row: -1 if row.looked is None else VERDICTS.index(row.looked.verdict), reverse=True)
 
 
 def summary_of(examination: DoctorRunner) -> str:
-    """One sentence, which a screen reader hears when a run ends."""
+    """Summarize the run in one sentence, which screen readers announce."""
     if examination.running:
-        return f"{count(len(examination.wanted), 'check')} being made."
+        return f"Running {count(len(examination.wanted), 'check')}."
     verdicts = [each.verdict for each in examination.looked.values()]
     counts = [f"{verdicts.count(verdict)} {_ONES[verdict]}" for verdict in reversed(VERDICTS)]
     return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
@@ -99,11 +99,9 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         form = await read_form(request)
         name = form.get("check", "")
         if not web.examination.begin([name] if name else []):
-            return action_response(
-                web, request, "Checks are being made already: what they find is shown here.", back="/doctor"
-            )
-        text = f"The check {name} is made again." if name else "All checks are made again."
-        return action_response(web, request, f"{text} What is found is shown here.", back="/doctor")
+            return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
+        text = f"Running the {name} check again." if name else "Running all checks again."
+        return action_response(web, request, f"{text} Results appear here.", back="/doctor")
 
     return [Route("/doctor/run", run, methods=["POST"])]
 

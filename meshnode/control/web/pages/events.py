@@ -1,4 +1,4 @@
-"""The retained log as it grows, the newest first, and one event of it (SSP/1 §2)."""
+"""The Events page, a live view of the log, and the detail page of one event (SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from meshnode.control.web.pages.row import download
 from meshnode.errors import MeshError, NotFoundError, UsageError
 from meshnode.model.event import parse_event_untrusted, split_event_untrusted
 
-EVENTS: Final = 100  # on one page, and never more nodes of it
-INSIDE: Final = 24_000  # characters of the bytes and of each value of one event; a link has all of it
-LOOKS: Final = 64  # reads of the log for an event that its id alone names
+EVENTS: Final = 100  # per page, which also bounds the size of the DOM
+INSIDE: Final = 24_000  # characters shown of an event's bytes and of each value; the download is complete
+LOOKS: Final = 64  # most log pages to search for an event id
 CHOICES: Final = 200  # tables and sites to choose from
 _BEYOND: Final = 2**63 - 1  # above every position
 _FILTERS: Final = ("table", "site", "verdict")
@@ -41,12 +41,12 @@ def _position(query: Query, name: str) -> int | None:
     if not text:
         return None
     if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise UsageError(f"{name} takes a position of the log, not {shown(text, 40)!r}")
+        raise UsageError(f"{name} must be a log position, got {shown(text, 40)!r}")
     return int(text)
 
 
 async def _read(web: Web, query: Query) -> EventPage:
-    """The page that the address names: the newest, those up to a position, or those just above one."""
+    """Read the requested page: the newest events, those up to a position, or those just above one."""
     above, upto = _position(query, "above"), _position(query, "upto")
     if above is not None:
         found = await web.operations.events(_wanted(query), after=above, limit=EVENTS)
@@ -80,7 +80,7 @@ def _line(event: EventView, people: SiteLabels) -> tuple[object, ...]:
 
 
 async def _newer(web: Web, query: Query) -> Context:
-    """Whether there is something that a page which stands still does not show."""
+    """Estimate how many events have arrived since the page was paused."""
     top = _position(query, "upto")
     if top is None:
         return {"newer_than": 0}
@@ -120,16 +120,16 @@ async def _one(web: Web, query: Query) -> Context:
 
 
 async def event_at(web: Web, query: Query, *, verify: bool = False) -> EventView:
-    """The event of the position that the address names; NotFoundError."""
+    """Return the event at the requested position. Raises NotFoundError."""
     position = _position(query, "position") or 0
     found = await web.operations.events(EventQuery(bytes=True, verify=verify), after=max(position - 1, 0), limit=1)
     if not found.events or found.events[0].position != position:
-        raise NotFoundError(f"position {position:,} has no event: it was taken out, or never was")
+        raise NotFoundError(f"position {position:,} has no event; it was removed or never existed")
     return found.events[0]
 
 
 async def position_of(web: Web, id_: str, ms: int) -> int:
-    """Where in the log the event of this id and clock is, looked for from the newest on; NotFoundError."""
+    """Find an event's log position by id and timestamp, searching from the newest. Raises NotFoundError."""
     before = _BEYOND
     for _ in range(LOOKS):
         page = await web.operations.events(EventQuery(since_ms=ms, until_ms=ms), before=before, limit=EVENTS)
@@ -139,11 +139,11 @@ async def position_of(web: Web, id_: str, ms: int) -> int:
         if not page.more:
             break
         before = page.position
-    raise NotFoundError(f"event {shown(id_, 16)} is not in the log any more, or is far back in it")
+    raise NotFoundError(f"event {shown(id_, 16)} was not found; it was removed from the log or is too far back")
 
 
 def written(data: bytes) -> list[tuple[str, DisplayValue]]:
-    """What the event says of each column; nothing where it cannot be read, or deletes."""
+    """Return the event's column values. Empty for a delete or an unreadable event."""
     try:
         event = parse_event_untrusted(split_event_untrusted(data), data)
     except MeshError:

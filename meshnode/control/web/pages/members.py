@@ -1,4 +1,4 @@
-"""Who is in the mesh, and letting others in."""
+"""The Members page: devices, invites and join requests."""
 
 from __future__ import annotations
 
@@ -10,8 +10,8 @@ from meshnode.control.web.page_context import Context, Fragment, Page, Query, We
 from meshnode.control.web.pages import members_actions
 from meshnode.model.record import AUTHORITY, MEMBER, READER
 
-ROWS: Final = 256  # members in the table: as many as a mesh is made for
-QUESTIONS: Final = 12  # devices that ask at once; the others follow when these are answered
+ROWS: Final = 256  # the maximum mesh size
+QUESTIONS: Final = 12  # join requests shown at once; more appear as these are answered
 _TICK: Final = frozenset({RefreshTrigger.TICK})
 _ROLES: Final = (AUTHORITY, MEMBER, READER)
 

@@ -1,4 +1,4 @@
-"""What the members page does: invites, answers, nearby pairing, roles, and retiring (profile §9, §10)."""
+"""Actions of the Members page: invites, approvals, nearby pairing, roles and retirement (profile §9, §10)."""
 
 from __future__ import annotations
 
@@ -27,10 +27,10 @@ assert int(TTLS[0][0]) * _MINUTE_MS == INVITE_TTL_MS
 
 
 async def _invite(web: Web, request: Request, form: Form) -> Response:
-    """The one answer that has the invite in it: to who asked, not kept, and with no address that leads to it again."""
+    """Create an invite. Its secret appears only in this response and cannot be fetched again."""
     minutes = form.get("minutes", TTLS[0][0])
     if minutes not in dict(TTLS):
-        raise UsageError("an invite lives for one of the times that the page offers")
+        raise UsageError("invalid invite lifetime; choose one of the times on the page")
     view = await web.operations.invite(int(minutes) * _MINUTE_MS, confirm="confirm" in form)
     web.invites.add(view)
     context = {"invite": view, "qr": qr_of(view.invite), "now_ms": web.now_ms(), "scripted": is_htmx_request(request)}
@@ -41,53 +41,53 @@ async def _invite(web: Web, request: Request, form: Form) -> Response:
 
 async def _withdraw(web: Web, request: Request, form: Form) -> Response:
     view = await web.operations.withdraw_invite(form.get("id", ""))
-    who = "" if view.who is None else f" {shown(view.who.name, 40)} ({view.who.short}), who asked, was not let in."
-    return action_response(
-        web, request, f"The invite {view.id[:8]} is withdrawn: nobody comes in by it.{who}", back=_HOME
+    who = (
+        "" if view.who is None else f" The join request from {shown(view.who.name, 40)} ({view.who.short}) was denied."
     )
+    return action_response(web, request, f"Invite {view.id[:8]} was withdrawn.{who}", back=_HOME)
 
 
 async def _decide(web: Web, request: Request, form: Form) -> Response:
     yes = form.get("answer") == "yes"
     who = await web.operations.decide(form.get("site", ""), approve=yes)
     name = f"{shown(who.name, 40)} ({who.short})"
-    text = f"{name} is a member now." if yes else f"{name} was not let in, and its invite is of no use any more."
+    text = f"{name} is now a member." if yes else f"{name} was denied, and its invite is no longer valid."
     return action_response(web, request, text, back=_HOME)
 
 
 async def _nearby_open(web: Web, request: Request, _form: Form) -> Response:
     await web.operations.nearby_open()
-    return action_response(web, request, "This device is open to one nearby device for a short time.", back=_HOME)
+    return action_response(web, request, "Pairing is open to one nearby device for a short time.", back=_HOME)
 
 
 async def _nearby_answer(web: Web, request: Request, form: Form) -> Response:
     yes = form.get("answer") == "yes"
     view = await web.operations.nearby_answer(form.get("code", ""), yes=yes)
     if not yes:
-        return action_response(web, request, "Nobody was let in: the digits were not the same.", back=_HOME)
-    text = "is a member now." if view.state == "joined" else "becomes a member once the same is said there."
+        return action_response(web, request, "Pairing cancelled: the digits did not match.", back=_HOME)
+    text = "is now a member." if view.state == "joined" else "will join once it also confirms the digits."
     name = "The other device" if view.who is None else shown(view.who.name, 40)
     return action_response(web, request, f"{name} {text}", back=_HOME)
 
 
 async def _nearby_close(web: Web, request: Request, _form: Form) -> Response:
     await web.operations.nearby_close()
-    return action_response(web, request, "This device is not open to nearby ones any more.", back=_HOME)
+    return action_response(web, request, "Nearby pairing is closed.", back=_HOME)
 
 
 async def _role(web: Web, request: Request, form: Form) -> Response:
     record = await web.operations.set_role(form.get("site", ""), form.get("role", ""))
     article = "an" if record.role == "authority" else "a"
-    return action_response(web, request, f"{_named(record)} is {article} {record.role} from now on.", back=_back(form))
+    return action_response(web, request, f"{_named(record)} is now {article} {record.role}.", back=_back(form))
 
 
 async def _vouch(web: Web, request: Request, form: Form) -> Response:
     record = await web.operations.vouch(form.get("subject", "").strip(), name=form.get("name", "").strip())
-    return action_response(web, request, f"{_named(record)} is in by the word of this device.", back=_back(form))
+    return action_response(web, request, f"This device vouched for {_named(record)}.", back=_back(form))
 
 
 async def _retire(web: Web, request: Request, form: Form) -> Response:
-    """Where others would be out too, that is said, and doing so all the same is a step of its own."""
+    """Retire a device, asking for a second confirmation if that would also remove others."""
     site, company = form.get("site", ""), form.get("company") == "yes"
     try:
         record = await web.operations.retire(site, alone=not company)
@@ -97,7 +97,7 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
         template = "fragments/company.html" if is_htmx_request(request) else "company.html"
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}
         return HTMLResponse(web.render(template, context))
-    lost = f" With it went {', '.join(shown(each, 40) for each in record.lost)}." if record.lost else ""
+    lost = f" Also removed: {', '.join(shown(each, 40) for each in record.lost)}." if record.lost else ""
     warnings = "".join(f" Warning: {shown(each, 500)}." for each in record.warnings)
     return action_response(web, request, f"{_named(record)} is retired.{lost}{warnings}", back=_back(form))
 
@@ -107,7 +107,7 @@ def _named(record: RecordView) -> str:
 
 
 def _back(form: Form) -> str:
-    """To the member that it was about; what a form says goes into an address only if it looks like an id."""
+    """Return the URL of the form's member. The untrusted field is used only if it looks like an id."""
     site = form.get("site", "")
     return f"{_HOME}?device={site}" if site.isalnum() and site.isascii() else _HOME
 
@@ -126,7 +126,7 @@ _ACTIONS: Final[dict[str, Action]] = {
 
 
 def routes(web: Web) -> Sequence[BaseRoute]:
-    """One POST each."""
+    """Return one POST route per action."""
     return [Route(f"{_HOME}/{name}", _route(web, action), methods=["POST"]) for name, action in _ACTIONS.items()]
 
 

@@ -1,4 +1,4 @@
-"""The mesh as a living picture, the same as a table, how this node is, and requests for a sync."""
+"""The Mesh page: a live diagram, a table of peers and this node's status."""
 
 from __future__ import annotations
 
@@ -17,19 +17,19 @@ from meshnode.control.web.display.texts import asked, count, shown, span
 from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
 
-ROWS: Final = 256  # members in the table: as many as a mesh is made for
-LINES: Final = 12  # of what needs attention; `meshnode status` has all
+ROWS: Final = 256  # the maximum mesh size
+LINES: Final = 12  # most warnings shown; `meshnode status` lists all
 _WHY: Final = {
-    "held": "events wait for a table that is not here",
-    "rejected": "some were rejected and come again",
-    "hole": "earlier ones may be missing",
-    "missing": "a peer told of later ones",
+    "held": "events are held for a missing table",
+    "rejected": "some events were rejected and will be resent",
+    "hole": "earlier events may be missing",
+    "missing": "a peer reported newer events",
 }
 
 
 @dataclass(frozen=True, slots=True)
 class Attention:
-    """Something that its owner should know of, or do."""
+    """An entry in the "Needs attention" list."""
 
     kind: str  # bad, warn, info
     text: str
@@ -52,7 +52,7 @@ async def _mesh(web: Web, _query: Query) -> Context:
 
 
 def settled(status: Status) -> Status:
-    """A retired device has nothing to send and nothing to get."""
+    """Clear the lag figures of a retired device, which no longer syncs."""
     if not status.retired:
         return status
     even = {"behind": 0, "ahead": 0, "groups_behind": 0, "groups_ahead": 0}
@@ -61,40 +61,39 @@ def settled(status: Status) -> Status:
 
 
 def attention_of(status: Status) -> Iterator[Attention]:
-    """What stands still here, and why; the worst first."""
+    """Yield the node's problems, worst first."""
     if status.retired:
-        yield Attention("bad", "This device is retired: nothing goes out or comes in any more. Its rows stay.")
+        yield Attention("bad", "This device is retired and no longer syncs. Its rows are kept.")
     if status.moved:
         yield Attention("bad", status.moved)
     elif not status.publishing:
-        yield Attention("bad", "Nothing is offered to others until its owner chose: see `meshnode identity --help`.")
+        yield Attention("bad", "Sending is paused because this device may be a copy. See `meshnode identity --help`.")
     for peer in status.peers:
         if peer.stuck:
-            yield Attention("bad", f"The stream to {shown(peer.name or peer.short, 40)} stands still: {peer.note}")
+            yield Attention("bad", f"Sync with {shown(peer.name or peer.short, 40)} is stalled: {peer.note}")
     for who in status.asking:
-        yield Attention("warn", f"{shown(who.name or who.short, 40)} asks to be let in.")
+        yield Attention("warn", f"{shown(who.name or who.short, 40)} is asking to join.")
     for warning in status.warnings:
         yield Attention("warn", warning)
     for table, why in status.unusable.items():
-        yield Attention("warn", f"Table {shown(table)} takes no part as it stands: {why}")
+        yield Attention("warn", f"Table {shown(table)} cannot sync: {why}")
     for table, waiting in status.waiting.items():
-        waits = "waits" if waiting == 1 else "wait"
-        yield Attention("warn", f"{count(waiting, 'event')} {waits} for table {shown(table)}, which is not here.")
+        yield Attention("warn", f"{count(waiting, 'event')} held for missing table {shown(table)}.")
     if not status.online:
-        yield Attention("warn", "This node is cut off from others on purpose.")
+        yield Attention("warn", "This node was set offline.")
     if status.discovery not in ("on", "off"):
         yield Attention("warn", f"Discovery: {status.discovery}")
     for group in status.lagging:
         yield Attention("info", _lagging_text(group))
     if status.restart_required:
-        yield Attention("info", f"After the next start: {', '.join(status.restart_required)}.")
+        yield Attention("info", f"Restart to apply: {', '.join(status.restart_required)}.")
 
 
 def _lagging_text(group: LaggingView) -> str:
     far = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
     told = f" ({shown(group.told_by, 40)})" if group.told_by else ""
     name = shown(group.name or group.site[:8], 40)
-    return f"{shown(group.table)} of {name} is behind here{far}: {_WHY.get(group.reason, group.reason)}{told}."
+    return f"Table {shown(group.table)} is behind {name}{far}: {_WHY.get(group.reason, group.reason)}{told}."
 
 
 def _routes(web: Web) -> Sequence[BaseRoute]:

@@ -1,4 +1,4 @@
-"""What came up here that somebody should know: how often, when last, an example, and what to do."""
+"""The Notices page, which lists notices with advice and acknowledges them."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from meshnode.control.web.page_context import Context, Fragment, Page, Query, We
 from meshnode.errors import UsageError
 
 LINES: Final = 20  # notices on a page
-CHOICES: Final = 12  # kinds to choose from, those with the most notices
+CHOICES: Final = 12  # most frequent kinds offered as filters
 PATH: Final = "/notices"
 
 
@@ -32,13 +32,13 @@ class NoticeLine:
 
     view: NoticeView
     kind: NoticeHelp
-    name: str  # of the device that it is about, empty where it is about none
-    member: str = ""  # the address of that device's page, where it is or was a member
-    rows: str = ""  # the address of the table's page, where it takes part
+    name: str  # the device concerned, if any
+    member: str = ""  # URL of that device's page, if it is or was a member
+    rows: str = ""  # URL of the table's page, if it is replicated
 
     @property
     def what(self) -> str:
-        """Which notice it is, for a button's name."""
+        """A description of the notice for a button's accessible name."""
         about = [shown(part, 32) for part in (self.name, self.view.table) if part]
         return ", ".join([self.kind.title, *about])
 
@@ -65,7 +65,7 @@ async def _lines(web: Web, query: Query) -> Context:
 
 
 def line_of(view: NoticeView, status: Status, tables: Container[str] = ()) -> NoticeLine:
-    """One notice with its words, and the pages of what it is about."""
+    """Add help text and related links to a notice."""
     known = {status.site: status.name} | {peer.site: peer.name for peer in status.peers}
     name = (known.get(view.site) or view.site[:8]) if view.site else ""
     member = values.address("/members", device=view.site) if view.site in known else ""
@@ -81,7 +81,7 @@ def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> li
     common = [name for name, _ in kinds.most_common(CHOICES)]
     if chosen is not None and chosen not in common:
         common.append(chosen)
-    every = ("Every kind", address(""), chosen is None, kinds.total())
+    every = ("All kinds", address(""), chosen is None, kinds.total())
     return [every, *((help_for_notice(name).title, address(name), name == chosen, kinds[name]) for name in common)]
 
 
@@ -90,12 +90,12 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         form = await read_form(request)
         number = form.get("id", "")
         if not (number.isascii() and number.isdigit() and len(number) < 19):
-            raise UsageError("a notice is named by its number")
+            raise UsageError("the notice id must be a number")
         await web.operations.acknowledge([int(number)])
-        return _told(request, f"Notice {number} was seen: it comes up again when it arises again.")
+        return _told(request, f"Notice {number} acknowledged. It will reappear if it recurs.")
 
     async def acknowledge_all(request: Request) -> Response:
-        """Those that were shown or stood on further pages; not what arose since the page was drawn."""
+        """Acknowledge the notices on all pages, except those raised since the page was rendered."""
         form = await read_form(request)
         until = form.get("until_ms", "")
         until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
@@ -103,8 +103,8 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         seen = [each.id for each in found if each.last_ms <= until_ms]
         done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
         newer = len(found) - len(seen)
-        rest = f" {count(newer, 'notice')} arose meanwhile, and stay." if newer else ""
-        return _told(request, f"{count(done, 'notice')} seen.{rest}")
+        rest = f" Kept {count(newer, 'newer notice')}." if newer else ""
+        return _told(request, f"{count(done, 'notice')} acknowledged.{rest}")
 
     def _told(request: Request, text: str) -> Response:
         web.looks.again()

@@ -1,4 +1,4 @@
-"""One row: of each column its value, what kind of nothing it is otherwise, and which write that comes from."""
+"""The detail page of a row: each column's value, state and last write."""
 
 from __future__ import annotations
 
@@ -28,14 +28,14 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
 
-PREVIEW: Final = 120  # characters of a value before it is opened
-INSIDE: Final = 200_000  # characters of all opened values of a row together; each has an address with all of it
-CONFLICTS: Final = 20  # of one row
+PREVIEW: Final = 120  # characters of a collapsed value
+INSIDE: Final = 200_000  # characters of all expanded values together; each links to its full content
+CONFLICTS: Final = 20  # most conflicts shown
 
 
 @dataclass(frozen=True, slots=True)
 class Write:
-    """Who wrote something, and when."""
+    """The author and time of a write."""
 
     by: SiteLabel
     ms: int
@@ -52,14 +52,14 @@ class Cell:
     state: str
     value: DisplayValue
     write: Write | None
-    href: str  # of all of it, where it is long
+    href: str  # URL of the full value, if it is truncated
 
 
 async def _row(web: Web, query: Query) -> Context:
     table, key = query.get("table", ""), key_of(query.get("key", ""))
     found = await web.operations.explain(table, key)
     if found is None:
-        raise NotFoundError(f"nothing was ever heard of such a row of table {shown(table)!r}")
+        raise NotFoundError(f"table {shown(table)!r} has no record of this row")
     people = SiteLabels(await web.looks.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
     room = INSIDE // max(len(found.columns), 1)
@@ -81,7 +81,7 @@ async def _row(web: Web, query: Query) -> Context:
 
 def _standing(found: RowExplanation) -> tuple[str, str]:
     if found.exists:
-        return "good", "readers see it"
+        return "good", "visible"
     if found.withheld:
         return "warn", "withheld"
     return "idle", "not in the table" if found.reason else "deleted"
@@ -102,7 +102,7 @@ def _write(clock: ClockView | None, people: SiteLabels) -> Write | None:
 
 
 def value_of(web: Web) -> Callable[[Request], Awaitable[Response]]:
-    """All of one value: text as text, bytes as a file. Neither is ever taken for a page (`nosniff`)."""
+    """Return a handler that serves a full value as text or a download. `nosniff` keeps it from rendering as HTML."""
 
     async def answer(request: Request) -> Response:
         query = request.query_params
@@ -119,7 +119,7 @@ def value_of(web: Web) -> Callable[[Request], Awaitable[Response]]:
 
 
 def download(data: bytes, name: str) -> Response:
-    """Bytes as a file of their own."""
+    """Return bytes as a file download."""
     headers = {"Content-Disposition": f'attachment; filename="{name}"'}
     return Response(data, media_type="application/octet-stream", headers=headers)
 

@@ -1,4 +1,4 @@
-"""The rows of one table, fifty at a time in the order of their keys: a page of the middle of it stays where it is."""
+"""The rows of one table, paginated by key so that a page stays in place as rows change."""
 
 from __future__ import annotations
 
@@ -21,8 +21,8 @@ from meshnode.control.web.live import RefreshTrigger
 from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web
 from meshnode.errors import NotFoundError
 
-ROWS: Final = 50  # on one page
-COLUMNS: Final = 10  # beside the key; the page of a row has all
+ROWS: Final = 50  # per page
+COLUMNS: Final = 10  # non-key columns shown; the row's page shows all
 
 
 @dataclass(frozen=True, slots=True)
@@ -30,18 +30,18 @@ class Line:
     """One row of the page."""
 
     mark: str
-    href: str  # empty where the key is too long for an address
+    href: str  # empty if the key is too long for a URL
     cells: list[DisplayValue]
 
 
 async def table_named(web: Web, query: Query) -> TableView:
-    """The table that the address names; NotFoundError."""
+    """Return the requested table. Raises NotFoundError if it is missing or unusable."""
     name = query.get("table", "")
     found = next((each for each in await web.looks.tables() if each.table == name), None)
     if found is None:
-        raise NotFoundError(f"no table {shown(name)!r} takes part in the mesh: `meshnode table list` shows them")
+        raise NotFoundError(f"no table {shown(name)!r} is registered; see `meshnode table list`")
     if found.unusable:
-        raise NotFoundError(f"table {shown(name)!r} cannot be used as it stands: {found.unusable}")
+        raise NotFoundError(f"table {shown(name)!r} cannot be used: {found.unusable}")
     return found
 
 
@@ -63,7 +63,7 @@ async def _rows(web: Web, query: Query) -> Context:
 
 
 async def _page(web: Web, table: TableView, query: Query) -> tuple[Sequence[RowView], bool, bool]:
-    """The rows, and whether there are others before them and after."""
+    """Return the rows, and whether there are previous and next pages."""
     read, name = web.operations.rows, table.table
     found: Sequence[RowView]
     if "k0" in query:
@@ -92,7 +92,7 @@ def _line(table: str, names: Sequence[str], row: RowView) -> Line:
 
 
 def page(classes: Sequence[tuple[str, str]]) -> Page:
-    """The page, with what a table can be to the mesh."""
+    """Build the page. `classes` lists each table class with its description."""
 
     async def fixed(web: Web, query: Query) -> Context:
         table = await table_named(web, query)

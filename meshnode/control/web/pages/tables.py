@@ -1,4 +1,4 @@
-"""The tables that take part, and the ways to change what they are to the mesh."""
+"""The Tables page and its actions: digest, sync request and class change."""
 
 from __future__ import annotations
 
@@ -16,10 +16,10 @@ from meshnode.control.web.page_context import Context, Fragment, Page, Query, We
 from meshnode.control.web.pages import row, rows
 from meshnode.model.policy import TableClass
 
-LINES: Final = 500  # tables on the page; `meshnode table list` has all
+LINES: Final = 500  # most tables shown; `meshnode table list` lists all
 WHAT_CLASSES_ARE: Final = {
-    "shared": "every member gets it",
-    "raw": "it crosses the mesh only where raw ingress is replicated",
+    "shared": "it syncs to every member",
+    "raw": "it syncs only while replicate_raw_ingress is on",
     "private": "it never leaves this device",
 }
 
@@ -54,7 +54,7 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         table, kind = form.get("table", ""), form.get("class", "")
         await web.operations.classify(table, kind)
         web.looks.again()
-        text = f"{shown(table)} is {shown(kind)} from now on: {WHAT_CLASSES_ARE.get(kind, '')}."
+        text = f"{shown(table)} is now {shown(kind)}: {WHAT_CLASSES_ARE.get(kind, '')}."
         return action_response(web, request, text, back=address("/tables/rows", table=table))
 
     return [

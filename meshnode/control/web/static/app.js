@@ -1,12 +1,12 @@
-// What htmx leaves open: saying that the node is away, keys, the theme, and what a person opened staying open.
+// Behaviour beyond htmx: connection status, keyboard shortcuts, the theme, and preserving state across updates.
 (function () {
   "use strict";
   const root = document.documentElement;
   const all = (selector) => document.querySelectorAll(selector);
   const one = (selector) => document.querySelector(selector);
 
-  // A morph keeps what the person did: sections that were opened, what is being typed, a button that waits for its answer.
-  // Not `ignoreActiveValue`: it would leave the words of a focused button as they were, whatever it does by now.
+  // A morph preserves expanded sections, focused inputs and buttons with a request in flight.
+  // `ignoreActiveValue` is unsuitable: it would keep a focused button's old label after its action changed.
   Idiomorph.defaults.callbacks.beforeAttributeUpdated = function (name, node) {
     if (name === "open") return !(node.nodeName === "DETAILS" || node.nodeName === "DIALOG");
     if (name === "value" || name === "checked") return node !== document.activeElement;
@@ -16,10 +16,10 @@
   };
 
   Idiomorph.defaults.callbacks.beforeNodeMorphed = function (old) {
-    return !(old.dataset && "keeps" in old.dataset); // forms that are being filled in, and what was asked for here
+    return !(old.dataset && "keeps" in old.dataset); // forms in progress and their responses
   };
 
-  // An invite is on the page that asked for it, while it is of use: not in a page that the browser keeps to go back to.
+  // Remove an invite once it is no longer open, and before the page enters the back/forward cache.
   function hide(spent) {
     all("[data-secret]").forEach((each) => { if (spent(each.dataset.secret)) each.remove(); });
   }
@@ -31,26 +31,26 @@
 
   function copy(button) {
     const source = document.getElementById(button.dataset.copies);
-    getSelection().selectAllChildren(source); // where the clipboard is refused, a key copies it
+    getSelection().selectAllChildren(source); // allows Ctrl+C if clipboard access is denied
     navigator.clipboard.writeText(source.textContent.trim()).then(
       () => { button.textContent = "Copied"; },
       () => { button.textContent = "Press Ctrl+C"; });
     setTimeout(() => { button.textContent = "Copy"; }, 3000);
   }
 
-  // The stream: said to be lost at once; closed while nobody looks, since a browser has few connections to one host.
+  // Report a lost stream at once. Close it in hidden tabs, since browsers allow few connections per host.
   const HIDDEN_MS = 20000;
   let source = null;
   let resting = false;
   let timer = 0;
   let over = false;
   htmx.createEventSource = function (url) {
-    if (over) return source; // closed: nothing connects again
+    if (over) return source; // the session ended, so do not reconnect
     source = new EventSource(url);
     source.addEventListener("ended", ended);
     return source;
   };
-  function clock(at) { // as the server says times: 24 hours, and how far from UTC
+  function clock(at) { // match the server's format: 24-hour time with UTC offset
     const text = at.toLocaleTimeString("en-GB", { timeZoneName: "shortOffset" });
     return text.replace("GMT", "UTC");
   }
@@ -61,12 +61,12 @@
     one("[data-ended]").hidden = false;
     root.toggleAttribute("data-stale", true);
   }
-  // A stream that is refused tells no reason: a look at the page itself does.
+  // EventSource hides the HTTP status, so request the page to learn it.
   function whyLost() {
     fetch(location.pathname, { method: "HEAD", cache: "no-store" })
       .then((answer) => { if (answer.status === 403) ended(); }, () => {});
   }
-  // Where the node was opened anew at the same address, in this browser, the page is good again once it is looked at.
+  // Reload on focus if this browser has since signed in again at the same address.
   function revive() {
     if (!over || document.hidden) return;
     fetch(location.pathname, { method: "HEAD", cache: "no-store" })
@@ -76,7 +76,7 @@
   function connected(is) {
     const lost = one("[data-lost]");
     if (!lost || lost.hidden === is) return;
-    one("[data-lost-since]").textContent = is ? "" : "What you see is from " + clock(new Date()) + ".";
+    one("[data-lost-since]").textContent = is ? "" : "Last updated at " + clock(new Date()) + ".";
     lost.hidden = is;
     root.toggleAttribute("data-stale", !is);
   }
@@ -96,8 +96,8 @@
     }
   });
 
-  // Where the keys are: a button that was off while its action lasted has them back; what an action or a morph took away
-  // is followed by what stands in its place in the list, or else by the page.
+  // Restore focus to a button after its request. If the focused element was removed, focus the list item that took its
+  // place, or else the page.
   let held = null;
   function hold(target) {
     const item = target.closest("[data-list] > *");
@@ -122,7 +122,7 @@
   document.addEventListener("htmx:sseMessage", regain);
   document.addEventListener("htmx:afterRequest", () => setTimeout(regain, 0));
 
-  // What is told of an action done was true then: it goes after a while, unless it is being read, or nobody looks.
+  // Success messages go stale, so remove them after a while unless they are hovered or the tab is hidden.
   const PASSES_MS = 20000;
   let passing = 0;
   function pass() {
@@ -134,7 +134,7 @@
   }
   document.addEventListener("htmx:afterRequest", pass);
 
-  // The theme: as the system has it, or as it was chosen here; the server draws the next page with it.
+  // The theme follows the system unless overridden. A cookie lets the server render the next page with it.
   const THEMES = ["auto", "light", "dark"];
   function theme(next) {
     if (next === "auto") delete root.dataset.theme; else root.dataset.theme = next;
@@ -146,7 +146,7 @@
     theme(next);
   }
 
-  // Keys: g and a letter goes to a page, ? lists them; they can be turned off (WCAG 2.1.4).
+  // Shortcuts: g and a letter opens a page, ? lists them. They can be disabled (WCAG 2.1.4).
   const OFF = "meshnode-keys-off";
   let leading = false;
   function typing(target) {
