@@ -76,8 +76,8 @@ async def test_no_operation_that_writes_is_a_get(api: Api) -> None:
 
 
 BODIES = (
-    (b"{", "not JSON"),
-    (b"\xff\xfe", "not JSON"),
+    (b"{", "invalid JSON"),
+    (b"\xff\xfe", "invalid JSON"),
     (b"[]", "object"),
     (b"null", "object"),
     (b'"\\ud800"', "surrogate"),
@@ -85,7 +85,7 @@ BODIES = (
     (b'{"table": "notes", "key": {"\\uDfff": 1}}', "surrogate"),
     (b'{"table": "notes", "table": "notes"}', "twice"),
     (b'{"table": "notes", "key": {"id": Infinity}}', "Infinity"),
-    (b'{"table": "notes", "key": {"id": ' + b"9" * 5000 + b"}}", "not JSON"),
+    (b'{"table": "notes", "key": {"id": ' + b"9" * 5000 + b"}}", "invalid JSON"),
     (b'{"table": "notes", "key": {"id": {"$bytes": "0"}}}', "hex"),
     (b'{"table": "notes", "key": {}, "colums": {}}', "colums"),
     (b'{"table": 7, "key": {}}', "table"),

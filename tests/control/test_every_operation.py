@@ -54,7 +54,7 @@ class Asker:
         self.judge.check("POST", f"/v1/{name}", answer)
         failure = answer.lines[-1]
         assert "error" in failure, (name, failure)
-        assert "its log says more" not in failure["message"], (name, arguments)
+        assert "internal error" not in failure["message"], (name, arguments)
         return answer.status, failure["error"]
 
 

@@ -42,7 +42,7 @@ def test_every_error_has_its_name_its_meaning_and_its_status() -> None:
     told = {each["const"]: each["description"] for each in DOCUMENT["components"]["schemas"]["ErrorName"]["oneOf"]}
     tree = {name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, MeshError)}
     assert set(told) == tree == {kind.__name__ for kind in error_kinds()}
-    assert told["NotFoundError"].endswith("is not here. HTTP 404.")
+    assert told["NotFoundError"].endswith("does not exist. HTTP 404.")
     assert told["RegistrationError"].endswith("HTTP 400.")
     assert {int(text.rpartition(" ")[2].rstrip(".")) for text in told.values()} == set(STATUSES.values())
 

@@ -32,7 +32,7 @@ class ProjectedChange(View, frozen=True, kw_only=True):
     """A change and the row's current state. The table name has no schema prefix."""
 
     change: ChangeView
-    row: RowView | None = None  # None if the row does not exist
+    row: RowView | None = None  # null if the row does not exist
 
 
 class ProjectionPage(View, frozen=True, kw_only=True):
@@ -54,7 +54,7 @@ class RowWrite(View, frozen=True, kw_only=True):
     table: str
     intent: Literal["put", "upsert", "patch", "delete"]
     columns: Values = msgspec.field(default_factory=dict)
-    key: Values | None = None  # None if the key columns are in `columns`
+    key: Values | None = None  # null if the key columns are in `columns`
 
 
 class WrittenView(View, frozen=True, kw_only=True):

@@ -61,9 +61,9 @@ class GroupView(View, frozen=True, kw_only=True):
     name: str
     table: str
     side: str  # "behind": the peer is behind this node, "ahead": this node is behind the peer
-    applied: tuple[int, int] | None = None  # the local watermark; None if nothing is applied
-    told: tuple[int, int] | None = None  # the peer's watermark; None if it reported none
-    gap_ms: int | None = None  # difference in physical time; None if either watermark is None
+    applied: tuple[int, int] | None = None  # the local watermark; null if nothing is applied
+    told: tuple[int, int] | None = None  # the peer's watermark; null if it reported none
+    gap_ms: int | None = None  # difference in physical time; null if either watermark is null
     told_ms: int | None = None  # when the peer reported it
 
 
@@ -81,9 +81,9 @@ class LaggingView(View, frozen=True, kw_only=True):
     name: str
     table: str  # "*.*" covers the site's groups beyond the limit on unknown tables
     reason: str  # "held", "rejected", "hole" (earlier events may be missing) or "missing" (a peer reported newer ones)
-    applied: tuple[int, int] | None = None  # the local watermark; None if nothing is applied
+    applied: tuple[int, int] | None = None  # the local watermark; null if nothing is applied
     known: tuple[int, int]
-    gap_ms: int | None = None  # difference in physical time; None if nothing is applied
+    gap_ms: int | None = None  # difference in physical time; null if nothing is applied
     events: int = 0  # held events
     told_by: str = ""  # for "missing": the peer that reported the newest event
 

@@ -23,11 +23,11 @@ class ConflictView(View, frozen=True, kw_only=True):
     id: str  # the same on both authors' devices
     table: str
     key: Values  # empty if omitted to limit the listing's size
-    column: str | None  # None if the conflict is over the row's existence
+    column: str | None  # null if the conflict is over the row's existence
     ours: SideView
     theirs: SideView
     shown: str  # the current value: "ours", "theirs", or "neither" after a later write
-    other: Value = None  # the current value if `shown` is "neither"; None if too large for the listing
+    other: Value = None  # the current value if `shown` is "neither"; null if too large for the listing
     certainty: str  # "certain", or "possible" if acknowledgements are inconclusive
     status: str  # open, acknowledged, resolved, withdrawn
     reason: str = ""  # why it was closed
@@ -48,5 +48,5 @@ class ConflictReceipt(View, frozen=True, kw_only=True):
     id: str
     status: str
     preferred: str | None = None  # the site whose value was chosen
-    event: str | None = None  # the event that restored the value; None if it was already current
+    event: str | None = None  # the event that restored the value; null if it was already current
     shown: str

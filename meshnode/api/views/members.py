@@ -15,7 +15,7 @@ class MemberView(View, frozen=True, kw_only=True):
     name: str
     role: str  # authority, member or reader
     own: bool = False  # this device
-    seniority: int | None = None  # 1 for the most senior authority; None for other roles
+    seniority: int | None = None  # 1 for the most senior authority; null for other roles
     by: str  # name of the authority that added it
     by_site: str
     since_ms: int  # when it was added, by that authority's clock

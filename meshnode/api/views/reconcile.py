@@ -22,14 +22,14 @@ class ComparedEvent(Struct, frozen=True, kw_only=True):
     short: str
     hlc: tuple[int, int]
     where: str  # `here` or `there`
-    columns: list[str] | None  # None for a delete
+    columns: list[str] | None  # null for a delete
 
 
 class ComparedRowView(Struct, frozen=True, kw_only=True):
     """A row that differs between the members. `kind` is `fault`, `pending`, `schema`, `horizon` or `policy`."""
 
     table: str
-    key: Values | None  # None if its event is unreadable
+    key: Values | None  # null if its event is unreadable
     kind: str
     what: str
     events: list[ComparedEvent] = []

@@ -72,7 +72,7 @@ def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(brows
         number = page.locator("nav.places [aria-current] .number")
         expect(number).to_have_text("3")
         page.get_by_role("button", name="Prefer desk: notes, row n2, column title").press("Enter")
-        expect(page.locator("#said")).to_contain_text("what desk wrote was written again, as event efefefef, and shows")
+        expect(page.locator("#said")).to_contain_text("desk was written again as event efefefef")
         expect(page.locator(".case")).to_have_count(2)
         expect(page.locator(f"#conflict-{3:032x}")).to_be_focused()
         expect(number).to_have_text("2")
@@ -81,13 +81,13 @@ def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(brows
         page.keyboard.press("Tab")
         expect(page.get_by_role("button", name="Prefer lap: notes, row n3, column title")).to_be_focused()
         page.keyboard.press("Enter")
-        expect(page.locator("#said")).to_contain_text("what lap wrote showed already")
+        expect(page.locator("#said")).to_contain_text("lap was already current")
         expect(page.locator(f"#conflict-{1:032x}")).to_be_focused()
-        page.get_by_role("button", name="Leave as it is: notes, row n1").press("Enter")
-        expect(page.get_by_text("No conflict is open", exact=True)).to_be_visible()
+        page.get_by_role("button", name="Dismiss: notes, row n1").press("Enter")
+        expect(page.get_by_text("No unresolved conflicts", exact=True)).to_be_visible()
         expect(page.locator("#main")).to_be_focused()
         expect(number).to_have_count(0)
-        page.get_by_role("link", name="With those that are over").press("Enter")
+        page.get_by_role("link", name="Include resolved").press("Enter")
         expect(page.locator(".case")).to_have_count(3)
         assert [each.status for each in node.ledger] == ["acknowledged", "resolved", "resolved"]
 
@@ -100,16 +100,16 @@ def test_notices_arise_on_an_open_page_which_does_not_grow_and_are_acknowledged(
         node.book.insert(0, notice(7, "bad-signature", sample="an event at 1-0"))
         served.do(ring(node))
         first = page.locator(".notice").first
-        expect(first).to_contain_text("Events whose signature is wrong")
+        expect(first).to_contain_text("Events with an invalid signature")
         expect(first).to_contain_text("7 times")
         expect(page.locator(".notice")).to_have_count(20)
-        page.get_by_role("button", name="Acknowledge notice 7: Events whose signature is wrong, lap").press("Enter")
-        expect(page.locator("#said")).to_contain_text("Notice 7 was seen")
+        page.get_by_role("button", name="Acknowledge notice 7: Events with an invalid signature, lap").press("Enter")
+        expect(page.locator("#said")).to_contain_text("Notice 7 acknowledged")
         expect(page.locator("#notice-50")).to_be_focused()
         page.get_by_role("link", name="A device joined").click()
         page.get_by_role("button", name="Acknowledge this kind").click()
-        expect(page.locator("#said")).to_contain_text("30 notices seen.")
-        expect(page.get_by_text("Nothing that you have not seen", exact=True)).to_be_visible()
+        expect(page.locator("#said")).to_contain_text("30 notices acknowledged.")
+        expect(page.get_by_text("No new notices", exact=True)).to_be_visible()
 
 
 async def ring(node: CasesInMemory) -> None:
@@ -118,14 +118,14 @@ async def ring(node: CasesInMemory) -> None:
 
 def test_doctor_runs_once_for_all_pages_and_shows_how_far_it_is(browser: Browser) -> None:
     node = CasesInMemory()
-    node.told = {"mdns": ("warn", "nobody is heard"), "links": ("fail", "none of 1 linked")}
+    node.told = {"mdns": ("warn", "nobody is heard"), "links": ("fail", "0 of 1 connected")}
     node.hold = asyncio.Event()
     with Served(node) as served, visiting(browser, served) as (page, _):
         for _each in range(5):
             page.goto(served.origin + "/doctor")
-        expect(page.locator(".progress")).to_contain_text(f"0 of {len(NAMES)}, looking at home")
+        expect(page.locator(".progress")).to_contain_text(f"0 of {len(NAMES)}, checking home")
         page.get_by_role("button", name="Run all checks again").click()
-        expect(page.locator("#said")).to_contain_text("Checks are being made already")
+        expect(page.locator("#said")).to_contain_text("already running")
         assert node.looked_at == [["home"]]
         served.do(release(node))
         expect(page.locator(".summary")).to_have_text(f"{len(NAMES)} checks: 1 fail, 1 warn, {len(NAMES) - 2} pass.")
@@ -152,7 +152,7 @@ def test_a_page_whose_session_is_over_says_so_and_connects_no_more(
     monkeypatch.setattr(live, "ALIVE_S", 0.1)
     clock = [0.0]
     with Served(CasesInMemory(), clock=lambda: clock[0]) as served, visiting(browser, served) as (page, watch):
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         watch.expects_loss = True
         clock[0] += SESSION_IDLE_S
         expect(page.get_by_role("alert")).to_contain_text(

@@ -12,6 +12,7 @@ from meshnode.control.web.display.notice_help import KINDS, help_for_notice
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.pages.conflicts import card_of, distinct_names, reason_of
 from meshnode.control.web.pages.notices import line_of
+from meshnode.limits import FRONTIER_SITES
 from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
@@ -88,3 +89,9 @@ def test_every_kind_of_notice_has_words() -> None:
 def test_a_kind_that_has_no_words_is_called_what_it_is() -> None:
     assert help_for_notice("schema-drift").todo
     assert (help_for_notice("new-kind").title, help_for_notice("new-kind").todo) == ("New kind", "")
+
+
+def test_frontier_full_help_states_the_limit_and_does_not_advise_retiring() -> None:
+    advice = help_for_notice("frontier-full").todo
+    assert f"{FRONTIER_SITES - 1} other devices" in advice
+    assert "does not free its slot" in advice

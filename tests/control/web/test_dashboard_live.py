@@ -69,9 +69,9 @@ def test_a_stream_tells_at_once_then_what_is_otherwise_and_ends_with_the_node(mo
         told = events(stream)
         first = dict(next(told) for _ in range(3))
         assert set(first) == {"state", "nav", "mesh"}
-        assert "2 of 2 linked, level" in first["state"]
+        assert "2 of 2 connected, up to date" in first["state"]
         node.changed(0, linked=False)
-        assert "1 of 2 linked" in next(html for name, html in told if name == "state")
+        assert "1 of 2 connected" in next(html for name, html in told if name == "state")
         served.stop()
         for _ in told:
             pass

@@ -80,7 +80,7 @@ def test_filters_stand_in_the_address(browser: Browser, served: Served) -> None:
         page.wait_for_url("**table=other**")
         expect(page.locator("#events tbody tr")).to_have_count(1)
         go(page, served, "/events?verdict=held")
-        expect(page.get_by_text("No events here")).to_be_visible()
+        expect(page.get_by_text("No events", exact=True)).to_be_visible()
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "light"), (1600, "dark")])
@@ -94,7 +94,7 @@ def test_one_event_with_all_there_is_of_it(browser: Browser, served: Served, wid
         expect(page.locator("#written")).to_contain_text(SCRIPT + "\\u202e\\x00")
         expect(page.locator("dd code", has_text=HEX)).to_have_count(1)
         page.get_by_role("link", name="Verify signature").press("Enter")
-        expect(page.get_by_text("Its signature verifies")).to_be_visible()
+        expect(page.get_by_text("signature is valid")).to_be_visible()
         page.locator("#bytes summary").click()
         expect(page.locator("#bytes pre")).to_contain_text("84 58")  # an array of four, and a byte string
         assert page.title() != "owned"

@@ -55,11 +55,11 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser
     with Served(node) as served, visiting(browser, served, **options) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[1].site}")
         page.get_by_text("Retire…").click()
-        page.get_by_role("button", name="Make an invite").click()
+        page.get_by_role("button", name="Create invite").click()
         expect(page.get_by_role("img", name="QR code of the invite")).to_be_visible()
         asks(node)
         node.becomes.clear()  # that one holds another invite
-        expect(page.get_by_role("heading", name="Let phone in?")).to_be_visible()
+        expect(page.get_by_role("heading", name="Allow phone to join?")).to_be_visible()
         expect(page.locator(".digits")).to_have_text("034 917")
         expect(page.locator("#invite-text")).to_be_visible()
         expect(page.locator("tbody tr")).to_have_count(7)
@@ -82,24 +82,24 @@ def test_a_device_joins_by_the_invite_of_the_page_which_nothing_else_has(
         heard = told(page), told(other)
         other.goto(f"{served.origin}/members")
         page.goto(f"{served.origin}/members")
-        page.get_by_label("Ask me before it lets anybody in").check()
+        page.get_by_label("Require my approval").check()
         expect(page.locator(".countdown")).to_have_count(0)
-        page.get_by_role("button", name="Make an invite").press("Enter")
+        page.get_by_role("button", name="Create invite").press("Enter")
         text = page.locator("#invite-text").inner_text()
         page.get_by_role("button", name="Copy").click()
         expect(page.get_by_role("button", name="Copied")).to_be_visible()
         assert page.evaluate("navigator.clipboard.readText()") == text
-        expect(other.locator("#invites")).to_contain_text("asks you first, expires in 15 min")
+        expect(other.locator("#invites")).to_contain_text("requires approval, expires in 15 min")
 
         joining = served.begin(join(tmp_path / "lap", text, name="lap"))
-        expect(page.get_by_role("heading", name="Let lap in?")).to_be_visible()
+        expect(page.get_by_role("heading", name="Allow lap to join?")).to_be_visible()
         expect(page.locator("nav .number-urgent")).to_have_text("1")
         expect(page.locator("#invite-text")).to_have_count(0)  # of no use to anybody else any more
         page.reload()
-        page.get_by_role("button", name="Let in lap").click()
+        page.get_by_role("button", name="Approve lap").click()
         joined = joining.result(20)
-        expect(page.locator("#invites")).to_contain_text(f"lap {joined.short} joined by it")
-        expect(page.locator("tbody tr", has_text=joined.short)).to_contain_text("let in, not seen yet")
+        expect(page.locator("#invites")).to_contain_text(f"lap {joined.short} joined")
+        expect(page.locator("tbody tr", has_text=joined.short)).to_contain_text("never connected")
 
         assert [each for told_of in heard for each in told_of if text in each] == []
         assert any(joined.short in each for each in heard[1])
@@ -115,13 +115,13 @@ def test_a_nearby_device_pairs_by_six_digits(browser: Browser, tmp_path: Path) -
 
     with Served(desk) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
-        page.get_by_role("button", name="Open to one nearby device").press("Enter")
+        page.get_by_role("button", name="Start pairing").press("Enter")
         where = page.locator(".command").inner_text().removeprefix("meshnode pair ").strip()
         pairing = served.begin(pair_nearby(tmp_path / "lap", where, ask=look, name="lap"))
         expect(page.locator(".digits")).to_be_visible()
         page.reload()
         digits = page.locator(".digits").inner_text().replace(" ", "")
-        page.get_by_role("button", name="Same digits: yes").press("Enter")
+        page.get_by_role("button", name="Yes, they match").press("Enter")
         joined = pairing.result(20)
         assert seen == [digits]
         expect(page.locator(".note-good", has_text=f"{joined.short} joined")).to_be_visible()
@@ -139,17 +139,17 @@ def test_a_member_is_retired_by_keys_alone_and_whom_it_let_in_only_by_a_further_
         expect(page.get_by_role("heading", name="lap")).to_be_visible()
         tab_to(page, "Retire…")
         page.keyboard.press("Enter")
-        expect(page.get_by_text("lap will be out for good.")).to_be_visible()
+        expect(page.get_by_text("lap will be removed permanently.")).to_be_visible()
         expect(page.get_by_text("History on this device is incomplete:")).to_be_visible()
         tab_to(page, "Retire lap")
         page.keyboard.press("Enter")
         expect(page.locator("#said")).to_contain_text("phone (3c6f239b) would be out")
         assert (node.signed, violations(page)) == ([], [])
-        page.get_by_role("button", name="Retire it and whom it let in").focus()
+        page.get_by_role("button", name="Retire it and the devices it added").focus()
         page.keyboard.press("Enter")
-        expect(page.locator("#said")).to_have_text("lap (00003039) is retired. With it went phone (3c6f239b).")
+        expect(page.locator("#said")).to_have_text("lap (00003039) is retired. Also removed: phone (3c6f239b).")
         expect(page.locator(f"#member-{lap.site}")).to_contain_text("retired")
-        expect(page.locator(".device")).to_contain_text("A retired device stays retired")
+        expect(page.locator(".device")).to_contain_text("Retirement is permanent")
         assert node.signed == [("retirement", lap.site)]
 
 
@@ -184,26 +184,26 @@ def test_roles_words_and_answers_are_given(browser: Browser) -> None:
         page.goto(f"{served.origin}/members?device={nas.site}")
         page.get_by_label("reader").check()
         page.get_by_role("button", name="Set role").click()
-        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is a reader from now on.")
+        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is now a reader.")
         page.get_by_role("button", name="Vouch again").click()
-        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is in by the word of this device.")
-        page.get_by_text("Let one in again").click()
+        expect(page.locator("#said")).to_have_text("This device vouched for nas (9e37a9ea).")
+        page.get_by_text("Restore a member").click()
         page.get_by_role("textbox", name="Device").fill("ab" * 32)
         page.get_by_role("textbox", name="Name").fill("attic")
         asks(node)
         expect(page.locator(".digits")).to_be_visible()
         expect(page.get_by_role("textbox", name="Name")).to_have_value("attic")
         page.get_by_role("button", name="Vouch", exact=True).click()
-        expect(page.locator("#said")).to_contain_text("is in by the word of this device.")
-        page.get_by_role("button", name="Same digits: no").click()
-        expect(page.get_by_text("Nobody joined: declined here")).to_be_visible()
-        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
-        page.get_by_role("button", name="Open again").press("Enter")
+        expect(page.locator("#said")).to_contain_text("This device vouched for")
+        page.get_by_role("button", name="No, cancel pairing").click()
+        expect(page.get_by_text("No device joined: declined here")).to_be_visible()
+        expect(page.get_by_role("button", name="Pair again")).to_be_enabled()
+        page.get_by_role("button", name="Pair again").press("Enter")
         expect(page.get_by_role("button", name="Close", exact=True)).to_be_focused()
         page.get_by_role("button", name="Close", exact=True).press("Enter")
-        expect(page.locator("#said")).to_have_text("This device is not open to nearby ones any more.")
+        expect(page.locator("#said")).to_have_text("Nearby pairing is closed.")
         page.get_by_role("button", name="Deny phone").click()
-        expect(page.get_by_role("heading", name="Let phone in?")).to_have_count(0)
+        expect(page.get_by_role("heading", name="Allow phone to join?")).to_have_count(0)
         assert node.signed == [("role", nas.site, "reader"), ("vouch", nas.site, ""), ("vouch", "ab" * 32, "attic")]
         assert node.becomes[0].state == "denied"
 
@@ -213,8 +213,8 @@ def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_an
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
         asks(node)
-        page.get_by_role("button", name="Same digits: no").click()
-        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
+        page.get_by_role("button", name="No, cancel pairing").click()
+        expect(page.get_by_role("button", name="Pair again")).to_be_enabled()
         close = page.get_by_role("button", name="Close", exact=True)
 
         def answer_late(route: Route) -> None:
@@ -225,10 +225,10 @@ def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_an
 
         page.route("**/nearby-open", answer_late)
         with page.expect_response("**/nearby-open"):
-            page.get_by_role("button", name="Open again").press("Enter")
+            page.get_by_role("button", name="Pair again").press("Enter")
         expect(close).to_be_focused()
         close.press("Enter")
-        expect(page.locator("#said")).to_have_text("This device is not open to nearby ones any more.")
+        expect(page.locator("#said")).to_have_text("Nearby pairing is closed.")
 
 
 def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
@@ -236,7 +236,9 @@ def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
     node.members_now[1] = msgspec.structs.replace(node.members_now[1], role="authority", seniority=1)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[2].site}")
-        why = "This device is a reader: letting others in, roles and retiring are for authorities. Do it on lap."
+        why = (
+            "This device is a reader. Only authorities can add or retire devices and set roles. Manage members on lap."
+        )
         expect(page.get_by_text(why)).to_have_count(2)
         assert page.locator("main form").count() == 0
 
@@ -247,10 +249,10 @@ def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
     node.members_now = [msgspec.structs.replace(each, by=HOSTILE, since_ms=2**63) for each in node.members_now]
     with Served(node) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[1].site}")
-        expect(page.get_by_role("heading", name="Let </bdi><script>")).to_be_visible()
-        page.get_by_role("button", name="Let in </bdi>").click()
+        expect(page.get_by_role("heading", name="Allow </bdi><script>")).to_be_visible()
+        page.get_by_role("button", name="Approve </bdi>").click()
         expect(page.locator("#said")).to_contain_text("</bdi><script>document.title=")
-        expect(page.locator("#said")).to_contain_text("is a member now.")
+        expect(page.locator("#said")).to_contain_text("is now a member.")
         assert page.title() == "Members · desk · meshnode"
         assert page.locator("main script, main img, main [onerror]").count() == 0
         assert not overflows(page)
@@ -268,28 +270,28 @@ def test_an_invite_is_taken_back_and_of_two_pages_the_second_is_told(browser: Br
         visiting(browser, served, java_script_enabled=False) as (other, late),
     ):
         page.goto(f"{served.origin}/members")
-        page.get_by_role("button", name="Make an invite").click()
+        page.get_by_role("button", name="Create invite").click()
         expect(page.locator("#invite-text")).to_be_visible()
         if not scripts:
             page.get_by_role("link", name="Back").click()
         other.goto(f"{served.origin}/members")
-        expect(page.locator(f"#invite-{elsewhere.id}")).to_contain_text("waits for your answer")
+        expect(page.locator(f"#invite-{elsewhere.id}")).to_contain_text("waiting for approval")
         for tab in (page, other):
             tab.locator(f"#invite-{'01' * 8} summary").click()
         assert not scripts or violations(page) == []
-        page.get_by_role("button", name="Withdraw it").locator("visible=true").click()
-        expect(page.get_by_text("The invite 01010101 is withdrawn: nobody comes in by it.")).to_be_visible()
+        page.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
+        expect(page.get_by_text("Invite 01010101 was withdrawn.")).to_be_visible()
         if not scripts:
             page.get_by_role("link", name="Back").click()
         expect(page.locator(f"#invite-{'01' * 8}")).to_contain_text("withdrawn")
         expect(page.locator("#invite-text")).to_have_count(0)
-        other.get_by_role("button", name="Withdraw it").locator("visible=true").click()
+        other.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
         expect(other.get_by_text(f"no invite {'01' * 8} is open here")).to_be_visible()
         late.wrong = [text for text in late.wrong if "404" not in text]  # the answer to what is over
         page.goto(f"{served.origin}/members")
         page.locator(f"#invite-{elsewhere.id} summary").click()
-        page.get_by_role("button", name="Withdraw it").locator("visible=true").click()
-        expect(page.get_by_text("phone (")).to_contain_text("who asked, was not let in")
+        page.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
+        expect(page.get_by_text("phone (")).to_contain_text("was denied")
         assert node.open_invites == []
 
 
@@ -304,7 +306,7 @@ def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> 
         expect(page.locator(".command")).to_have_text("meshnode pair 192.0.2.1:9")
         page.get_by_label("Valid for").select_option("1 hour")
         with page.expect_response("**/members/invite") as answer:
-            page.get_by_role("button", name="Make an invite").click()
+            page.get_by_role("button", name="Create invite").click()
         assert answer.value.headers["cache-control"] == "no-store"
         expect(page.locator("#invite-text")).to_contain_text("meshnode-invite:1abc")
         expect(page.get_by_role("button", name="Copy")).to_have_count(0)
@@ -315,10 +317,10 @@ def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> 
         page.get_by_role("link", name="Manage lap").click()
         page.get_by_text("Retire…").click()
         page.get_by_role("button", name="Retire lap").click()
-        expect(page.get_by_role("heading", name="Others would be out too")).to_be_visible()
-        page.get_by_role("button", name="Retire it and whom it let in").click()
+        expect(page.get_by_role("heading", name="Other devices would also be removed")).to_be_visible()
+        page.get_by_role("button", name="Retire it and the devices it added").click()
         page.get_by_role("link", name="Back").click()
-        expect(page.locator(".device")).to_contain_text("A retired device stays retired")
+        expect(page.locator(".device")).to_contain_text("Retirement is permanent")
 
 
 def test_fifty_members_are_one_small_page(browser: Browser) -> None:
@@ -329,5 +331,5 @@ def test_fifty_members_are_one_small_page(browser: Browser) -> None:
         assert len(page.content()) < 90_000
         page.get_by_role("link", name="Manage attic", exact=True).focus()
         node.members_now[1] = msgspec.structs.replace(node.members_now[1], linked=False)
-        expect(page.locator("tbody tr").nth(1)).to_contain_text("not linked")
+        expect(page.locator("tbody tr").nth(1)).to_contain_text("disconnected")
         expect(page.get_by_role("link", name="Manage attic", exact=True)).to_be_focused()

@@ -111,13 +111,13 @@ async def test_the_state_says_the_most_important_thing() -> None:
         return state.kind, state.text
 
     assert await said(MeshInMemory()) == ("idle", "no other members yet")
-    assert await said(MeshInMemory([peer(0)])) == ("good", "1 of 1 linked, level")
-    assert await said(MeshInMemory([peer(0, behind=1)])) == ("warn", "1 of 1 linked, catching up")
-    assert await said(MeshInMemory([peer(0, groups_behind=1)])) == ("warn", "1 of 1 linked, not all applied")
-    assert await said(MeshInMemory([peer(0), peer(1, linked=False)])) == ("warn", "1 of 2 linked")
-    assert await said(MeshInMemory([peer(0, linked=False)])) == ("warn", "none of 1 linked")
-    assert await said(MeshInMemory([peer(0, stuck=True)])) == ("bad", "1 of 1 linked, a stream stands still")
-    assert await said(MeshInMemory([peer(0)], online=False)) == ("warn", "cut off on purpose")
+    assert await said(MeshInMemory([peer(0)])) == ("good", "1 of 1 connected, up to date")
+    assert await said(MeshInMemory([peer(0, behind=1)])) == ("warn", "1 of 1 connected, syncing")
+    assert await said(MeshInMemory([peer(0, groups_behind=1)])) == ("warn", "1 of 1 connected, partly applied")
+    assert await said(MeshInMemory([peer(0), peer(1, linked=False)])) == ("warn", "1 of 2 connected")
+    assert await said(MeshInMemory([peer(0, linked=False)])) == ("warn", "0 of 1 connected")
+    assert await said(MeshInMemory([peer(0, stuck=True)])) == ("bad", "1 of 1 connected, stalled")
+    assert await said(MeshInMemory([peer(0)], online=False)) == ("warn", "offline")
     assert await said(MeshInMemory([peer(0)], retired=True)) == ("bad", "this device is retired")
     assert (await said(MeshInMemory([peer(0, retired=True)])))[0] == "idle"
 
@@ -133,8 +133,8 @@ async def test_what_stands_still_is_said_with_its_reason() -> None:
     )
     status = await node.status()
     assert [each.kind for each in attention_of(status)] == ["bad", "bad", "warn", "warn", "warn", "info"]
-    assert any("3 events wait for table tasks" in each.text for each in attention_of(status))
-    assert summary_of(status) == "desk is linked to 1 of 1 other member."
+    assert any("3 events held for missing table tasks" in each.text for each in attention_of(status))
+    assert summary_of(status) == "desk is connected to 1 of 1 other member."
 
 
 def test_every_kind_of_notice_has_words_but_those_by_which_a_link_ended() -> None:

@@ -60,12 +60,12 @@ def test_links_come_and_go_before_ones_eyes_and_focus_stays(browser: Browser) ->
     node = MeshInMemory([peer(0), peer(1)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         state = page.locator(".state")
-        expect(state).to_have_text("2 of 2 linked, level")
+        expect(state).to_have_text("2 of 2 connected, up to date")
         button = page.get_by_role("button", name="Request sync from lap")
         button.focus()
         node.changed(1, linked=False, opened_by_us=None)
-        expect(state).to_have_text("1 of 2 linked")
-        expect(page.get_by_role("row", name="nas")).to_contain_text("not linked")
+        expect(state).to_have_text("1 of 2 connected")
+        expect(page.get_by_role("row", name="nas")).to_contain_text("disconnected")
         expect(button).to_be_focused()
 
 
@@ -79,7 +79,7 @@ def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -
         expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
         page.keyboard.press("Enter")
         expect(page.locator("#said")).to_have_text(
-            "Asked 2 members for everything: 1 of them hears of it at the next link."
+            "Asked 2 members for everything; 1 of them will get the request after reconnecting."
         )
         expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
         page.get_by_role("button", name="Request sync from lap").press("Enter")
@@ -104,7 +104,7 @@ def test_a_retired_device_offers_no_sync_and_says_what_it_is(browser: Browser) -
     node = MeshInMemory([peer(0, behind=7)], retired=True)
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".attention-bad")).to_contain_text("This device is retired")
-        expect(page.get_by_role("row", name="lap")).to_contain_text("nothing")
+        expect(page.get_by_role("row", name="lap")).to_contain_text("none")
         expect(page.get_by_text("7 events to send")).to_have_count(0)
         expect(page.get_by_role("button", name="Request sync")).to_have_count(0)
 
@@ -116,7 +116,7 @@ def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, schem
         page = context.new_page()
         for path in ("/", "/enter?token=x"):
             page.goto(served.origin + path)
-            expect(page.locator("main")).to_contain_text("Open it with meshnode dashboard.")
+            expect(page.locator("main")).to_contain_text("run meshnode dashboard")
             ground = page.evaluate("getComputedStyle(document.documentElement).backgroundColor")
             assert ground == ("rgb(14, 17, 22)" if scheme == "dark" else "rgb(245, 246, 248)")
             assert violations(page) == []
@@ -126,12 +126,12 @@ def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, schem
 
 def test_the_page_says_when_the_node_is_gone(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, watch):
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         expect(page.get_by_role("alert")).to_be_hidden()
         watch.expects_loss = True
         served.stop()
         expect(page.get_by_role("alert")).to_contain_text("Not connected to the node.")
-        expect(page.get_by_role("alert")).to_contain_text(re.compile(r"What you see is from \d\d:\d\d:\d\d UTC\S*\."))
+        expect(page.get_by_role("alert")).to_contain_text(re.compile(r"Last updated at \d\d:\d\d:\d\d UTC\S*\."))
         assert violations(page) == []
 
 
@@ -148,7 +148,7 @@ def test_an_open_page_is_good_again_once_the_restarted_node_let_its_browser_in(b
             )
             page.context.new_page().goto(served.way_in())
             page.evaluate("dispatchEvent(new Event('focus'))")
-            expect(page.locator(".state")).to_have_text("2 of 2 linked, level")
+            expect(page.locator(".state")).to_have_text("2 of 2 connected, up to date")
             expect(page.get_by_role("alert")).to_be_hidden()
             assert not page.evaluate("window.stayed")
 
@@ -160,7 +160,7 @@ def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(br
     with Served(node) as served, visiting(browser, served) as (page, watch):
         page.clock.install()
         page.reload()
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         look = "hidden => { Object.defineProperty(document, 'hidden', {value: hidden, configurable: true});"
         look += " document.dispatchEvent(new Event('visibilitychange')); }"
         with page.expect_event("requestfailed", lambda request: "/live" in request.url):
@@ -169,7 +169,7 @@ def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(br
         expect(page.get_by_role("alert")).to_be_hidden()
         node.changed(0, linked=False)
         page.evaluate(look, False)
-        expect(page.locator(".state")).to_have_text("none of 1 linked")
+        expect(page.locator(".state")).to_have_text("0 of 1 connected")
         expect(page.get_by_role("alert")).to_be_hidden()
         watch.wrong = [text for text in watch.wrong if "[object Event]" not in text]  # htmx tells of the end
 
@@ -201,7 +201,7 @@ def test_every_page_is_reached_by_keys(browser: Browser) -> None:
         page.keyboard.press("?")
         expect(page.get_by_role("dialog")).to_be_visible()
         assert violations(page) == []
-        page.get_by_label("Leave letter keys alone").check()
+        page.get_by_label("Disable shortcuts").check()
         page.keyboard.press("Escape")
         page.keyboard.press("g")
         page.keyboard.press("m")

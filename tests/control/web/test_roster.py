@@ -28,8 +28,8 @@ def test_a_path_draws_the_very_code() -> None:
 
 def test_every_device_stands_somehow() -> None:
     said = [roster.member_state(each).text for each in crowd(5).members_now]
-    assert said == ["this device", "linked", "linked", "let in, not seen yet", "not linked", "retired"]
-    assert [roster.rank_of(each) for each in crowd(1).members_now] == ["most senior", "senior no. 2"]
+    assert said == ["this device", "connected", "connected", "never connected", "disconnected", "retired"]
+    assert [roster.rank_of(each) for each in crowd(1).members_now] == ["most senior", "seniority 2"]
 
 
 def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
@@ -37,10 +37,10 @@ def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
     senior = msgspec.structs.replace(lap, role="authority", seniority=1)
     junior = msgspec.structs.replace(desk, seniority=2)
     assert roster.cannot_edit_reason(nas, [desk, lap, nas]) == ""
-    assert "it leaves the mesh by `meshnode leave`" in roster.cannot_edit_reason(desk, [desk, lap, nas])
+    assert "`meshnode leave`" in roster.cannot_edit_reason(desk, [desk, lap, nas])
     assert "senior to this device" in roster.cannot_edit_reason(senior, [senior, junior, nas])
     assert roster.cannot_edit_reason(junior, [msgspec.structs.replace(desk, site="x", own=True), junior])
-    assert "stays retired" in roster.cannot_edit_reason(msgspec.structs.replace(nas, retired=True), [desk])
+    assert "permanent" in roster.cannot_edit_reason(msgspec.structs.replace(nas, retired=True), [desk])
 
 
 @pytest.mark.parametrize(
@@ -48,7 +48,7 @@ def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
     [
         ({"role": "reader"}, "This device is a reader"),
         ({"role": "authority", "retired": True}, "This device was retired"),
-        ({"own": False}, "This device is no member"),
+        ({"own": False}, "This device is no longer a member"),
     ],
     ids=["reader", "retired", "out"],
 )
@@ -58,7 +58,7 @@ def test_who_can_do_nothing_is_told_who_can(own: dict[str, object], why: str) ->
     assert roster.cannot_manage_reason([desk, *others]).startswith(why)
     assert "`meshnode role SITE authority --recovery FILE`" in roster.cannot_manage_reason([desk, *others])
     able = [msgspec.structs.replace(each, seniority=at) for at, each in enumerate(others, 1)]
-    assert roster.cannot_manage_reason([desk, *able]).endswith("Do it on lap, nas, phone and 2 more.")
+    assert roster.cannot_manage_reason([desk, *able]).endswith("Manage members on lap, nas, phone and 2 more.")
 
 
 def test_one_device_alone_with_the_say_is_lonely_where_it_is_this_one() -> None:

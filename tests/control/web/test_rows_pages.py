@@ -124,11 +124,11 @@ def test_actions_of_a_table(browser: Browser, served: Served) -> None:
         page.get_by_role("button", name="Digest").press("Enter")
         expect(page.locator("#said code")).to_have_text(_HEX)
         page.get_by_role("button", name="Request sync").press("Enter")
-        expect(page.locator("#said")).to_contain_text("Nobody was asked for notes: there is no other member yet.")
+        expect(page.locator("#said")).to_contain_text("no other members to ask for notes")
         page.get_by_text("Change class").press("Enter")
         page.get_by_label("private").check()
-        page.get_by_role("button", name="Change it").press("Enter")
-        expect(page.locator("#said")).to_contain_text("notes is private from now on")
+        page.get_by_role("button", name="Apply").press("Enter")
+        expect(page.locator("#said")).to_contain_text("notes is now private")
         expect(page.locator(".facts .badge")).to_have_text("private")
         assert violations(page) == []
 
@@ -183,7 +183,7 @@ def test_values_as_they_are_shown() -> None:
     assert display_value("").kind == "empty"
     assert (display_value(True).text, display_value(-0.0).text) == ("true", "-0.0")
     assert key_of(key_token({"a": 1, "b": b"\xff"})) == {"a": 1, "b": b"\xff"}
-    with pytest.raises(UsageError, match="lacks its `key`"):
+    with pytest.raises(UsageError, match="no `key`"):
         key_of("")
     for broken in ("[]", "{", '{"a": [1]}', '{"a": 1, "a": 2}'):
         with pytest.raises(UsageError):

@@ -202,7 +202,7 @@ def test_what_a_form_says_is_bounded_and_errors_are_pages(desk: Desk) -> None:
     assert desk.ask(ACTION, "GET", **ours)[0] == 405
     assert desk.ask("/", "DELETE", **ours)[0] == 405
     status, body, _ = desk.ask("/nothing/<script>alert(1)</script>", **ours)
-    assert (status, "no such page" in body, "<script>alert" in body) == (404, True, False)
+    assert (status, "Page not found" in body, "<script>alert" in body) == (404, True, False)
     assert desk.ask("/?" + "x" * 5000, **ours)[0] == 414
 
 

@@ -123,11 +123,11 @@ def files(*given: home.FileFacts) -> home.HomeFacts:
 
 BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, and what is named
     "lost triggers": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, ("notes",)), "warn", "notes"),
-    "unsigned writes": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, waiting=3), "warn", "3 writes"),
+    "unsigned writes": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, waiting=3), "warn", "3 SQL writes"),
     "rows to compare": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, looking=1), "warn", "1 table"),
     "no home": (home.evaluate_home, replace(HOME, folder=None), "fail", "meshnode init"),
     "a closed home": (home.evaluate_home, replace(HOME, folder=None, error="Permission denied"), "fail", "as the user"),
-    "a file for a home": (home.evaluate_home, replace(HOME, is_folder=False), "fail", "no folder"),
+    "a file for a home": (home.evaluate_home, replace(HOME, is_folder=False), "fail", "not a folder"),
     "an empty home": (home.evaluate_home, replace(HOME, founded=False), "fail", "meshnode init"),
     "a home begun": (home.evaluate_home, replace(HOME, founded=False, begun="joining"), "fail", "meshnode join"),
     "an open home": (home.evaluate_home, replace(HOME, folder=replace(FOLDER, mode=0o750)), "fail", "chmod 700 /h"),
@@ -142,7 +142,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         home.evaluate_config,
         home.ConfigFacts("/h/config.toml", there=False, running=True),
         "warn",
-        "stays in force",
+        "after the next restart",
     ),
     "a wrong config": (home.evaluate_config, home.ConfigFacts("/h/config.toml", error="no setting 'x'"), "fail", "'x'"),
     "a key that does not open": (keys.evaluate_key, replace(KEY, site="", error="is missing"), "fail", "backup"),
@@ -192,8 +192,13 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
     "a damaged database": (database.evaluate_database, replace(DATABASE, problems=("page 3",)), "fail", "page 3"),
     "a newer database": (database.evaluate_database, replace(DATABASE, format=4), "fail", "upgrade"),
     "an older database": (database.evaluate_database, replace(DATABASE, format=2), "warn", "meshnode up"),
-    "another database": (database.evaluate_database, replace(DATABASE, format=0), "fail", "no tables of a node"),
-    "a long database": (database.evaluate_database, replace(DATABASE, finished=False, seconds=5.0), "warn", "in 5 s"),
+    "another database": (database.evaluate_database, replace(DATABASE, format=0), "fail", "no meshnode tables"),
+    "a long database": (
+        database.evaluate_database,
+        replace(DATABASE, finished=False, seconds=5.0),
+        "warn",
+        "after 5 s",
+    ),
     "a long encrypted one": (
         database.evaluate_database,
         replace(DATABASE, finished=False, encrypted=True),
@@ -210,7 +215,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         database.evaluate_disk,
         database.DiskFacts((replace(PLACE, free=database.DISK_LOW_BYTES),)),
         "warn",
-        "make room",
+        "free some disk space",
     ),
     "a disk smaller than the database": (
         database.evaluate_disk,
@@ -222,7 +227,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         database.evaluate_disk,
         database.DiskFacts((replace(PLACE, writable=False),)),
         "fail",
-        "written",
+        "not writable",
     ),
     "no disk": (database.evaluate_disk, database.DiskFacts((replace(PLACE, error="gone"),)), "fail", "gone"),
     "a long WAL": (database.evaluate_wal, replace(WAL, bytes=database.WAL_LONG_BYTES + 1), "warn", "close programs"),
@@ -261,7 +266,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         network.evaluate_interfaces,
         network.InterfacesFacts((LOOPBACK, replace(ETH, reason="deny_interfaces names it"))),
         "warn",
-        "take eth0 out of `deny_interfaces`",
+        "remove eth0 from `deny_interfaces`",
     ),
     "another port": (network.evaluate_port, replace(PORT, bound=5000), "warn", "5000"),
     "a port taken": (
@@ -280,26 +285,31 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
     "no port": (network.evaluate_port, replace(FREE, port=0), "warn", "no port"),
     "mdns blocked": (network.evaluate_mdns, replace(MDNS, state="port 5353 is taken"), "warn", "5353"),
     "a clock off": (mesh.evaluate_clock, replace(CLOCK, peers=(off(CLOCK_OFFSET_NOTICE_MS),)), "warn", "+60 s"),
-    "a clock far ahead": (mesh.evaluate_clock, replace(CLOCK, peers=(off(SKEW_MS + 1),)), "fail", "refused here"),
-    "a clock far behind": (mesh.evaluate_clock, replace(CLOCK, peers=(off(-SKEW_MS - 1),)), "fail", "refused there"),
+    "a clock far ahead": (
+        mesh.evaluate_clock,
+        replace(CLOCK, peers=(off(SKEW_MS + 1),)),
+        "fail",
+        "this device rejects",
+    ),
+    "a clock far behind": (mesh.evaluate_clock, replace(CLOCK, peers=(off(-SKEW_MS - 1),)), "fail", "it rejects"),
     "our clock off": (
         mesh.evaluate_clock,
         replace(CLOCK, peers=(off(90_000), off(91_000, site=B))),
         "warn",
-        "off everybody's",
+        "all peers",
     ),
     "our clock went back": (
         mesh.evaluate_clock,
         replace(CLOCK, hlc_ms=NOW + 60_000),
         "warn",
-        "behind what was written",
+        "60 s behind",
     ),
     "our clock went far back": (mesh.evaluate_clock, replace(CLOCK, hlc_ms=NOW + SKEW_MS + 1), "fail", "went back"),
     "our clock was set right": (
         mesh.evaluate_clock,
         replace(CLOCK, hlc_ms=NOW + 3_600_000, peers=(off(0, linked=True),)),
         "warn",
-        "others take it from 15 Jan 08:55 UTC on",
+        "until 15 Jan 08:55 UTC",
     ),
     "a clock that was off": (
         mesh.evaluate_clock,
@@ -319,7 +329,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
             LINKS, members=(mesh.Reachability("lap", False, "it says that this device was retired"),), retired=True
         ),
         "warn",
-        "see `membership`",
+        "`membership`",
     ),
     "no answer at a named address": (
         mesh.evaluate_links,
@@ -327,8 +337,8 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         "warn",
         "10.0.0.9:4747: 3 failures",
     ),
-    "cut off": (mesh.evaluate_links, replace(LINKS, online=False), "warn", "on purpose"),
-    "no member": (mesh.evaluate_membership, mesh.MembershipFacts((OTHER,)), "fail", "no member"),
+    "cut off": (mesh.evaluate_links, replace(LINKS, online=False), "warn", "offline"),
+    "no member": (mesh.evaluate_membership, mesh.MembershipFacts((OTHER,)), "fail", "not a member"),
     "retired": (
         mesh.evaluate_membership,
         mesh.MembershipFacts((changed(OWN, retired=True, retired_by="nas", seniority=None), OTHER)),
@@ -364,7 +374,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         rows.evaluate_held,
         replace(TABLES, now_ms=NOW, lagging=(changed(LAGGING, reason="rejected", known=(NOW + 3_600_000, 0)),)),
         "warn",
-        "taken from 15 Jan 08:55 UTC on",
+        "from 15 Jan 08:55 UTC",
     ),
     "events beyond a bound": (
         rows.evaluate_held,
@@ -392,12 +402,12 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
         "warn",
         "`schema`",
     ),
-    "a hole": (rows.evaluate_held, replace(TABLES, lagging=(LAGGING,)), "warn", "notes of nas (hole)"),
+    "a hole": (rows.evaluate_held, replace(TABLES, lagging=(LAGGING,)), "warn", "notes from nas (hole)"),
     "conflicts": (
         rows.evaluate_conflicts,
         ConflictCounts(certain=2, possible=1),
         "warn",
-        "3 conflicts that nobody decided, 1",
+        "3 unresolved conflicts (1 possible)",
     ),
     "withheld rows": (rows.evaluate_withheld, rows.TableFacts((changed(TABLE, withheld=2),)), "warn", "2 rows"),
     "a log with holes": (database.evaluate_database, replace(DATABASE, lost=2), "fail", "check --repair"),
@@ -434,7 +444,14 @@ def test_each_interface_is_told_with_what_is_known_of_it() -> None:
     many = tuple(replace(DOCKER, name=f"veth{number}") for number in range(8))
     findings = network.evaluate_interfaces(network.InterfacesFacts((ETH, *many, LOOPBACK)))
     said = [each.found for each in findings]
-    assert said[:2] == ["eth0: used, multicast works, MTU 1500", "lo: used, its loopback, multicast works, MTU 65536"]
+    assert said[:2] == ["eth0: used, multicast works, MTU 1500", "lo: used (loopback), multicast works, MTU 65536"]
     assert said[2] == "veth0: not used (of a container network)"
-    assert said[-1] == "not used either: veth5, veth6, veth7"
+    assert said[-1] == "also not used: veth5, veth6, veth7"
     assert {each.verdict for each in findings} == {"pass"}
+
+
+def test_recovery_check_does_not_assume_that_recovery_words_were_shown() -> None:
+    """Only `init` in a terminal prints them; `up`, `join` and an embedded node never do."""
+    (finding,) = keys.evaluate_recovery(keys.RecoveryFacts("/h/recovery.key", False))
+    assert "recovery key" in finding.found
+    assert "words" not in finding.found

@@ -146,19 +146,19 @@ def without(name: str) -> Callable[[Path], None]:
 
 
 DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, the check that fails, what it names
-    "open to others": (open_to_all, "home", "/recovery.key`, and think"),
+    "open to others": (open_to_all, "home", "/recovery.key`; if the key"),
     "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "not TOML"),
     "settings with a wrong name": (put("config.toml", b"prot = 4747\n"), "config", "did you mean 'port'?"),
     "settings that are a folder": (folder_for_config, "config", "cannot read"),
     "a key of another kind": (put("site.key", b"\xa1 no key"), "key", "is not a site key"),
     "a key gone": (without("site.key"), "key", "restore it"),
-    "the key of another": (foreign_key, "key", "put the key and the database of one device together"),
-    "an incarnation gone": (without("incarnation"), "identity", "missing beside the key"),
+    "the key of another": (foreign_key, "key", "matching key and database"),
+    "an incarnation gone": (without("incarnation"), "identity", "incarnation file is missing"),
     "an incarnation damaged": (put("incarnation", b"zz"), "identity", "cannot read"),
     "a database truncated": (truncated, "database", "backup"),
-    "a database overwritten": (overwritten, "database", "does not begin as a database"),
+    "a database overwritten": (overwritten, "database", "encrypted or is not a SQLite database"),
     "a database of another kind": (put("meshnode.db", b"hello"), "database", "is no database"),
-    "a database emptied": (emptied, "database", "no tables of a node"),
+    "a database emptied": (emptied, "database", "no meshnode tables"),
     "a database scribbled over": (scribbled, "database", "damaged"),
     "a database gone": (without("meshnode.db"), "database", "missing"),
     "a database of the future": (of_the_future, "database", "upgrade"),
@@ -176,11 +176,11 @@ async def test_damage_is_named_and_hides_nothing_else(path: Path, damage: str) -
     assert named in said
     assert list(dict.fromkeys(each.check for each in view.findings)) == NAMES
     assert of(view, "disk")[0] == "pass"
-    assert not any("failed itself" in each.found for each in view.findings), view.findings
+    assert not any("internal error" in each.found for each in view.findings), view.findings
 
 
 SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the check, its verdict, and what it names
-    "a twin": ("INSERT INTO meshnode_meta VALUES ('twin', 1)", "identity", "fail", "live twice"),
+    "a twin": ("INSERT INTO meshnode_meta VALUES ('twin', 1)", "identity", "fail", "two copies"),
     "an invite that expired": (
         "INSERT INTO meshnode_invites (invite_id, secret, expires_ms) VALUES (x'01', x'5ec7e7', 5)",
         "membership",
@@ -204,7 +204,7 @@ SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the 
         f"UPDATE meshnode_meta SET value = x'{2**45:016x}{0:016x}' WHERE name = 'clock'",
         "clock",
         "fail",
-        "it went back",
+        "went back",
     ),
 }
 
@@ -224,7 +224,7 @@ async def test_what_needs_the_store_says_so_where_that_does_not_open(path: Path)
     truncated(path)
     view = await diagnose_offline(path, ["links", "notices"])
     assert [(each.check, each.verdict) for each in view.findings] == [("links", "warn"), ("notices", "warn")]
-    assert all("not looked at" in each.found for each in view.findings)
+    assert all("skipped" in each.found for each in view.findings)
 
 
 async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> None:
@@ -274,7 +274,7 @@ async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path
         with pytest.raises(NotAllowedError, match="meshnode doctor home disk"):
             database_of(Home(path)).writer()
     assert [each.verdict for each in view.findings] == ["pass", "pass", "fail"], view.findings
-    assert "cannot be written" in of(view, "disk")[1]
+    assert "not writable" in of(view, "disk")[1]
 
 
 async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
@@ -285,8 +285,8 @@ async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "begun").mkdir(mode=0o700)
     (tmp_path / "begun" / "unfinished").write_text("joining\n")
-    assert "go on with `meshnode join INVITE`" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
-    assert "no folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
+    assert "`meshnode join INVITE` again" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
+    assert "not a folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
 
 
 @contextmanager
@@ -309,7 +309,7 @@ async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
         view = await diagnose_offline(path)
         with pytest.raises(ConfigError, match="run meshnode as the user whose home it is"):
             Home(path, Config()).refuse_empty()
-    assert "cannot be looked into: Permission denied" in of(view, "home")[1]
+    assert f"cannot list {path}: Permission denied" in of(view, "home")[1]
 
 
 async def test_networks_that_are_not_trusted_are_not_used_while_no_node_runs_either(path: Path) -> None:
@@ -342,7 +342,7 @@ async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> No
     facts = read_through(DiagnosticContext(home, 0, home.config), 0.0)
     assert (facts.finished, facts.problems) == (False, ())
     (finding,) = evaluate_database(facts)
-    assert (finding.verdict, "not to its end" in finding.found) == ("warn", True)
+    assert (finding.verdict, "timed out" in finding.found) == ("warn", True)
     assert read_through(DiagnosticContext(home, 0, home.config), 60.0).finished
 
 
@@ -448,10 +448,10 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             connection.execute("UPDATE meshnode_outbound SET epoch = 'no epoch'")
         amiss = await a.doctor(["clock", "streams"])
         assert (of(amiss, "clock")[0], of(amiss, "streams")[0]) == ("fail", "fail"), amiss.findings
-        assert "stands still" in of(amiss, "streams")[1]
+        assert "stalled" in of(amiss, "streams")[1]
         await a.set_online(False)
         cut = await a.doctor(["links", "port"])
-        assert ("on purpose" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
+        assert ("offline" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
 
 
 def test_a_process_is_found_by_its_port() -> None:
