@@ -69,7 +69,7 @@ def test_a_field_is_a_value(field: str, name: str, value: object) -> None:
         ("real=1e999", "finite number"),
         ("real=1_0", "finite number"),
         ("raw=0", "hex"),
-        ("any:=x", "column 'any': not JSON"),
+        ("any:=x", "column 'any': invalid JSON"),
         ("any:=[1]", "column 'any'"),
         ("any:=1e999", "too large"),
         ("text=\udcff", "Unicode"),

@@ -169,7 +169,7 @@ async def test_errors_keep_class_message_and_code(home: Home, node: MemoryNode, 
 async def test_an_unexpected_error_is_one_line_and_the_server_lives_on(home: Home, node: MemoryNode) -> None:
     node.failure = ZeroDivisionError("secret detail")
     client = await client_of(home)
-    with pytest.raises(MeshError, match="its log says more"):
+    with pytest.raises(MeshError, match="internal error"):
         await client.status()
     assert await client.peers() == [PEER]
 
@@ -238,7 +238,7 @@ async def test_a_second_server_of_a_home_is_refused_and_the_first_goes_on(
 ) -> None:
     monkeypatch.setattr(control_address_module, "_UNIX_PATH_BYTES", longest)
     async with ControlServer(MemoryNode(), home):
-        with pytest.raises(BusyError, match="served already"):
+        with pytest.raises(BusyError, match="already running"):
             await ControlServer(MemoryNode(), home).__aenter__()
         assert await (await client_of(home)).peers() == [PEER]
     home.path.rmdir()
@@ -265,7 +265,7 @@ async def test_loopback_with_a_token_where_there_is_no_unix_socket(home: Home, m
 @pytest.mark.parametrize(
     ("operation", "body", "status", "says"),
     [
-        ("put", b"{", 400, "not JSON"),
+        ("put", b"{", 400, "invalid JSON"),
         ("put", b'{"table": "t", "key": {}, "columns": {}, "more": 1}', 400, "more"),
         ("put", b'{"table": 7}', 400, "table"),
         ("put", b'{"table": "t", "key": {"id": NaN}, "columns": {}}', 400, "NaN"),
@@ -273,8 +273,8 @@ async def test_loopback_with_a_token_where_there_is_no_unix_socket(home: Home, m
         ("set-config", b'{"values": {"peers": ' + b"[" * 900 + b"]" * 900 + b"}}", 400, "nested"),
         ("events", b'{"after": 9223372036854775808}', 400, "`$.after`"),
         ("acknowledge", b'{"ids": [-9223372036854775809]}', 400, "`$.ids[0]`"),
-        ("conflicts", b'{"table": "\\ud800"}', 400, "not Unicode"),
-        ("events", b'{"query": {"\\ud800": 1}}', 400, "not Unicode"),
+        ("conflicts", b'{"table": "\\ud800"}', 400, "not valid Unicode"),
+        ("events", b'{"query": {"\\ud800": 1}}', 400, "not valid Unicode"),
         ("nothing", b"", 404, "no such operation"),
     ],
 )
@@ -316,6 +316,6 @@ async def test_a_node_that_stops_lets_go_of_who_waits(
         named = {"seconds": 20} if operation == "discover" else {"timeout_s": 20}
         asked = asyncio.ensure_future(getattr(client, operation)(*arguments, **named))
         await waiting.wait()
-    with pytest.raises(TransportError, match="stopped while it was asked"):
+    with pytest.raises(TransportError, match="stopped during the request"):
         await asked
     assert [each for each in caplog.records if each.levelno >= logging.INFO] == []

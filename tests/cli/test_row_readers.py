@@ -140,7 +140,7 @@ def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
 @pytest.mark.parametrize(
     ("line", "says"),
     [
-        (b"{", "not JSON"),
+        (b"{", "invalid JSON"),
         (b"[1]", "not a JSON object"),
         (b'{"id": "a", "id": "b"}', "twice"),
         (b'{"id": "a", "titel": 1}', "did you mean 'title'"),
@@ -157,7 +157,7 @@ def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
         (b'{"id": "a", "title": {"$bytes": "0"}}', "hex"),
         (b'{"id": "a", "title": "\xff"}', "byte 0xff"),
         (b"[" * 100_000, "nested"),
-        (b'{"id": "a", "n": ' + b"1" * 5000 + b"}", "not JSON"),
+        (b'{"id": "a", "n": ' + b"1" * 5000 + b"}", "invalid JSON"),
     ],
 )
 def test_a_bad_object_is_named_with_its_line_and_the_next_is_read(line: bytes, says: str) -> None:

@@ -45,10 +45,10 @@ def node(tmp_path: Path) -> Iterator[BlockingNode]:
     ("key", "columns", "told"),
     [
         ({"id": "a"}, {"n": datetime(2026, 1, 1)}, "column 'n': a value of type datetime"),  # noqa: DTZ001
-        ({"id": "a"}, {"n": math.nan}, "column 'n': NaN is no number that can be kept"),
+        ({"id": "a"}, {"n": math.nan}, "column 'n': NaN cannot be stored"),
         ({"id": "a"}, {"n": math.inf}, "column 'n': infinity"),
         ({"id": "a"}, {"n": object()}, "column 'n': a value of type object"),
-        ({"id": "a"}, {"n": [1]}, "column 'n': an array is no column value: write it as text"),
+        ({"id": "a"}, {"n": [1]}, "column 'n': an array is not a column value: write it as text"),
         ({"id": "a"}, {"n": 2**63}, "column 'n': .* does not fit a signed 64-bit integer"),
         ({"id": "a"}, {"m": 1}, "table 't' has no column 'm'"),
         ({}, {"n": 1}, "nothing is no key of table 't': it has exactly the key columns id TEXT"),
@@ -76,9 +76,9 @@ def test_a_field_that_cannot_be_a_key_is_told_when_the_table_is_made(node: Block
 
 def test_what_is_of_the_wrong_type_altogether(node: BlockingNode, tmp_path: Path) -> None:
     nothing: Any = None
-    with pytest.raises(UsageError, match="None names no table"):
+    with pytest.raises(UsageError, match="invalid table name None"):
         node.put(nothing, {"id": "a"}, {})
-    with pytest.raises(UsageError, match="None names no table"):
+    with pytest.raises(UsageError, match="invalid table name None"):
         node.table(nothing)
     with pytest.raises(UsageError, match=r"a condition is SQL with its parameters, as Where\(.*, not None"):
         Where(nothing)

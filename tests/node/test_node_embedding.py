@@ -101,7 +101,7 @@ async def test_errors_of_writing_and_reading_name_what_is_wrong(tmp_path: Path) 
             await node.import_rows(TABLE, [note(1), RowChange(key={"id": "x"}, columns={"zzz": 1})])
         with pytest.raises(NotFoundError, match="no row"):
             await node.remove(TABLE, {"id": "x"})
-        with pytest.raises(UsageError, match="names no table"):
+        with pytest.raises(UsageError, match="invalid table name"):
             await node.get("a.b.c", {"id": "x"})
         with pytest.raises(UsageError, match="exactly the columns id"):
             await node.get(TABLE, {"id": "x", "title": "y"})

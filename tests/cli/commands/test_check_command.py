@@ -72,7 +72,7 @@ async def test_a_node_that_runs_mends_itself_and_doctor_says_that_it_should(tmp_
         with closing(sqlite3.connect(tmp_path / "n" / "meshnode.db", isolation_level=None)) as connection:
             connection.execute("DELETE FROM meshnode_log WHERE position = 2")
         found = (await node.doctor(["database"])).findings
-        assert [(each.verdict, each.found.split(" by")[0]) for each in found] == [("fail", "1 event of the log gone")]
+        assert [(each.verdict, each.found.split(" from")[0]) for each in found] == [("fail", "1 event missing")]
         assert "check --repair" in found[0].todo
         report = await node.check(repair=True)
         assert (report.count, report.mended, report.mendings[0].where) == (0, 1, "log position 2")

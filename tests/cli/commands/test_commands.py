@@ -71,8 +71,8 @@ async def test_the_class_of_a_table_and_the_policy(home: Home, node: MemoryNode)
     shown = await meshnode("policy", "show", home=home.path)
     assert shown.out.splitlines()[1].split() == ["replicate_raw_ingress", "true"]
     for words, says in (
-        (["table", "class", "t", "secret"], "no class of tables"),
-        (["table", "add", "u", "--key", "id:TEXT", "--class", "x"], "no class of tables"),
+        (["table", "class", "t", "secret"], "unknown table class"),
+        (["table", "add", "u", "--key", "id:TEXT", "--class", "x"], "unknown table class"),
         (["policy", "set", "prot", "1"], "no policy 'prot'"),
         (["policy", "set", "replicate_raw_ingress", "perhaps"], "true or false"),
         (["policy", "set", "replay_budget_days"], "takes one value"),
@@ -275,7 +275,7 @@ async def test_wait_names_who_is_behind(home: Home, node: MemoryNode) -> None:
         (["status", "--zzz"], 2, "--zzz"),
         (["put", "notes"], 2, "required"),
         (["put", "note", "id=a"], 1, "did you mean 'notes'"),
-        (["put", "a.b.c", "id=a"], 2, "names no table"),
+        (["put", "a.b.c", "id=a"], 2, "invalid table name"),
         (["put", "notes", "title=x"], 2, "key column 'id'"),
         (["put", "notes", "id=a", "done=x"], 2, "takes an integer"),
         (["put", "notes", "id=a", "tilte=x"], 1, "did you mean 'title'"),
@@ -310,7 +310,7 @@ async def test_a_wrong_command_line_is_one_clear_line(
 
 
 async def test_bytes_that_are_no_text_are_one_clear_line(home: Home, node: MemoryNode) -> None:
-    complains(await meshnode("put", "notes", "id=a", "title=\udcff", home=home.path), 2, "no UTF-8")
+    complains(await meshnode("put", "notes", "id=a", "title=\udcff", home=home.path), 2, "invalid UTF-8")
     complains(await meshnode("conflicts", "--table", "\udcff", home=home.path), 2, "not UTF-8")
 
 

@@ -72,7 +72,7 @@ async def test_no_home_a_whole_one_and_a_broken_one(tmp_path: Path) -> None:
     assert (await meshnode("init", "--name", "desk", home=path)).code == 0
     resting = await meshnode_afresh("doctor", home=path)
     assert (resting.code, resting.err) == (3, "")
-    assert "no node runs here" in resting.out
+    assert "node is not running" in resting.out
     (path / "recovery.key").unlink()
     assert (await meshnode("doctor", "database", "disk", "recovery", "key", home=path)).code == 0
     keys = (path / "site.key").read_bytes()

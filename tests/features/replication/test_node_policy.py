@@ -73,7 +73,7 @@ async def test_a_class_changes_under_a_live_link(tmp_path: Path) -> None:
 
         await until(a, equal)
         assert len(await b.rows(TABLE)) == 601
-        with pytest.raises(UsageError, match="no class of tables"):
+        with pytest.raises(UsageError, match="unknown table class"):
             await a.classify(TABLE, "secret")
         with pytest.raises(NotFoundError, match="add it first"):
             await a.classify("nothing", "raw")

@@ -134,7 +134,7 @@ async def test_types_of_fields_and_rows_that_no_column_has_are_refused_at_once(n
             node.table("days", python)
     with pytest.raises(UsageError, match=r"a dataclass, a msgspec.Struct or a dict, not int"):
         node.table("days", int)
-    with pytest.raises(UsageError, match="names no table"):
+    with pytest.raises(UsageError, match="invalid table name"):
         node.table("a.b.c")
     with pytest.raises(RowError, match="a row is a Note, not a Tag"):
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]

@@ -81,7 +81,7 @@ async def test_one_row_that_cannot_be_written_keeps_all_others_out(node: LocalNo
         await write(node, ("a", "x", {"n": 1}), ("s.b", "none", None))
     with pytest.raises(UsageError, match="no column"):
         await write(node, ("s.b", "y", {"n": 1}), ("a", "x", {"unknown": 1}))
-    with pytest.raises(UsageError, match="names no table"):
+    with pytest.raises(UsageError, match="invalid table name"):
         await write(node, ("s.b", "y", {"n": 1}), ("a.b.c", "x", {}))
     assert await events(node) == 0
 
