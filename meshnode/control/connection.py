@@ -44,7 +44,7 @@ class ServerLogger(logging.Logger):
 class Connection(H11Protocol):
     """An HTTP connection that enforces the limit and timeouts."""
 
-    _late: asyncio.TimerHandle | None = None
+    _head_timer: asyncio.TimerHandle | None = None
     _since = 0.0  # when it began to wait for a request
     _stalled_from: float | None = None
 
@@ -55,8 +55,8 @@ class Connection(H11Protocol):
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
-        if len(self.connections) > CONNECTIONS and not self._make_room():
-            self._turn_away(503, BusyError(f"too many connections (limit {CONNECTIONS}); close some or try again"))
+        if len(self.connections) > CONNECTIONS and not self._evict_one():
+            self._reject(503, BusyError(f"too many connections (limit {CONNECTIONS}); close some or try again"))
         else:
             self._await_head()
 
@@ -89,40 +89,40 @@ class Connection(H11Protocol):
             self._stop_waiting()
             self.transport.close()
         elif self.cycle.more_body:
-            self._turn_away(503, TransportError(STOPPED))
+            self._reject(503, TransportError(STOPPED))
         else:
             self.cycle.keep_alive = False
 
     def give_up(self) -> None:
         """Send 503 if no response has started, then abort the connection."""
-        self._turn_away(503, TransportError(STOPPED))
+        self._reject(503, TransportError(STOPPED))
         self.transport.abort()
 
     def send_400_response(self, msg: str) -> None:
         """Reject input that is not HTTP."""
-        self._turn_away(400, UsageError("the HTTP request is malformed or its headers are too large"))
+        self._reject(400, UsageError("the HTTP request is malformed or its headers are too large"))
 
     def _await_head(self) -> None:
         """Run the timeout while no request is active. Incoming bytes do not extend it."""
         if self.cycle is not None and not self.cycle.response_complete:
             self._stop_waiting()
-        elif self._late is None and not self.transport.is_closing():
+        elif self._head_timer is None and not self.transport.is_closing():
             late = UsageError(f"no request was received within {HEAD_S:.0f} seconds")
             self._since = self.loop.time()
-            self._late = self.loop.call_later(HEAD_S, self._turn_away, 408, late)
+            self._head_timer = self.loop.call_later(HEAD_S, self._reject, 408, late)
 
     def _stop_waiting(self) -> None:
-        if self._late is not None:
-            self._late.cancel()
-            self._late = None
+        if self._head_timer is not None:
+            self._head_timer.cancel()
+            self._head_timer = None
 
-    def _patience_s(self) -> float:
+    def _grace_s(self) -> float:
         """Return how long this client may stall before eviction. Unauthenticated clients get no grace period."""
         return STALLED_S if self.scope is None or self.scope.get(KNOWN, True) else 0.0
 
-    def _make_room(self) -> bool:
+    def _evict_one(self) -> bool:
         """Evict the longest-idle connection, or else the longest-stalled one. Return whether one was evicted."""
-        idle = [each for each in self.connections if isinstance(each, Connection) and each._late is not None]
+        idle = [each for each in self.connections if isinstance(each, Connection) and each._head_timer is not None]
         if idle:
             oldest = min(idle, key=lambda each: each._since)
             oldest._stop_waiting()
@@ -130,13 +130,13 @@ class Connection(H11Protocol):
             oldest.transport.abort()
             return True
         stalled = [(each._stalled_from, each) for each in self.connections if isinstance(each, Connection)]
-        since = [(at, each) for at, each in stalled if at is not None and self.loop.time() - at >= each._patience_s()]
+        since = [(at, each) for at, each in stalled if at is not None and self.loop.time() - at >= each._grace_s()]
         if not since:
             return False
         min(since, key=lambda pair: pair[0])[1].transport.abort()
         return True
 
-    def _turn_away(self, status: int, error: MeshError) -> None:
+    def _reject(self, status: int, error: MeshError) -> None:
         """Send the error if no response has started, then close."""
         self._stop_waiting()
         if self.transport.is_closing():

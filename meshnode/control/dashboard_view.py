@@ -7,7 +7,7 @@ from typing import Final
 
 from meshnode.api.views.common import View
 
-WAY_IN: Final = "dashboard.html"  # a file of mode 0600, because other users could see a URL in the browser's argv
+LOGIN_PAGE: Final = "dashboard.html"  # a file of mode 0600, because other users could see a URL in the browser's argv
 
 
 class DashboardView(View, frozen=True, kw_only=True):
@@ -19,4 +19,4 @@ class DashboardView(View, frozen=True, kw_only=True):
 
 def login_page_path(home: Path) -> Path:
     """Return the path of the file that forwards the browser to the login URL."""
-    return home / WAY_IN
+    return home / LOGIN_PAGE

@@ -59,7 +59,7 @@ class Share:
     async def arguments(self, request: Request, kind: type[A]) -> A:
         """Parse the request's arguments. Raises UsageError or RefusedError."""
         if request.method == "GET":
-            return _of_query(request, kind)
+            return _parse_query(request, kind)
         if request.url.query:
             raise UsageError("a POST takes its arguments in a JSON body, not in the URL")
         try:
@@ -95,11 +95,11 @@ def _too_large() -> RefusedError:
 def _parsed(body: bytes) -> Any:
     raw = parse_json(body)
     if b"\\ud" in body.lower():  # JSON allows lone surrogates, but they cannot be encoded as UTF-8
-        _refuse_halves(raw)
+        _check_surrogates(raw)
     return raw
 
 
-def _refuse_halves(raw: Any) -> None:
+def _check_surrogates(raw: Any) -> None:
     if isinstance(raw, str):
         try:
             raw.encode()
@@ -107,14 +107,14 @@ def _refuse_halves(raw: Any) -> None:
             raise UsageError("text is not valid Unicode: it contains a lone surrogate") from error
     elif isinstance(raw, dict):
         for name, value in raw.items():
-            _refuse_halves(name)
-            _refuse_halves(value)
+            _check_surrogates(name)
+            _check_surrogates(value)
     elif isinstance(raw, list):
         for value in raw:
-            _refuse_halves(value)
+            _check_surrogates(value)
 
 
-def _of_query(request: Request, kind: type[A]) -> A:
+def _parse_query(request: Request, kind: type[A]) -> A:
     lists = {each.encode_name for each in msgspec.structs.fields(kind) if get_origin(each.type) is list}
     raw: dict[str, Any] = {}
     for name, text in request.query_params.multi_items():

@@ -37,8 +37,8 @@ def error_response(error: Exception) -> Response:
     """Return the response for a failed request."""
     if isinstance(error, RefusedError):
         return Response(_line(encode_error(error.error)), error.status, dict(error.headers), JSON_TYPE)
-    told = _known(error)
-    return Response(_line(encode_error(told)), http_status(type(told)), media_type=JSON_TYPE)
+    public = _public_error(error)
+    return Response(_line(encode_error(public)), http_status(type(public)), media_type=JSON_TYPE)
 
 
 async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Event) -> T:
@@ -70,7 +70,7 @@ async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIte
     except StopAsyncIteration:
         return
     except Exception as error:
-        yield _line(encode_error(_known(error)))
+        yield _line(encode_error(_public_error(error)))
     finally:
         pending = [task for task in (stop, following) if task is not None]
         for task in pending:
@@ -86,7 +86,7 @@ def _line(value: Any) -> bytes:
     return to_json(value).encode("utf-8", "replace") + b"\n"
 
 
-def _known(error: Exception) -> MeshError:
+def _public_error(error: Exception) -> MeshError:
     """Return a MeshError unchanged. Log any other error and hide its details from the client."""
     if isinstance(error, MeshError):
         return error

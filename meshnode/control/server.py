@@ -42,7 +42,7 @@ class ControlServer:
         self._entered = AsyncExitStack()
 
     async def __aenter__(self) -> ControlServer:
-        await self._refuse_second()
+        await self._require_no_server()
         token = None if unix_socket_usable(self._home.socket_path) else secrets.token_urlsafe(32)
         listener = _unix_listener(self._home.socket_path) if token is None else loopback_listener()
         answers: dict[str, Handler] = {OPEN_DASHBOARD.name: lambda _node, _arguments: self._dashboard.open()}
@@ -63,7 +63,7 @@ class ControlServer:
                 path.unlink(missing_ok=True)
         await self._entered.aclose()
 
-    async def _refuse_second(self) -> None:
+    async def _require_no_server(self) -> None:
         """Raise BusyError if another server is running for this home.
 
         A killed node leaves a stale address, and its TCP port may now belong to another program, so a port is pinged.
@@ -85,17 +85,17 @@ class ControlServer:
 
 def _unix_listener(path: Path) -> socket.socket:
     """Bind under a temporary name and restrict the mode before listening, so that other users can never connect."""
-    draft = path.with_name(f"{path.name}.{os.getpid()}")
+    temporary = path.with_name(f"{path.name}.{os.getpid()}")
     listener = socket.socket(socket.AF_UNIX, socket.SOCK_STREAM)
     try:
-        draft.unlink(missing_ok=True)
-        listener.bind(str(draft))
-        draft.chmod(0o600)
+        temporary.unlink(missing_ok=True)
+        listener.bind(str(temporary))
+        temporary.chmod(0o600)
         listener.listen(BACKLOG)
-        draft.replace(path)
+        temporary.replace(path)
     except OSError as error:
         listener.close()
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         raise ConfigError(f"cannot create the control socket {path}: {error}") from error
     listener.setblocking(False)
     return listener

@@ -21,12 +21,12 @@ class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
 
 async def lines(operations: Operations, arguments: asked.Verify) -> AsyncIterator[VerifyLine]:
     """Yield progress and then the report. Closing the generator cancels the comparison."""
-    told: asyncio.Queue[VerifyProgress] = asyncio.Queue(1)
+    updates: asyncio.Queue[VerifyProgress] = asyncio.Queue(1)
 
     def tell(progress: VerifyProgress) -> None:
-        if told.full():
-            told.get_nowait()  # a slow client gets only the latest update
-        told.put_nowait(progress)
+        if updates.full():
+            updates.get_nowait()  # a slow client gets only the latest update
+        updates.put_nowait(progress)
 
     work = asyncio.ensure_future(
         operations.verify(arguments.peer, table=arguments.table, repair=arguments.repair, tell=tell)
@@ -34,7 +34,7 @@ async def lines(operations: Operations, arguments: asked.Verify) -> AsyncIterato
     following: asyncio.Future[VerifyProgress] | None = None
     try:
         while not work.done():
-            following = asyncio.ensure_future(told.get())
+            following = asyncio.ensure_future(updates.get())
             await asyncio.wait({work, following}, return_when=asyncio.FIRST_COMPLETED)
             if following.done():
                 yield VerifyLine(progress=following.result())

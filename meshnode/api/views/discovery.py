@@ -23,7 +23,7 @@ class AnnouncementView(View, frozen=True, kw_only=True):
     """
 
     instance: str
-    standing: str
+    standing: str  # `verified`, or why the announcement is not used
     reason: str = ""
     site: str = ""
     short: str = ""

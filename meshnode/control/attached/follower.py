@@ -54,14 +54,14 @@ class Follower:
                 client = await ControlClient.connect(self._home)
                 if client is None:
                     raise TransportError(not_running_message(self._home))
-                self._become(client, None)
+                self._set_state(client, None)
                 await self._follow(client)
             except (TransportError, BusyError) as error:
-                self._become(None, error)
+                self._set_state(None, error)
                 await asyncio.sleep(LOOK_S)
             except MeshError as error:
                 log_event(logger, logging.WARNING, LogEvent.WORK_WAITS, work="following the node", reason=str(error))
-                self._become(None, error)
+                self._set_state(None, error)
                 await asyncio.sleep(REST_S)
 
     async def close(self) -> None:
@@ -73,17 +73,17 @@ class Follower:
         """Apply pages until the node stops or a full copy is needed."""
         at, loop = self.at, asyncio.get_running_loop()
         pages = client.project(at.schema, epoch=at.epoch, since=at.seq)
-        async with aclosing(pages) as told:
-            async for page in told:
+        async with aclosing(pages) as stream:
+            async for page in stream:
                 self.rebuilds += page.rows in ("first", "all")
-                goes_on = await loop.run_in_executor(self._thread, self._projection.apply, page)
-                self.current = goes_on and page.current
+                applied = await loop.run_in_executor(self._thread, self._projection.apply, page)
+                self.current = applied and page.current
                 self._changed.ring()
-                if not goes_on:
+                if not applied:
                     return
         raise TransportError("the node was stopped")
 
-    def _become(self, client: ControlClient | None, error: MeshError | None) -> None:
+    def _set_state(self, client: ControlClient | None, error: MeshError | None) -> None:
         self.client, self.error = client, error
         self.current = self.current and client is not None
         self._changed.ring()

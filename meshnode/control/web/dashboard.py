@@ -43,13 +43,13 @@ INTERNAL = "Internal error. See the node's log for details."
 class Dashboard:
     """A dashboard that is being served on a loopback port."""
 
-    def __init__(self, doors: SessionStore, port: int) -> None:
-        self._doors = doors
+    def __init__(self, sessions: SessionStore, port: int) -> None:
+        self._sessions = sessions
         self.port = port
 
     def grant_access(self) -> tuple[DashboardView, float]:
         """Return a single-use login URL and its lifetime in seconds."""
-        url = f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._doors.ticket()})}"
+        url = f"http://127.0.0.1:{self.port}{ENTER}?{urlencode({'token': self._sessions.ticket()})}"
         return DashboardView(url=url, expires_ms=wall_ms() + int(TICKET_S * 1000)), TICKET_S
 
 
@@ -60,12 +60,12 @@ async def serve_dashboard(
     """Serve on `port`, or if that is 0, preferably on `last`. Raises ConfigError if `port` is unavailable."""
     listener = loopback_listener(port, "dashboard_port") if port else _free_listener(last)
     port = listener.getsockname()[1]
-    doors = SessionStore(clock, new_secret)
+    sessions = SessionStore(clock, new_secret)
     stopping = asyncio.Event()
     home = named_home((await operations.status()).home, str(platform_home()))
-    app = dashboard_app(operations, doors, port, stopping, home)
+    app = dashboard_app(operations, sessions, port, stopping, home)
     async with serve_http(app, listener, stopping):
-        yield Dashboard(doors, port)
+        yield Dashboard(sessions, port)
 
 
 def _free_listener(last: int) -> socket.socket:
@@ -75,17 +75,17 @@ def _free_listener(last: int) -> socket.socket:
 
 
 def dashboard_app(
-    operations: Operations, doors: SessionStore, port: int, stopping: asyncio.Event, home: str = ""
+    operations: Operations, sessions: SessionStore, port: int, stopping: asyncio.Event, home: str = ""
 ) -> Guard:
     """Build the guarded application. `home` is the `--home` value for commands shown on pages."""
     assets = Assets()
     style = assets.url("app.css")
-    looks = SharedReads(operations, time.monotonic)
+    reads = SharedReads(operations, time.monotonic)
     hub = Hub(operations, stopping)
-    web = Web(operations, looks, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms))
+    web = Web(operations, reads, Renderer(assets, home), hub, wall_ms, DoctorRunner(operations, hub, wall_ms))
 
     async def enter(request: Request) -> Response:
-        return login_response(doors, request.query_params.get("token", ""), port, style)
+        return login_response(sessions, request.query_params.get("token", ""), port, style)
 
     async def live(request: Request) -> Response:
         page = next((page for page in EVERY if page.name == request.path_params["page"]), None)
@@ -104,10 +104,10 @@ def dashboard_app(
         routes=routes,
         exception_handlers={MeshError: _failed(web), HTTPException: _refused(web), Exception: _broken(web)},
     )
-    return Guard(Faultless(app), doors, port, style)
+    return Guard(ErrorLogging(app), sessions, port, style)
 
 
-class Faultless:
+class ErrorLogging:
     """Logs unexpected exceptions, which Starlette re-raises after sending the error page."""
 
     def __init__(self, app: ASGIApp) -> None:
@@ -127,17 +127,17 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
     """Return the page's live fragments, including the shell's status badge and navigation."""
 
     async def around(_web: Web, _query: Query) -> Context:
-        return shell_context(PAGES, page.under or page.name, await web.looks.status(), web.now_ms())
+        return shell_context(PAGES, page.under or page.name, await web.reads.status(), web.now_ms())
 
-    wakes = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
-    shell = [Fragment("state", wakes, around), Fragment("nav", wakes, around)]
+    triggers = frozenset({RefreshTrigger.TICK, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS})
+    shell = [Fragment("state", triggers, around), Fragment("nav", triggers, around)]
 
     def due(fragment: Fragment) -> LiveFragment:
         async def html() -> str:
             context = {"now_ms": web.now_ms(), **await fragment.context(web, query)}
             return web.render(f"fragments/{fragment.name}.html", context)
 
-        return LiveFragment(fragment.name, fragment.wakes, html, (fragment.name, page.name, *sorted(query.items())))
+        return LiveFragment(fragment.name, fragment.triggers, html, (fragment.name, page.name, *sorted(query.items())))
 
     return [due(each) for each in (*shell, *page.fragments)]
 
@@ -145,7 +145,7 @@ def fragments_of(web: Web, page: Page, query: Query) -> list[LiveFragment]:
 def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
     async def show(request: Request) -> Response:
         query = _query(request)
-        status = await web.looks.status()
+        status = await web.reads.status()
         context: dict[str, object] = {
             **shell_context(PAGES, page.under or page.name, status, web.now_ms()),
             "title": page.title,

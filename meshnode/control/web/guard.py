@@ -38,7 +38,7 @@ HEADERS: Final[Mapping[str, str]] = {
 }
 ALIVE: Final = "meshnode.session"  # scope key of a callable that checks and renews the session
 ENDED: Final = "This session has ended: run <code>meshnode dashboard</code> again."
-_NOT_HERE: Final = "To sign in, run <code>meshnode dashboard</code> on this machine."
+_SIGN_IN: Final = "To sign in, run <code>meshnode dashboard</code> on this machine."
 
 
 @dataclass(frozen=True, slots=True)
@@ -50,7 +50,7 @@ class Refusal:
 
 
 @dataclass(frozen=True, slots=True)
-class Asked:
+class RequestFacts:
     """The parts of a request that access depends on."""
 
     method: str
@@ -61,22 +61,22 @@ class Asked:
     known: bool  # has a valid session cookie
 
 
-def refusal_of(asked: Asked, port: int) -> Refusal | None:
+def refusal_of(request: RequestFacts, port: int) -> Refusal | None:
     """Return why the request is refused, or None if it is allowed."""
     hosts = (f"127.0.0.1:{port}", f"localhost:{port}")
-    if asked.host not in hosts:
+    if request.host not in hosts:
         return Refusal(403, "The Host header must name this machine.")
-    if asked.method not in SAFE + UNSAFE:
+    if request.method not in SAFE + UNSAFE:
         return Refusal(405, "Method not allowed.")
-    if asked.method in UNSAFE and asked.origin != f"http://{asked.host}":
+    if request.method in UNSAFE and request.origin != f"http://{request.host}":
         return Refusal(403, "Cross-origin requests are not allowed.")
-    if asked.path == ENTER:  # the ticket alone authorizes this; HEAD must not consume it
-        return None if asked.method == "GET" else Refusal(405, "A login link must be opened with GET.")
-    if asked.fetch_site not in (None, "same-origin", "none"):
+    if request.path == ENTER:  # the ticket alone authorizes this; HEAD must not consume it
+        return None if request.method == "GET" else Refusal(405, "A login link must be opened with GET.")
+    if request.fetch_site not in (None, "same-origin", "none"):
         return Refusal(403, "Cross-origin requests are not allowed.")
-    if asked.path.startswith(STATIC) and asked.method in SAFE:
+    if request.path.startswith(STATIC) and request.method in SAFE:
         return None
-    return None if asked.known else Refusal(403, _NOT_HERE)
+    return None if request.known else Refusal(403, _SIGN_IN)
 
 
 def cookie_name(port: int) -> str:
@@ -98,10 +98,10 @@ def sessions_in(headers: Headers, port: int) -> list[str]:
 class Guard:
     """ASGI middleware that checks each request and adds the security headers."""
 
-    def __init__(self, app: ASGIApp, doors: SessionStore, port: int, style: str) -> None:
+    def __init__(self, app: ASGIApp, sessions: SessionStore, port: int, style: str) -> None:
         self._style = style  # stylesheet URL for error pages
         self._app = app
-        self._doors = doors
+        self._sessions = sessions
         self._port = port
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -109,9 +109,9 @@ class Guard:
         if scope["type"] != "http":
             return
         headers = Headers(scope=scope)
-        session = next((each for each in sessions_in(headers, self._port) if self._doors.knows(each)), None)
+        session = next((each for each in sessions_in(headers, self._port) if self._sessions.renew(each)), None)
         scope[KNOWN] = session is not None
-        asked = Asked(
+        request = RequestFacts(
             method=scope["method"],
             path=scope["path"],
             host=headers.get("host", ""),
@@ -119,12 +119,12 @@ class Guard:
             fetch_site=headers.get("sec-fetch-site"),
             known=session is not None,
         )
-        refusal = refusal_of(asked, self._port)
+        refusal = refusal_of(request, self._port)
         if refusal is None:
-            scope[ALIVE] = partial(self._doors.knows, session or "")
+            scope[ALIVE] = partial(self._sessions.renew, session or "")
             await self._app(scope, receive, _with_headers(send))
         else:
-            by_page = headers.get("hx-request") == "true" and refusal.reason == _NOT_HERE
+            by_page = headers.get("hx-request") == "true" and refusal.reason == _SIGN_IN
             page = ended_line() if by_page else plain_page(refusal.reason, refusal.status, self._style)
             await page(scope, receive, _with_headers(send))
 
@@ -154,14 +154,14 @@ def ended_line() -> HTMLResponse:
     return HTMLResponse(f'<p class="note note-bad">{ENDED}</p>', 403)
 
 
-def login_response(doors: SessionStore, ticket: str, port: int, style: str) -> HTMLResponse:
+def login_response(sessions: SessionStore, ticket: str, port: int, style: str) -> HTMLResponse:
     """Exchange a ticket for a session cookie and forward to the dashboard.
 
     This uses a meta refresh, because an HTTP redirect would count as cross-site and omit the SameSite=Strict cookie.
     """
-    session = doors.redeem(ticket)
+    session = sessions.redeem(ticket)
     if session is None:
-        return plain_page(f"This login link was already used or has expired. {_NOT_HERE}", 403, style)
+        return plain_page(f"This login link was already used or has expired. {_SIGN_IN}", 403, style)
     on = '<meta http-equiv="refresh" content="0;url=/">'
     page = plain_page('Opening <a href="/">the dashboard</a>.', 200, style, head=on, title="meshnode")
     page.set_cookie(cookie_name(port), session, httponly=True, samesite="strict", path="/")

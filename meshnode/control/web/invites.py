@@ -13,7 +13,7 @@ WAITING: Final = ("open", "asks")
 
 
 @dataclass(frozen=True, slots=True)
-class Made:
+class TrackedInvite:
     """An invite's id and options. Only the page that created it has the secret."""
 
     id: str
@@ -25,23 +25,23 @@ class Invites:
     """Recent invites. Final states are cached because the store eventually deletes finished invites."""
 
     def __init__(self) -> None:
-        self._made: dict[str, Made] = {}
-        self._over: dict[str, InvitedView] = {}
+        self._made: dict[str, TrackedInvite] = {}
+        self._finished: dict[str, InvitedView] = {}
 
     def add(self, view: InviteView) -> None:
         """Track a new invite."""
-        self._made[view.id] = Made(view.id, view.expires_ms, view.confirm)
+        self._made[view.id] = TrackedInvite(view.id, view.expires_ms, view.confirm)
         while len(self._made) > KEPT:
             oldest = next(iter(self._made))
             del self._made[oldest]
-            self._over.pop(oldest, None)
+            self._finished.pop(oldest, None)
 
-    async def look(self, operations: Operations) -> list[tuple[Made, InvitedView]]:
+    async def look(self, operations: Operations) -> list[tuple[TrackedInvite, InvitedView]]:
         """Return each invite with its state, newest first."""
         found = []
         for made in reversed(tuple(self._made.values())):
-            view = self._over.get(made.id) or await operations.invited(made.id)
+            view = self._finished.get(made.id) or await operations.invited(made.id)
             if view.state not in WAITING:
-                self._over[made.id] = view
+                self._finished[made.id] = view
             found.append((made, view))
         return found

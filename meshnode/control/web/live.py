@@ -27,8 +27,8 @@ from meshnode.util.notifier import ChangeNotifier
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
 TICK_S: Final = 1.0  # polling interval for state without change notifications, such as connections and lag
-APART_S: Final = 0.5  # minimum time between updates of a fragment or wake-ups from a source
-AGAIN_S: Final = 5.0  # delay before resubscribing to a failed source
+MIN_INTERVAL_S: Final = 0.5  # minimum time between updates of a fragment or wake-ups from a source
+RESUBSCRIBE_S: Final = 5.0  # delay before resubscribing to a failed source
 HEARTBEAT_S: Final = 15.0  # keepalive interval of an idle stream
 ALIVE_S: Final = 60.0  # how often an open page renews its session
 ENDED: Final = "ended"  # the event sent when the session expires
@@ -53,12 +53,12 @@ class LiveFragment:
     """A fragment of an open page: its event name, triggers and render function."""
 
     name: str
-    wakes: frozenset[RefreshTrigger]
+    triggers: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
     shown: Hashable = None  # cache key: streams with equal keys share a rendering; None disables sharing
 
 
-class Drawing(NamedTuple):
+class Rendering(NamedTuple):
     """A finished or pending rendering of a fragment."""
 
     state: tuple[int, ...]  # the counts of its triggers when it started
@@ -71,12 +71,12 @@ class Hub:
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
-        self.bell = ChangeNotifier()
+        self.notifier = ChangeNotifier()
         self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each trigger has fired
         self._operations = operations
         self._streams = 0
         self._followers: list[asyncio.Task[None]] = []
-        self._drawn: dict[Hashable, Drawing] = {}
+        self._drawn: dict[Hashable, Rendering] = {}
 
     @property
     def full(self) -> bool:
@@ -89,7 +89,9 @@ class Hub:
         self._streams += 1
         if self._streams == 1:
             sources = (self._tick, self._follow_changes, self._follow_notices, self._follow_conflicts)
-            self._followers = [asyncio.create_task(self._go_on(each), name="meshnode-dashboard") for each in sources]
+            self._followers = [
+                asyncio.create_task(self._keep_following(each), name="meshnode-dashboard") for each in sources
+            ]
         try:
             yield
         finally:
@@ -108,13 +110,21 @@ class Hub:
         A stream's first rendering is always fresh, since its page may reflect a change that fired no trigger.
         """
         now_s = asyncio.get_running_loop().time()
-        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.wakes)
+        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.triggers)
         drawn = self._drawn.get(fragment.shown)
-        if first or fragment.shown is None or drawn is None or drawn.state != state or now_s - drawn.at_s >= APART_S:
-            done = [key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= APART_S]
+        if (
+            first
+            or fragment.shown is None
+            or drawn is None
+            or drawn.state != state
+            or now_s - drawn.at_s >= MIN_INTERVAL_S
+        ):
+            done = [
+                key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= MIN_INTERVAL_S
+            ]
             for key in done:
                 del self._drawn[key]
-            drawn = Drawing(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
+            drawn = Rendering(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
             if fragment.shown is not None:
                 self._drawn[fragment.shown] = drawn
         return await asyncio.shield(drawn.html)
@@ -122,21 +132,23 @@ class Hub:
     def wake(self, source: RefreshTrigger) -> None:
         """Fire a trigger."""
         self.seen[source] += 1
-        self.bell.ring()
+        self.notifier.ring()
 
-    async def _go_on(self, work: Callable[[], Awaitable[None]]) -> None:
+    async def _keep_following(self, work: Callable[[], Awaitable[None]]) -> None:
         """Resubscribe after errors. Otherwise pages would appear connected but stop updating."""
-        told = ""
+        last_error = ""
         while True:
             try:
                 return await work()
             except MeshError as error:
-                if str(error) != told:  # log a repeated error once
-                    told = str(error)
-                    log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="updating the dashboard", reason=told)
+                if str(error) != last_error:  # log a repeated error once
+                    last_error = str(error)
+                    log_event(
+                        LOG, logging.WARNING, LogEvent.WORK_WAITS, work="updating the dashboard", reason=last_error
+                    )
             except Exception:
                 return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="updating the dashboard")
-            await asyncio.sleep(AGAIN_S)
+            await asyncio.sleep(RESUBSCRIBE_S)
             for source in (
                 RefreshTrigger.CHANGES,
                 RefreshTrigger.NOTICES,
@@ -162,16 +174,16 @@ class Hub:
         await self._follow(RefreshTrigger.CONFLICTS, self._operations.conflict_changes())
 
     async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
-        """Drain a source continuously, firing its trigger at once and then at most every APART_S."""
+        """Drain a source continuously, firing its trigger at once and then at most every MIN_INTERVAL_S."""
         loop = asyncio.get_running_loop()
         later: asyncio.TimerHandle | None = None
-        woke_s = -APART_S
+        woke_s = -MIN_INTERVAL_S
         try:
             async with aclosing(views):  # type: ignore[type-var]
                 async for _ in views:
                     if later is not None and later.when() > loop.time():
                         continue
-                    at_s = max(loop.time(), woke_s + APART_S)
+                    at_s = max(loop.time(), woke_s + MIN_INTERVAL_S)
                     later, woke_s = loop.call_at(at_s, self.wake, source), at_s
         finally:
             if later is not None:
@@ -199,65 +211,65 @@ class LiveResponse(Response):
         async with hub.watching():
             gone = asyncio.ensure_future(_gone(receive))
             stop = asyncio.ensure_future(hub.stopping.wait())
-            told = asyncio.ensure_future(self._tell(send))
+            streaming = asyncio.ensure_future(self._stream(send))
             try:
-                await asyncio.wait({gone, stop, told}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({gone, stop, streaming}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for each in (gone, stop, told):
+                for each in (gone, stop, streaming):
                     each.cancel()
-                left, *_ = await asyncio.gather(gone, stop, told, return_exceptions=True)
+                left, *_ = await asyncio.gather(gone, stop, streaming, return_exceptions=True)
             if left is not None:  # the client is still connected
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
 
-    async def _tell(self, send: Send) -> None:
+    async def _stream(self, send: Send) -> None:
         headers = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await _send(send, f"retry: {RETRY_MS}\n\n")
         loop = asyncio.get_running_loop()
-        pace, looked = Pace(self._fragments), set[str]()
-        spoke_s = asked_s = loop.time()
+        throttle, rendered = Throttle(self._fragments), set[str]()
+        sent_s = renewed_s = loop.time()
         while not self._hub.stopping.is_set():
-            if loop.time() - asked_s >= ALIVE_S:
-                asked_s = loop.time()
+            if loop.time() - renewed_s >= ALIVE_S:
+                renewed_s = loop.time()
                 if not self._alive():
                     await _send(send, event_text(ENDED, ""))
                     return
-            rung = self._hub.bell.listen()
-            for fragment in pace.due(self._hub.seen, loop.time()):
-                html = await self._hub.html(fragment, first=fragment.name not in looked)
-                looked.add(fragment.name)
-                if html is not None and pace.news(fragment, html, loop.time()):
+            rung = self._hub.notifier.listen()
+            for fragment in throttle.due(self._hub.seen, loop.time()):
+                html = await self._hub.html(fragment, first=fragment.name not in rendered)
+                rendered.add(fragment.name)
+                if html is not None and throttle.has_changed(fragment, html, loop.time()):
                     await _send(send, event_text(fragment.name, html))
-                    spoke_s = loop.time()
+                    sent_s = loop.time()
             now_s = loop.time()
-            if now_s - spoke_s >= HEARTBEAT_S:
+            if now_s - sent_s >= HEARTBEAT_S:
                 await _send(send, ":\n\n")
-                spoke_s = now_s
-            await ChangeNotifier.wait(rung, min(pace.wait_s(self._hub.seen, now_s), spoke_s + HEARTBEAT_S - now_s))
+                sent_s = now_s
+            await ChangeNotifier.wait(rung, min(throttle.wait_s(self._hub.seen, now_s), sent_s + HEARTBEAT_S - now_s))
 
 
-class Pace:
+class Throttle:
     """Rate-limits the fragments of one stream and suppresses unchanged ones."""
 
     def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments
         self._seen: dict[str, dict[RefreshTrigger, int]] = {}
-        self._looked_s: dict[str, float] = {}
+        self._rendered_s: dict[str, float] = {}
         self._sent: dict[str, bytes] = {}
 
     def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
         """Return the triggered fragments whose interval has passed, and mark them as rendered."""
         found = [each for each in self._fragments if self._woken(each, seen) and self._left_s(each, now_s) <= 0]
         for each in found:
-            self._seen[each.name] = {wake: seen[wake] for wake in each.wakes}
-            self._looked_s[each.name] = now_s
+            self._seen[each.name] = {wake: seen[wake] for wake in each.triggers}
+            self._rendered_s[each.name] = now_s
         return found
 
-    def news(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
+    def has_changed(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
         """Return whether the HTML differs from what was last sent, and record it as sent."""
         digest = blake3_256(html.encode("utf-8", "replace"))
-        self._looked_s[fragment.name] = now_s
+        self._rendered_s[fragment.name] = now_s
         if self._sent.get(fragment.name) == digest:
             return False
         self._sent[fragment.name] = digest
@@ -270,11 +282,11 @@ class Pace:
 
     def _woken(self, fragment: LiveFragment, seen: Mapping[RefreshTrigger, int]) -> bool:
         before = self._seen.get(fragment.name)
-        return before is None or any(seen[wake] != before[wake] for wake in fragment.wakes)
+        return before is None or any(seen[wake] != before[wake] for wake in fragment.triggers)
 
     def _left_s(self, fragment: LiveFragment, now_s: float) -> float:
-        looked_s = self._looked_s.get(fragment.name)
-        return 0.0 if looked_s is None else looked_s + APART_S - now_s
+        rendered_s = self._rendered_s.get(fragment.name)
+        return 0.0 if rendered_s is None else rendered_s + MIN_INTERVAL_S - now_s
 
 
 def event_text(name: str, html: str) -> str:

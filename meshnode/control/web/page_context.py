@@ -34,7 +34,7 @@ Query = Mapping[str, str]
 Context = Mapping[str, Any]
 
 
-class Look(Generic[T]):
+class CachedQuery(Generic[T]):
     """A query result shared by all open pages for FRESH_S, or longer if the query is slow.
 
     Counting rows scans a table. Scaling the lifetime limits a query to a tenth of the node's time at any size.
@@ -43,12 +43,12 @@ class Look(Generic[T]):
     def __init__(self, read: Callable[[], Awaitable[T]], now_s: Callable[[], float]) -> None:
         self._read = read
         self._now_s = now_s
-        self._looking = asyncio.Lock()
+        self._lock = asyncio.Lock()
         self._kept: tuple[float, T] | None = None  # (expiry time, result)
 
     async def now(self) -> T:
         """Return the cached result, refreshing it if it has expired."""
-        async with self._looking:
+        async with self._lock:
             began_s = self._now_s()
             if self._kept is None or began_s >= self._kept[0]:
                 found = await self._read()
@@ -56,7 +56,7 @@ class Look(Generic[T]):
                 self._kept = (began_s + max(FRESH_S, SHARE * took_s), found)
             return self._kept[1]
 
-    def again(self) -> None:
+    def invalidate(self) -> None:
         """Discard the cached result."""
         self._kept = None
 
@@ -67,10 +67,10 @@ class SharedReads:
     def __init__(self, operations: Operations, now_s: Callable[[], float]) -> None:
         self._operations = operations
         self._now_s = now_s
-        self._looking = asyncio.Lock()
-        self._status = Look(operations.status, now_s)
-        self._tables = Look(operations.tables, now_s)
-        self._members = Look(operations.members, now_s)
+        self._lock = asyncio.Lock()
+        self._status = CachedQuery(operations.status, now_s)
+        self._tables = CachedQuery(operations.tables, now_s)
+        self._members = CachedQuery(operations.members, now_s)
         self._throughput = Throughput()
         self._arrivals = EventCounter()
 
@@ -86,11 +86,11 @@ class SharedReads:
         """Return how many events arrived recently, given the newest log position."""
         return self._arrivals.look(newest, self._now_s())
 
-    def again(self) -> None:
+    def invalidate(self) -> None:
         """Discard the cached results after an action."""
-        self._status.again()
-        self._tables.again()
-        self._members.again()
+        self._status.invalidate()
+        self._tables.invalidate()
+        self._members.invalidate()
 
     async def members(self) -> list[MemberView]:
         """Return current and retired members."""
@@ -98,7 +98,7 @@ class SharedReads:
 
     async def throughput(self) -> Throughput:
         """Return each connection's traffic rate between the last two samples."""
-        async with self._looking:
+        async with self._lock:
             if self._throughput.due(self._now_s()):
                 self._throughput.take(await self._operations.metrics(), self._now_s())
             return self._throughput
@@ -109,11 +109,11 @@ class Web:
     """The dependencies passed to every page."""
 
     operations: Operations
-    looks: SharedReads
+    reads: SharedReads
     render: Renderer
     hub: Hub
     now_ms: Callable[[], int]
-    examination: DoctorRunner
+    doctor: DoctorRunner
     invites: Invites = field(default_factory=Invites)
 
 
@@ -122,7 +122,7 @@ class Fragment:
     """A live part of a page: `fragments/NAME.html`, rendered with the variables from `context`."""
 
     name: str
-    wakes: frozenset[RefreshTrigger]
+    triggers: frozenset[RefreshTrigger]
     context: Callable[[Web, Query], Awaitable[Context]]
 
 
@@ -177,5 +177,5 @@ def action_response(
     `kind` is good, bad or info. Good messages disappear after a while, so use info for results needed later.
     """
     context = {"text": text, "kind": kind, "back": back or "/"}
-    template = "fragments/said.html" if is_htmx_request(request) else "said.html"
+    template = "fragments/result.html" if is_htmx_request(request) else "result.html"
     return HTMLResponse(web.render(template, context), status)

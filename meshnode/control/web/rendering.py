@@ -44,7 +44,7 @@ class Renderer:
             texts.count,
         ):
             self._templates.filters[filter_.__name__ if filter_ is not texts.count else "counted"] = filter_
-        self._templates.filters["told"] = partial(told, home=home)
+        self._templates.filters["message"] = partial(format_message, home=home)
         self._templates.globals["static"] = assets.url
 
     def __call__(self, template: str, context: Mapping[str, Any]) -> str:
@@ -52,7 +52,7 @@ class Renderer:
         return self._templates.get_template(template).render(context)
 
 
-def told(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
+def format_message(text: object, most: int = texts.SHOWN, *, home: str = "") -> Markup:
     """Format a message as one truncated line, with backquoted text as code and `--home` added to commands."""
     parts = texts.shown(text, most).split("`")
     if len(parts) % 2 == 0:

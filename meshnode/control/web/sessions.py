@@ -42,7 +42,7 @@ class SessionStore:
         _keep(self._sessions, _digest(session), self._now() + SESSION_IDLE_S, SESSIONS)
         return session
 
-    def knows(self, session: str) -> bool:
+    def renew(self, session: str) -> bool:
         """Return whether a session is valid, and renew it if so."""
         held = self._held(self._sessions, session)
         if held is None:

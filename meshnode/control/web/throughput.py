@@ -9,7 +9,7 @@ from typing import Final
 from meshnode.api.views.metrics import MetricView
 
 COUNTER: Final = "meshnode_link_bytes"
-APART_S: Final = 0.9  # minimum time between samples
+MIN_INTERVAL_S: Final = 0.9  # minimum time between samples
 Readings = Mapping[tuple[str, str], float]  # by short id and direction
 
 
@@ -26,7 +26,7 @@ class Rate:
         return max(self.sent, self.received) >= 1.0
 
 
-STILL: Final = Rate()
+IDLE: Final = Rate()
 
 
 class Throughput:
@@ -39,7 +39,7 @@ class Throughput:
 
     def due(self, now_s: float) -> bool:
         """Return whether it is time for another sample."""
-        return now_s - self._at_s >= APART_S
+        return now_s - self._at_s >= MIN_INTERVAL_S
 
     def take(self, metrics: Sequence[MetricView], now_s: float) -> None:
         """Record a sample and update the rates."""
@@ -48,14 +48,14 @@ class Throughput:
         if self._last:
             peers = {peer for peer, _ in now}
             self._rates = {
-                peer: Rate(*(_grown(self._last, now, (peer, way)) / apart_s for way in ("sent", "received")))
+                peer: Rate(*(_increase(self._last, now, (peer, way)) / apart_s for way in ("sent", "received")))
                 for peer in peers
             }
         self._at_s, self._last = now_s, now
 
     def of(self, short: str) -> Rate:
         """Return the rate for a peer's short id."""
-        return self._rates.get(short, STILL)
+        return self._rates.get(short, IDLE)
 
 
 def readings_of(metrics: Sequence[MetricView]) -> Readings:
@@ -68,7 +68,7 @@ def readings_of(metrics: Sequence[MetricView]) -> Readings:
     }
 
 
-def _grown(before: Readings, now: Readings, key: tuple[str, str]) -> float:
+def _increase(before: Readings, now: Readings, key: tuple[str, str]) -> float:
     """Return a counter's increase, allowing for its reset on a new connection."""
     value = now.get(key, 0.0)
     last = before.get(key, value)

@@ -15,7 +15,7 @@ from meshnode.store.sqlite import migrations
 from meshnode.store.tables import capture_triggers, queries
 from meshnode.store.tables.definition import ReplicatedTable
 
-MOST: Final = 10_000  # stop counting pending writes here
+MAX_PENDING: Final = 10_000  # stop counting pending writes here
 
 
 @dataclass(frozen=True, slots=True)
@@ -24,20 +24,20 @@ class AdoptedFacts:
 
     tables: int = 0
     unwatched: tuple[str, ...] = ()  # existing tables with missing triggers
-    looking: int = 0  # tables not yet fully compared with the log
-    waiting: int = 0  # unsigned writes, up to `MOST`
+    scanning: int = 0  # tables not yet fully compared with the log
+    waiting: int = 0  # unsigned writes, up to `MAX_PENDING`
     running: bool = False
 
 
-async def probe_adopted(patient: DiagnosticContext) -> AdoptedFacts:
+async def probe_adopted(context: DiagnosticContext) -> AdoptedFacts:
     """Inspect the capture triggers and their queue."""
-    return await asyncio.to_thread(_look, patient)
+    return await asyncio.to_thread(_read_facts, context)
 
 
-def _look(patient: DiagnosticContext) -> AdoptedFacts:
-    if not patient.home.database_path.exists():
+def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
+    if not context.home.database_path.exists():
         raise CheckSkippedError("the database is missing (see the `database` check)")
-    with closing(patient.database().reader()) as reader, reader.snapshot() as tx:
+    with closing(context.database().reader()) as reader, reader.snapshot() as tx:
         if migrations.format_of(tx) != migrations.FORMAT:
             raise CheckSkippedError("the database has a different format version (see the `database` check)")
         places = capture_triggers.adopted(tx)
@@ -48,8 +48,8 @@ def _look(patient: DiagnosticContext) -> AdoptedFacts:
             len(places),
             tuple(each.text for each in found if each.no in places and not capture_triggers.is_watched(tx, each)),
             sum(place is not None for place in places.values()),
-            capture_triggers.count_pending(tx, MOST),
-            patient.running,
+            capture_triggers.count_pending(tx, MAX_PENDING),
+            context.running,
         )
 
 
@@ -66,11 +66,11 @@ def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
         )
         for table in facts.unwatched
     ]
-    if facts.waiting and (not facts.running or facts.waiting >= MOST):
-        more = "at least " if facts.waiting >= MOST else ""
+    if facts.waiting and (not facts.running or facts.waiting >= MAX_PENDING):
+        more = "at least " if facts.waiting >= MAX_PENDING else ""
         findings.append(warned("adopted", f"{more}{pluralize(facts.waiting, 'SQL write')} not signed yet", todo))
-    if facts.looking and not facts.running:
-        found = f"{pluralize(facts.looking, 'table')} not yet scanned for unsigned changes"
+    if facts.scanning and not facts.running:
+        found = f"{pluralize(facts.scanning, 'table')} not yet scanned for unsigned changes"
         findings.append(warned("adopted", found, todo))
     tables = f"{pluralize(facts.tables, 'table')} watched" if facts.tables else "no table is adopted"
     return or_passed("adopted", findings, tables)

@@ -39,16 +39,16 @@ ProgressCallback = Callable[[str], None]  # receives each check's name before it
 
 @dataclass(frozen=True, slots=True)
 class Check(Generic[F]):
-    """A probe and its evaluation. `alone` marks checks that also run in a home without a node."""
+    """A probe and its evaluation. `standalone` marks checks that also run in a home without a node."""
 
     name: str
     gather: Callable[[DiagnosticContext], Awaitable[F]]
-    judge: Callable[[F], list[FindingView]]
-    alone: bool = False
+    evaluate: Callable[[F], list[FindingView]]
+    standalone: bool = False
 
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check("home", probe_home, home.evaluate_home, alone=True),
+    Check("home", probe_home, home.evaluate_home, standalone=True),
     Check("config", probe_config, home.evaluate_config),
     Check("key", probe_key, keys.evaluate_key),
     Check("recovery", probe_recovery, keys.evaluate_recovery),
@@ -56,11 +56,11 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check("database", probe_database, database.evaluate_database),
     Check("disk", probe_disk, database.evaluate_disk),
     Check("wal", probe_wal, database.evaluate_wal),
-    Check("versions", probe_versions, software.evaluate_versions, alone=True),
+    Check("versions", probe_versions, software.evaluate_versions, standalone=True),
     Check("node", probe_node, network.evaluate_node),
-    Check("interfaces", probe_interfaces, network.evaluate_interfaces, alone=True),
+    Check("interfaces", probe_interfaces, network.evaluate_interfaces, standalone=True),
     Check("port", probe_port, network.evaluate_port),
-    Check("mdns", probe_mdns, network.evaluate_mdns, alone=True),
+    Check("mdns", probe_mdns, network.evaluate_mdns, standalone=True),
     Check("clock", probe_clock, mesh.evaluate_clock),
     Check("links", probe_links, mesh.evaluate_links),
     Check("membership", probe_membership, mesh.evaluate_membership),
@@ -86,42 +86,42 @@ def select_checks(names: Sequence[str]) -> list[Check[Any]]:
 
 
 async def diagnose(
-    patient: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
+    context: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
 ) -> DoctorView:
     """Run the named checks, or all. An error in one check becomes a finding and does not stop the others."""
     wanted = select_checks(names)
-    if patient.node is not None:
-        patient = replace(patient, node=CachedQueries(patient.node))
-    if not patient.founded:  # the `home` check explains how to create a node
-        wanted = [check for check in CHECKS if check.alone and (check in wanted or check.name == "home")]
+    if context.node is not None:
+        context = replace(context, node=CachedQueries(context.node))
+    if not context.founded:  # the `home` check explains how to create a node
+        wanted = [check for check in CHECKS if check.standalone and (check in wanted or check.name == "home")]
     findings: list[FindingView] = []
     damage: list[DamagedError] = []
     for check in wanted:
         tell(check.name)
-        findings += await _run(check, patient, damage)
+        findings += await _run(check, context, damage)
     if damage:
         findings = _with_damage(findings, damage[0])
     return DoctorView(
-        home=str(patient.home.path),
-        running=patient.running,
+        home=str(context.home.path),
+        running=context.running,
         software=SOFTWARE,
         verdict=worst(findings),
         findings=tuple(findings),
     )
 
 
-def _with_damage(findings: list[FindingView], met: DamagedError) -> list[FindingView]:
+def _with_damage(findings: list[FindingView], error: DamagedError) -> list[FindingView]:
     """Fail the `database` check for damage that another check found and `quick_check` missed."""
     if any(each.check == "database" and each.verdict == FAIL for each in findings):
         return findings
     at = next((at for at, each in enumerate(findings) if each.check == "database"), 0)
-    return [*findings[:at], database.evaluate_damage(str(met)), *(e for e in findings[at:] if e.check != "database")]
+    return [*findings[:at], database.evaluate_damage(str(error)), *(e for e in findings[at:] if e.check != "database")]
 
 
-async def _run(check: Check[Any], patient: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
+async def _run(check: Check[Any], context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
     """Run one check, collecting corruption errors in `damage` for the `database` check to report."""
     try:
-        return check.judge(await check.gather(patient))
+        return check.evaluate(await check.gather(context))
     except DamagedError as error:
         damage.append(error)
         found = "skipped because part of the database cannot be read"

@@ -18,7 +18,7 @@ from meshnode.home.directory import Home
 T = TypeVar("T")
 
 
-class Answering(Protocol):
+class NodeQueries(Protocol):
     """The queries that checks make of a running node, or of its store if the node is stopped."""
 
     async def status(self) -> Status:
@@ -49,7 +49,7 @@ class DiagnosticContext:
     home: Home
     now_ms: int
     config: Config = field(default_factory=Config)
-    node: Answering | None = None  # None if the store cannot be opened
+    node: NodeQueries | None = None  # None if the store cannot be opened
     file: DatabaseFile | None = None  # the file that the node has open
     settings_readable: bool = True
     running: bool = False  # `node` has a network
@@ -64,7 +64,7 @@ class DiagnosticContext:
             return False
 
     @property
-    def require_node(self) -> Answering:
+    def require_node(self) -> NodeQueries:
         """The node to query. Raises CheckSkippedError if the store cannot be opened."""
         if self.node is None:
             raise CheckSkippedError("the database cannot be opened (see the `database` and `key` checks)")
@@ -82,7 +82,7 @@ class CheckSkippedError(StoreError):
 class CachedQueries:
     """Runs each query once and shares its result or error among all checks."""
 
-    def __init__(self, node: Answering) -> None:
+    def __init__(self, node: NodeQueries) -> None:
         self._node = node
         self._answers: dict[str, Any] = {}
 

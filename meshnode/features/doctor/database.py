@@ -117,10 +117,10 @@ class DiskFacts:
 def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
     """Check free space and write access."""
     room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
-    return or_passed("disk", (finding for place in facts.places for finding in _room(place, facts)), room)
+    return or_passed("disk", (finding for place in facts.places for finding in _disk_problems(place, facts)), room)
 
 
-def _room(place: PlaceFacts, facts: DiskFacts) -> Iterator[FindingView]:
+def _disk_problems(place: PlaceFacts, facts: DiskFacts) -> Iterator[FindingView]:
     if place.error:
         yield failed("disk", f"cannot access the file system of {place.path}: {place.error}", "is it mounted?")
         return

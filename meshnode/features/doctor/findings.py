@@ -30,9 +30,9 @@ def format_list(names: Sequence[str]) -> str:
     return ", ".join(names[:MAX_LISTED]) + (f" and {more} more" if more > 0 else "")
 
 
-def or_passed(check: str, findings: Iterable[FindingView], well: str) -> list[FindingView]:
+def or_passed(check: str, findings: Iterable[FindingView], summary: str) -> list[FindingView]:
     """Return the findings, or a passing one if there are none."""
-    return list(findings) or passed(check, well)
+    return list(findings) or passed(check, summary)
 
 
 def bytes_text(number: int) -> str:

@@ -50,14 +50,14 @@ def evaluate_home(facts: HomeFacts) -> list[FindingView]:
         return [failed("home", f"{facts.path} is not a folder", "choose another --home, or move that file away")]
     found = list(_access(facts))
     if facts.begun:
-        found.append(failed("home", f"the setup of {facts.path} was not finished", _GO_ON[facts.begun]))
+        found.append(failed("home", f"the setup of {facts.path} was not finished", _RESUME_ADVICE[facts.begun]))
     elif not facts.founded:
         todo = "create one with `meshnode init` or `meshnode join INVITE`, or run `meshnode restore FILE`"
         found.append(failed("home", f"there is no node in {facts.path}", todo))
     return or_passed("home", found, f"{facts.path}, accessible only to its owner" if facts.modes else facts.path)
 
 
-_GO_ON = {
+_RESUME_ADVICE = {
     "joining": "run `meshnode join INVITE` again, or create a new mesh with `meshnode init`",
     "import": "run `meshnode identity import FILE` again",
     "founding": "run `meshnode init` again",

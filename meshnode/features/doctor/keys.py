@@ -49,13 +49,13 @@ class RecoveryFacts:
     """Whether the recovery key is in the home."""
 
     path: str
-    beside: bool
+    in_home: bool
     protected: bool = False
 
 
 def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
     """Warn if the recovery key is on this device, since it outranks every authority."""
-    if not facts.beside:
+    if not facts.in_home:
         found = "the recovery key is not in this node's home; whoever created the mesh should keep it in a safe place"
         return passed("recovery", found)
     kept = "protected by a passphrase" if facts.protected else "no passphrase"
@@ -67,8 +67,8 @@ def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
 class IdentityFacts:
     """Evidence that the device was copied, restored or moved."""
 
-    beside: str | None  # the incarnation in the home, or None if it is missing
-    beside_error: str = ""
+    in_home: str | None  # the incarnation in the home, or None if it is missing
+    home_error: str = ""
     closed: bool = False  # this user may not read that file
     stored: str | None = None  # the incarnation in the database, or None if it cannot be opened
     twin: bool = False  # a peer saw two copies of this device running
@@ -84,11 +84,11 @@ def evaluate_identity(facts: IdentityFacts) -> list[FindingView]:
 def _copies(facts: IdentityFacts) -> Iterator[FindingView]:
     if facts.moved:
         yield failed("identity", "this device was moved; this copy cannot write or sync", facts.moved)
-    if facts.beside_error:
+    if facts.home_error:
         todo = SEE_HOME if facts.closed else f"restore a backup (`meshnode restore FILE`); or {IDENTITY_CHOICE_HINT}"
-        yield failed("identity", facts.beside_error, todo)
-    elif facts.stored is not None and facts.stored != facts.beside:
-        why = "is missing" if facts.beside is None else "does not match it"
+        yield failed("identity", facts.home_error, todo)
+    elif facts.stored is not None and facts.stored != facts.in_home:
+        why = "is missing" if facts.in_home is None else "does not match it"
         found = f"sending is paused because the database may be a copy: the home's incarnation file {why}"
         yield failed("identity", found, IDENTITY_CHOICE_HINT)
     if facts.twin:

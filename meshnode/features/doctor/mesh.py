@@ -26,21 +26,21 @@ class ClockFacts:
 
 def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
     """Check that clocks are close enough for devices to accept each other's writes."""
-    told = [
+    reported = [
         peer
         for peer in facts.peers
         if peer.clock_offset_ms is not None and not peer.retired and facts.now_ms - (peer.last_seen_ms or 0) <= FRESH_MS
     ]
-    findings = list(_offsets(told, facts.now_ms)) + list(_own_clock(facts, told))
-    if not told:
+    findings = list(_offsets(reported, facts.now_ms)) + list(_own_clock(facts, reported))
+    if not reported:
         return or_passed("clock", findings, "no peer reported its time in the last day; nothing to compare")
-    most = max(abs(peer.clock_offset_ms or 0) for peer in told)
-    return or_passed("clock", findings, f"within {most / 1000:.0f} s of {pluralize(len(told), 'peer')}")
+    most = max(abs(peer.clock_offset_ms or 0) for peer in reported)
+    return or_passed("clock", findings, f"within {most / 1000:.0f} s of {pluralize(len(reported), 'peer')}")
 
 
-def _offsets(told: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
-    off = [peer for peer in told if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
-    ours = len(off) == len(told) > 1 and len({(peer.clock_offset_ms or 0) > 0 for peer in off}) == 1
+def _offsets(reported: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
+    off = [peer for peer in reported if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
+    ours = len(off) == len(reported) > 1 and len({(peer.clock_offset_ms or 0) > 0 for peer in off}) == 1
     for peer in off:
         offset = peer.clock_offset_ms or 0
         when = "is" if peer.linked else f"was, {(now_ms - (peer.last_seen_ms or 0)) // 60_000} min ago,"
@@ -53,9 +53,9 @@ def _offsets(told: Sequence[PeerView], now_ms: int) -> Iterator[FindingView]:
             yield warned("clock", found, f"{todo}; writes are rejected beyond 300 s")
 
 
-def _own_clock(facts: ClockFacts, told: Sequence[PeerView]) -> Iterator[FindingView]:
+def _own_clock(facts: ClockFacts, reported: Sequence[PeerView]) -> Iterator[FindingView]:
     ahead = facts.hlc_ms - facts.now_ms
-    linked = [peer for peer in told if peer.linked]
+    linked = [peer for peer in reported if peer.linked]
     off = [peer for peer in linked if abs(peer.clock_offset_ms or 0) >= CLOCK_OFFSET_NOTICE_MS]
     if len(off) < len(linked) - len(off):  # most connected peers agree with the local clock
         if ahead > SKEW_MS:
@@ -131,11 +131,11 @@ def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:
     own = next((member for member in facts.members if member.own), None)
     rest = [member for member in facts.members if not member.retired]
     role = "none" if own is None else own.role
-    well = f"{role} of a mesh of {pluralize(len(rest), 'device')}, {pluralize(facts.open_invites, 'open invite')}"
-    return or_passed("membership", (*_own_place(own), *_authorities(facts), *_invites(facts)), well)
+    summary = f"{role} of a mesh of {pluralize(len(rest), 'device')}, {pluralize(facts.open_invites, 'open invite')}"
+    return or_passed("membership", (*_own_membership(own), *_authorities(facts), *_invites(facts)), summary)
 
 
-def _own_place(own: MemberView | None) -> Iterator[FindingView]:
+def _own_membership(own: MemberView | None) -> Iterator[FindingView]:
     if own is None:
         todo = "wait for its membership records to arrive, or get a new invite and join in a new home"
         yield failed("membership", "this device is not a member of its mesh", todo)

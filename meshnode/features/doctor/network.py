@@ -62,8 +62,8 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     """List used and unused interfaces, and warn about problems with the used ones."""
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
-    findings = [finding for each in used for finding in _used(each) or passed("interfaces", _told(each))]
-    findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _told(each))]
+    findings = [finding for each in used for finding in _used(each) or passed("interfaces", _describe(each))]
+    findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _describe(each))]
     if skipped[MAX_LISTED:]:
         findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
     if facts.private or not all(each.loopback for each in used):
@@ -75,20 +75,20 @@ def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     return [*findings, warned("interfaces", "no network interface is available for discovering other devices", todo)]
 
 
-def _told(each: InterfaceFacts) -> str:
+def _describe(each: InterfaceFacts) -> str:
     use = f"not used ({each.reason})" if each.reason else "used (loopback)" if each.loopback else "used"
     multicast = "" if each.reason or each.refused else ", multicast works"
     return f"{each.name}: {use}{multicast}{'' if each.mtu is None else f', MTU {each.mtu}'}"
 
 
 def _used(each: InterfaceFacts) -> list[FindingView]:
-    return list(_amiss(each))
+    return list(_problems(each))
 
 
-def _amiss(each: InterfaceFacts) -> Iterator[FindingView]:
+def _problems(each: InterfaceFacts) -> Iterator[FindingView]:
     if each.refused:
         todo = "add the addresses of devices on that network to `peers`, or add the interface to `deny_interfaces`"
-        yield warned("interfaces", f"{_told(each)}, but multicast does not work: {each.refused}", todo)
+        yield warned("interfaces", f"{_describe(each)}, but multicast does not work: {each.refused}", todo)
     if each.mtu is not None and each.mtu < IPV6_MTU and not each.loopback:
         what = f"{each.name} has an MTU of {each.mtu} bytes, below the IPv6 minimum of {IPV6_MTU}"
         todo = f"raise its MTU; connections need datagrams of {DATAGRAM_BYTES} bytes"

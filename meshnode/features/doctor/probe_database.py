@@ -21,15 +21,15 @@ QUICK_CHECK_S = 5.0  # time limit of the integrity scan
 PROBLEMS = 5  # most integrity errors to report
 
 
-async def probe_database(patient: DiagnosticContext) -> DatabaseFacts:
+async def probe_database(context: DiagnosticContext) -> DatabaseFacts:
     """Scan the database on a separate connection."""
-    return await asyncio.to_thread(read_through, patient, QUICK_CHECK_S)
+    return await asyncio.to_thread(scan_database, context, QUICK_CHECK_S)
 
 
-def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
+def scan_database(context: DiagnosticContext, seconds: float) -> DatabaseFacts:
     """Scan the database for at most `seconds`."""
-    path = patient.home.database_path
-    if not path.exists() and not patient.settings_readable:
+    path = context.home.database_path
+    if not path.exists() and not context.settings_readable:
         raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
     if not path.exists():
         return DatabaseFacts(str(path), there=False)
@@ -37,8 +37,8 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     started = time.monotonic()
     try:
         encrypted = is_encrypted(path)
-        file = patient.database()
-        with closing(file.reader(immutable=not patient.running and file.stands_alone)) as reader:
+        file = context.database()
+        with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
             with reader.snapshot() as tx:
                 found = migrations.format_of(tx)
                 lost = event_counts.lost(tx) if found == migrations.FORMAT else 0
@@ -69,13 +69,13 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     )
 
 
-async def probe_disk(patient: DiagnosticContext) -> DiskFacts:
+async def probe_disk(context: DiagnosticContext) -> DiskFacts:
     """Measure free space and test write access."""
-    return await asyncio.to_thread(_disk, patient)
+    return await asyncio.to_thread(_disk, context)
 
 
-def _disk(patient: DiagnosticContext) -> DiskFacts:
-    home, database = patient.home.path, patient.home.database_path
+def _disk(context: DiagnosticContext) -> DiskFacts:
+    home, database = context.home.path, context.home.database_path
     folders = [home] if database.parent == home else [home, database.parent]
     return DiskFacts(tuple(_place(folder) for folder in folders), _bytes(database))
 
@@ -87,11 +87,11 @@ def _place(folder: Path) -> PlaceFacts:
         return PlaceFacts(str(folder), error=str(error.strerror or error))
 
 
-async def probe_wal(patient: DiagnosticContext) -> WalFacts:
+async def probe_wal(context: DiagnosticContext) -> WalFacts:
     """Measure the WAL file."""
-    path = patient.home.database_path
+    path = context.home.database_path
     wal = path.with_name(path.name + "-wal")
-    return WalFacts(str(wal), _bytes(wal), patient.running)
+    return WalFacts(str(wal), _bytes(wal), context.running)
 
 
 def _bytes(path: Path) -> int:

@@ -14,9 +14,9 @@ from meshnode.home.config_file import load_config
 from meshnode.home.directory import IMPORT, JOINING, Home
 
 
-async def probe_home(patient: DiagnosticContext) -> HomeFacts:
+async def probe_home(context: DiagnosticContext) -> HomeFacts:
     """Read the modes and owners of the home's files."""
-    return await asyncio.to_thread(_home, patient.home)
+    return await asyncio.to_thread(_home, context.home)
 
 
 def _home(home: Home) -> HomeFacts:
@@ -33,7 +33,7 @@ def _home(home: Home) -> HomeFacts:
     if not home.path.is_dir():
         return HomeFacts(path, folder, is_folder=False)
     keys = (home.site_key_path, home.recovery_key_path, home.renewed_key_path)
-    others = (home.config_path, home.incarnation_path, home.token_path, *_of_the_database(home))
+    others = (home.config_path, home.incarnation_path, home.token_path, *_database_files(home))
     files = [_file(each, key=True) for each in keys] + [_file(each) for each in others]
     return HomeFacts(
         path,
@@ -46,7 +46,7 @@ def _home(home: Home) -> HomeFacts:
     )
 
 
-def _of_the_database(home: Home) -> tuple[Path, ...]:
+def _database_files(home: Home) -> tuple[Path, ...]:
     """Return the database's files, unless an application owns them and chooses their mode."""
     if home.config.database:
         return ()
@@ -75,11 +75,11 @@ def is_unreadable(path: Path) -> bool:
     return path.exists() and not os.access(path, os.R_OK)
 
 
-async def probe_config(patient: DiagnosticContext) -> ConfigFacts:
+async def probe_config(context: DiagnosticContext) -> ConfigFacts:
     """Validate the file on disk, which may differ from what a running node loaded."""
-    path = patient.home.config_path
+    path = context.home.config_path
     try:
         await asyncio.to_thread(load_config, path)
     except ConfigError as error:
         return ConfigFacts(str(path), error=str(error), closed=is_unreadable(path))
-    return ConfigFacts(str(path), there=path.exists(), running=patient.running)
+    return ConfigFacts(str(path), there=path.exists(), running=context.running)

@@ -29,32 +29,32 @@ class _Stored:
     twin: bool = False
 
 
-def _stored(patient: DiagnosticContext) -> _Stored:
+def _stored(context: DiagnosticContext) -> _Stored:
     try:
-        file = patient.database()
-        alone = not patient.running and file.stands_alone
-        with closing(file.reader(immutable=alone)) as reader, reader.snapshot() as tx:
+        file = context.database()
+        standalone = not context.running and file.stands_alone
+        with closing(file.reader(immutable=standalone)) as reader, reader.snapshot() as tx:
             site, incarnation = meta.read_bytes(tx, meta.SITE), meta.read_bytes(tx, meta.INCARNATION)
             return _Stored(site_text(site), incarnation.hex(), meta.read(tx, DUPLICATE_IDENTITY) is not None)
     except MeshError:
         return _Stored()
 
 
-async def probe_key(patient: DiagnosticContext) -> KeyFacts:
+async def probe_key(context: DiagnosticContext) -> KeyFacts:
     """Read the site key, using the home's passphrase if needed."""
-    return await asyncio.to_thread(_key, patient)
+    return await asyncio.to_thread(_key, context)
 
 
-def _key(patient: DiagnosticContext) -> KeyFacts:
-    path, protected = patient.home.site_key_path, False
+def _key(context: DiagnosticContext) -> KeyFacts:
+    path, protected = context.home.site_key_path, False
     try:
         protected = is_protected(path)
-        site = site_text(read_key(path, patient.home.passphrase).site)
+        site = site_text(read_key(path, context.home.passphrase).site)
     except LockedError:
         return KeyFacts(str(path), locked=True, protected=True)
     except MeshError as error:
         return KeyFacts(str(path), error=str(error), modes=_modes(path), protected=protected)
-    return KeyFacts(str(path), site, protected=protected, stored_site=_stored(patient).site)
+    return KeyFacts(str(path), site, protected=protected, stored_site=_stored(context).site)
 
 
 def _modes(path: Path) -> bool:
@@ -65,30 +65,30 @@ def _modes(path: Path) -> bool:
         return False
 
 
-async def probe_recovery(patient: DiagnosticContext) -> RecoveryFacts:
+async def probe_recovery(context: DiagnosticContext) -> RecoveryFacts:
     """Look for the recovery key in the home."""
-    path = patient.home.recovery_key_path
+    path = context.home.recovery_key_path
     try:
         return RecoveryFacts(str(path), path.exists(), path.exists() and is_protected(path))
     except IdentityError:  # readable by others, which the `home` check reports
         return RecoveryFacts(str(path), True)
 
 
-async def probe_identity(patient: DiagnosticContext) -> IdentityFacts:
+async def probe_identity(context: DiagnosticContext) -> IdentityFacts:
     """Read the incarnation from both the home and the database."""
-    return await asyncio.to_thread(_identity, patient)
+    return await asyncio.to_thread(_identity, context)
 
 
-def _identity(patient: DiagnosticContext) -> IdentityFacts:
-    home, stored, error = patient.home, _stored(patient), ""
+def _identity(context: DiagnosticContext) -> IdentityFacts:
+    home, stored, error = context.home, _stored(context), ""
     mark = read_move_marker(home)
-    beside: bytes | None = None
+    in_home: bytes | None = None
     try:
-        beside = home.incarnation()
+        in_home = home.incarnation()
     except IdentityError as damaged:
         error = str(damaged)
     return IdentityFacts(
-        None if beside is None else beside.hex(),
+        None if in_home is None else in_home.hex(),
         error,
         is_unreadable(home.incarnation_path),
         stored.incarnation,

@@ -29,21 +29,21 @@ _SOCKETS = 4096  # most file descriptors to search per process
 _PROCESSES = 8192  # most processes to search
 
 
-async def probe_node(patient: DiagnosticContext) -> NodeFacts:
+async def probe_node(context: DiagnosticContext) -> NodeFacts:
     """Find the running node, or the process that locks the home."""
-    if patient.running:
-        status = await patient.require_node.status()
+    if context.running:
+        status = await context.require_node.status()
         return NodeFacts(True, status.pid, status.software)
-    holder = _living(patient)
+    holder = _live_holder(context)
     if holder is None:
-        return NodeFacts(False, unanswered=patient.unanswered)
+        return NodeFacts(False, unanswered=context.unanswered)
     named = holder.verb if holder.verb.startswith("an ") else f"`meshnode {holder.verb}`"
-    return NodeFacts(False, unanswered=patient.unanswered, holder_pid=holder.pid, holder=named)
+    return NodeFacts(False, unanswered=context.unanswered, holder_pid=holder.pid, holder=named)
 
 
-def _living(patient: DiagnosticContext) -> Holder | None:
+def _live_holder(context: DiagnosticContext) -> Holder | None:
     """Return the live holder of the home's lock. Taking the lock to test it could block a starting node."""
-    path = patient.home.lock_path
+    path = context.home.lock_path
     holder = holder_of(path)
     if holder is None or holder.pid <= 0 or os.name != "posix":
         return None
@@ -51,7 +51,7 @@ def _living(patient: DiagnosticContext) -> Holder | None:
         locks = LOCKS.read_text(encoding="ascii").splitlines()
         return holder if locks_file(locks, holder.pid, path.stat().st_ino) else None
     except (OSError, UnicodeDecodeError):
-        return holder if _lives(holder.pid) else None  # only Linux lists locks
+        return holder if _is_alive(holder.pid) else None  # only Linux lists locks
 
 
 def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
@@ -60,7 +60,7 @@ def locks_file(locks: Sequence[str], pid: int, inode: int) -> bool:
     return any(len(each) > 5 and each[4] == str(pid) and each[5].endswith(f":{inode}") for each in held)
 
 
-def _lives(pid: int) -> bool:
+def _is_alive(pid: int) -> bool:
     try:
         os.kill(pid, 0)
     except PermissionError:
@@ -70,19 +70,19 @@ def _lives(pid: int) -> bool:
     return True
 
 
-async def probe_interfaces(patient: DiagnosticContext) -> InterfacesFacts:
+async def probe_interfaces(context: DiagnosticContext) -> InterfacesFacts:
     """Inspect each network interface."""
-    every = await asyncio.to_thread(_interfaces, await _selection(patient))
-    return InterfacesFacts(every, ip_address(patient.config.listen).is_loopback)
+    every = await asyncio.to_thread(_interfaces, await _selection(context))
+    return InterfacesFacts(every, ip_address(context.config.listen).is_loopback)
 
 
-async def _selection(patient: DiagnosticContext) -> Selection:
+async def _selection(context: DiagnosticContext) -> Selection:
     """Return the interfaces in use. A running node is asked, since it knows which Wi-Fi networks it avoids."""
-    selected = await asyncio.to_thread(select_interfaces, patient.config)
-    if not patient.running:
-        return selected.without((await make_wifi_guard(patient.config).look(selected.used)).reasons)
-    told = {view.name: view.reason for view in (await patient.require_node.discover(seconds=0)).interfaces}
-    return selected.without({each.name: told[each.name] for each in selected.used if told.get(each.name)})
+    selected = await asyncio.to_thread(select_interfaces, context.config)
+    if not context.running:
+        return selected.without((await make_wifi_guard(context.config).look(selected.used)).reasons)
+    reported = {view.name: view.reason for view in (await context.require_node.discover(seconds=0)).interfaces}
+    return selected.without({each.name: reported[each.name] for each in selected.used if reported.get(each.name)})
 
 
 def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
@@ -100,14 +100,14 @@ def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
     )
 
 
-async def probe_mdns(patient: DiagnosticContext) -> MdnsFacts:
+async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
     """Read the node's discovery state, or test multicast if it is stopped."""
-    enabled = patient.config.mdns_enabled
-    if patient.running:
-        return MdnsFacts(enabled, True, (await patient.require_node.status()).discovery)
+    enabled = context.config.mdns_enabled
+    if context.running:
+        return MdnsFacts(enabled, True, (await context.require_node.status()).discovery)
     if not enabled:
         return MdnsFacts(False, False)
-    selected = await _selection(patient)
+    selected = await _selection(context)
     try:
         paths = await asyncio.to_thread(multicast_paths, selected)
     except MeshError as error:
@@ -115,18 +115,18 @@ async def probe_mdns(patient: DiagnosticContext) -> MdnsFacts:
     return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback works")))
 
 
-async def probe_port(patient: DiagnosticContext) -> PortFacts:
+async def probe_port(context: DiagnosticContext) -> PortFacts:
     """Read the node's port, or try to bind it if the node is stopped."""
-    port, listen = patient.config.port or patient.home.port, patient.config.listen
-    if patient.running:
-        status = await patient.require_node.status()
-        foreign = await asyncio.to_thread(_foreign, patient.config, status.pid)
+    port, listen = context.config.port or context.home.port, context.config.listen
+    if context.running:
+        status = await context.require_node.status()
+        foreign = await asyncio.to_thread(_foreign, context.config, status.pid)
         return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=foreign)
-    if not patient.settings_readable:
+    if not context.settings_readable:
         raise CheckSkippedError("the settings cannot be read (see the `config` check)")
-    found = await asyncio.to_thread(_free_port, patient, port, listen)
-    holder = _living(patient)
-    foreign = await asyncio.to_thread(_foreign, patient.config, None if holder is None else holder.pid)
+    found = await asyncio.to_thread(_free_port, context, port, listen)
+    holder = _live_holder(context)
+    foreign = await asyncio.to_thread(_foreign, context.config, None if holder is None else holder.pid)
     return replace(found, foreign=foreign)
 
 
@@ -152,7 +152,7 @@ def _listened_at(port: int) -> bool:
     return False
 
 
-def _free_port(patient: DiagnosticContext, port: int, listen: str) -> PortFacts:
+def _free_port(context: DiagnosticContext, port: int, listen: str) -> PortFacts:
     if not port:
         return PortFacts(port, listen)
     try:
@@ -161,7 +161,7 @@ def _free_port(patient: DiagnosticContext, port: int, listen: str) -> PortFacts:
     except OSError as error:
         if error.errno != errno.EADDRINUSE:
             return PortFacts(port, listen, error=os.strerror(error.errno) if error.errno else str(error))
-    holder, pid = _living(patient), process_at(port)
+    holder, pid = _live_holder(context), process_at(port)
     mine = holder is not None and pid in (None, holder.pid)
     return PortFacts(port, listen, taken=True, taken_by=_named(pid), by_holder=mine)
 

@@ -110,11 +110,11 @@ def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
 
 def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
     """Report stalled or failing delivery streams (profile §8)."""
-    told = list(states)
-    findings = [finding for state in told for finding in _stream(state)]
-    if not told:
+    reported = list(states)
+    findings = [finding for state in reported for finding in _stream(state)]
+    if not reported:
         return passed("streams", "no other members yet")
-    return or_passed("streams", findings, f"no delivery problems with {pluralize(len(told), 'member')}")
+    return or_passed("streams", findings, f"no delivery problems with {pluralize(len(reported), 'member')}")
 
 
 def _stream(state: SyncStateView) -> Iterator[FindingView]:

@@ -29,8 +29,8 @@ def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
     """Check the versions of Python, SQLite and the dependencies."""
     of_packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
     known = "" if _reset_safely(facts.sqlite) else " (has the WAL-reset bug, harmless with a single writer)"
-    well = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{known}, {of_packages}"
-    return or_passed("versions", _versions(facts), f"meshnode {facts.meshnode}, {well}")
+    summary = f"Python {_text(facts.python)}, SQLite {_text(facts.sqlite)}{known}, {of_packages}"
+    return or_passed("versions", _versions(facts), f"meshnode {facts.meshnode}, {summary}")
 
 
 def _versions(facts: VersionFacts) -> Iterator[FindingView]:

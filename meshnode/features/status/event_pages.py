@@ -24,12 +24,12 @@ from meshnode.store.sqlite.database import Tx
 
 PAGE_BYTES: Final = 1 * MIB  # event bytes per page; hex encoding doubles this
 _VERDICT_OF: Final = dict(zip((event_log.APPLIED, event_log.HELD, event_log.UNRESOLVED), VERDICTS, strict=True))
-_NOBODY: Final = -1
+_NO_SITE: Final = -1
 
 
 def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, limit: int) -> EventPage:
     """Return a page of the events after a log position."""
-    found = search.entries_after(tx, after, _wanted(tx, membership, query), limit, PAGE_BYTES)
+    found = search.entries_after(tx, after, _log_filter(tx, membership, query), limit, PAGE_BYTES)
     page, views, before = _Page(tx, membership, query), [], after
     for entry in found.entries:
         views.append(page.view(entry, before))
@@ -39,7 +39,7 @@ def event_page(tx: Tx, membership: Membership, query: EventQuery, after: int, li
 
 def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: int, limit: int) -> EventPage:
     """Return a page of the events before a log position, newest first."""
-    found = search.entries_before(tx, before, _wanted(tx, membership, query), limit, PAGE_BYTES)
+    found = search.entries_before(tx, before, _log_filter(tx, membership, query), limit, PAGE_BYTES)
     page, views, older = _Page(tx, membership, query), [], found.position
     for entry in reversed(found.entries):
         views.append(page.view(entry, min(older, entry.position - 1)))
@@ -47,7 +47,7 @@ def event_page_back(tx: Tx, membership: Membership, query: EventQuery, before: i
     return EventPage(events=views[::-1], position=found.position, more=found.more)
 
 
-def _wanted(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
+def _log_filter(tx: Tx, membership: Membership, query: EventQuery) -> LogFilter:
     states = {text: state for state, text in _VERDICT_OF.items()}
     if query.verdict is not None and query.verdict not in states:
         raise UsageError(f"unknown verdict {quoted(query.verdict)}; choose from {', '.join(states)}")
@@ -69,7 +69,7 @@ def _table_no(tx: Tx, table: str) -> int:
 
 def _site_no(tx: Tx, site: bytes) -> int:
     row = tx.execute("SELECT no FROM meshnode_sites WHERE site = ?", (site,)).fetchone()
-    return _NOBODY if row is None else int(row[0])
+    return _NO_SITE if row is None else int(row[0])
 
 
 class _Page:

@@ -32,11 +32,11 @@ if TYPE_CHECKING:  # read-only commands must not load the network code
 
 PEERS_SHOWN: Final = 256  # the maximum mesh size (limits.FRONTIER_SITES)
 Numbers: TypeAlias = dict[Labels, float]
-_NO_HEARD: Final = PeerState()
+_NO_PEER_STATE: Final = PeerState()
 
 
 @dataclass(frozen=True, slots=True)
-class LinkNumbers:
+class LinkMetrics:
     """The traffic counters of one peer connection."""
 
     in_flight: int  # frames that the peer has not acknowledged
@@ -47,10 +47,10 @@ class LinkNumbers:
     received_bytes: int
 
 
-def link_metrics(driver: SessionDriver) -> LinkNumbers:
+def link_metrics(driver: SessionDriver) -> LinkMetrics:
     """Read one connection's counters. Call this on the event loop."""
     link, session = driver.link, driver.session
-    return LinkNumbers(
+    return LinkMetrics(
         session.in_flight,
         session.uncommitted_bytes,
         link.buffered,
@@ -64,13 +64,13 @@ def link_metrics(driver: SessionDriver) -> LinkNumbers:
 class RuntimeMetrics:
     """The gauges that only a running node has."""
 
-    links: Mapping[bytes, LinkNumbers]
+    links: Mapping[bytes, LinkMetrics]
     handshaking: int
     jobs: tuple[int, int]  # queued write jobs: (local, from peers)
 
 
 @dataclass(frozen=True, slots=True)
-class Kept:
+class StoredMetrics:
     """The gauges read from one snapshot of the store."""
 
     events: int
@@ -83,19 +83,19 @@ class Kept:
     lag_ms: dict[str, int]  # age of the oldest unacknowledged event, by peer site id
 
 
-def read_stored_metrics(mesh: MeshSnapshot) -> Kept:
+def read_stored_metrics(mesh: MeshSnapshot) -> StoredMetrics:
     """Read the stored gauges, at about the cost of a status query."""
     tx = mesh.tx
     events, held = queries.event_counts(tx)
     tables = row_queries.table_views(tx)
     lag_ms, peers = {}, peer_views(mesh)[:PEERS_SHOWN]
     for member, peer in zip(mesh.others(), peers, strict=False):
-        offered = offered_to(tx, member.site, mesh.heard.get(member.site, _NO_HEARD))
+        offered = offered_to(tx, member.site, mesh.heard.get(member.site, _NO_PEER_STATE))
         oldest = None
         if member.cutoff is None and (peer.behind or peer.reported_ms is None):
             oldest = oldest_unacknowledged_ms(tx, member.site, PATH, offered, mesh.now_ms)
         lag_ms[member.site.hex()] = 0 if oldest is None else max(mesh.now_ms - oldest, 0)
-    return Kept(
+    return StoredMetrics(
         events=events,
         held=held,
         rows=sum(view.rows for view in tables),
@@ -108,32 +108,32 @@ def read_stored_metrics(mesh: MeshSnapshot) -> Kept:
 
 
 def collect_metrics(
-    kept: Kept, database: Path, meter: Meter | None = None, now: RuntimeMetrics | None = None
+    stored: StoredMetrics, database: Path, meter: Meter | None = None, now: RuntimeMetrics | None = None
 ) -> list[MetricView]:
     """Return all metrics in a fixed order, or only the stored ones if the node is stopped."""
     found = [
         labelled("meshnode_build_info", GAUGE, "Software version.", ["version"], {(SOFTWARE.partition("/")[2],): 1}),
         single("meshnode_up", GAUGE, "1 while the node runs.", now is not None),
-        *_of_store(kept, database),
-        *_of_peers(kept),
+        *_store_metrics(stored, database),
+        *_peer_metrics(stored),
     ]
     if meter is not None and now is not None:
-        found += [*_of_links(meter, now), *_of_work(meter, now), *_of_process()]
+        found += [*_connection_metrics(meter, now), *_work_metrics(meter, now), *_process_metrics()]
     return found
 
 
-def _of_store(kept: Kept, database: Path) -> Iterator[MetricView]:
-    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", kept.events)
-    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", kept.held)
-    yield single("meshnode_tables", GAUGE, "Registered tables.", kept.tables)
+def _store_metrics(stored: StoredMetrics, database: Path) -> Iterator[MetricView]:
+    yield single("meshnode_log_events", GAUGE, "Events that the log retains.", stored.events)
+    yield single("meshnode_held_events", GAUGE, "Events held for a missing table.", stored.held)
+    yield single("meshnode_tables", GAUGE, "Registered tables.", stored.tables)
     yield single(
         "meshnode_rows",
         GAUGE,
         f"Visible rows, counted up to {queries.ROWS_COUNTED}.",
-        kept.rows,
+        stored.rows,
     )
-    yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", kept.notices)
-    certain, possible = kept.conflicts
+    yield single("meshnode_stored_notices", GAUGE, "Stored notices, one per kind, site and table.", stored.notices)
+    certain, possible = stored.conflicts
     counts: Numbers = {("certain",): certain, ("possible",): possible}
     yield labelled("meshnode_open_conflicts", GAUGE, "Unresolved conflicts.", ["certainty"], counts)
     sizes: Numbers = {(part,): float(_size(database.with_name(database.name + suffix))) for part, suffix in _FILES}
@@ -143,11 +143,11 @@ def _of_store(kept: Kept, database: Path) -> Iterator[MetricView]:
 _FILES: Final = (("main", ""), ("wal", "-wal"))
 
 
-def _of_peers(kept: Kept) -> Iterator[MetricView]:
+def _peer_metrics(stored: StoredMetrics) -> Iterator[MetricView]:
     def each(name: str, help_text: str, of: Mapping[str, float]) -> MetricView:
         return labelled(f"meshnode_peer_{name}", GAUGE, help_text, ["peer"], {(site,): of[site] for site in of})
 
-    peers = {view.short: view for view in kept.peers}
+    peers = {view.short: view for view in stored.peers}
     yield each("linked", "1 if the peer is connected.", {site: view.linked for site, view in peers.items()})
     yield each(
         "behind_events",
@@ -157,7 +157,7 @@ def _of_peers(kept: Kept) -> Iterator[MetricView]:
     yield each(
         "behind_seconds",
         "Age of the oldest event that the peer has not acknowledged.",
-        {short: kept.lag_ms.get(view.site, 0) / 1000 for short, view in peers.items()},
+        {short: stored.lag_ms.get(view.site, 0) / 1000 for short, view in peers.items()},
     )
     yield each(
         "unconfirmed_events",
@@ -182,7 +182,7 @@ def _of_peers(kept: Kept) -> Iterator[MetricView]:
     )
 
 
-def _of_links(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
+def _connection_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
     yield single("meshnode_links", GAUGE, "Open peer connections.", len(now.links))
     yield single("meshnode_handshaking", GAUGE, "Connections not yet authenticated.", now.handshaking)
     links = dict(sorted(now.links.items())[:PEERS_SHOWN])
@@ -213,7 +213,7 @@ def _of_links(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
     yield _counts("meshnode_link_ends_total", "Closed connections.", ["code", "by"], meter.link_ends.read())
 
 
-def _of_work(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
+def _work_metrics(meter: Meter, now: RuntimeMetrics) -> Iterator[MetricView]:
     waiting: Numbers = {("own",): float(now.jobs[0]), ("peers",): float(now.jobs[1])}
     yield labelled("meshnode_writer_waiting_jobs", GAUGE, "Queued write jobs.", ["lane"], waiting)
     yield single("meshnode_reader_jobs", GAUGE, "Queued or running queries.", meter.reads)
@@ -230,7 +230,7 @@ def _counts(name: str, help_text: str, labels: list[str], numbers: Mapping[Label
     return labelled(name, COUNTER, help_text, labels, {key: float(number) for key, number in numbers.items()})
 
 
-def _of_process() -> Iterable[MetricView]:
+def _process_metrics() -> Iterable[MetricView]:
     """Yield the standard Prometheus process metrics. Memory and file descriptors require `/proc`."""
     yield single("process_cpu_seconds_total", COUNTER, "CPU time of the process.", time.process_time())
     try:

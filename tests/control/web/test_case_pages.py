@@ -24,7 +24,7 @@ LONG = HOSTILE + "x" * 1_000_000
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks follow each other sooner than people need them."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.05)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.05)
 
 
 def side(site: str, name: str, value: Any) -> SideView:

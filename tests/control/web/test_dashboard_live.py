@@ -14,7 +14,15 @@ from support.dashboard import MeshInMemory, Served, large_mesh, peer
 
 from meshnode.api.views.metrics import GAUGE, labelled
 from meshnode.control.web import live
-from meshnode.control.web.live import APART_S, Hub, LiveFragment, LiveResponse, Pace, RefreshTrigger, event_text
+from meshnode.control.web.live import (
+    MIN_INTERVAL_S,
+    Hub,
+    LiveFragment,
+    LiveResponse,
+    RefreshTrigger,
+    Throttle,
+    event_text,
+)
 from meshnode.control.web.throughput import Rate, Throughput
 from meshnode.errors import BusyError
 from meshnode.util.notifier import ChangeNotifier
@@ -148,7 +156,7 @@ async def test_a_flood_of_changes_is_taken_to_its_end_and_rung_for_twice() -> No
         assert hub.seen[RefreshTrigger.CHANGES] == 1
         async with asyncio.timeout(60):
             while hub.seen[RefreshTrigger.CHANGES] < 2:
-                await hub.bell.wait(hub.bell.listen(), 1.0)
+                await hub.notifier.wait(hub.notifier.listen(), 1.0)
 
 
 def test_a_fragment_is_looked_at_twice_a_second_at_most_and_sent_when_it_differs() -> None:
@@ -156,18 +164,18 @@ def test_a_fragment_is_looked_at_twice_a_second_at_most_and_sent_when_it_differs
         return ""
 
     fragment = LiveFragment("rows", frozenset({RefreshTrigger.CHANGES}), html)
-    pace, seen = Pace([fragment]), dict.fromkeys(RefreshTrigger, 0)
+    pace, seen = Throttle([fragment]), dict.fromkeys(RefreshTrigger, 0)
     assert pace.due(seen, 0.0) == [fragment]
-    assert pace.news(fragment, "a", 0.0)
+    assert pace.has_changed(fragment, "a", 0.0)
     assert pace.due(seen, 10.0) == []
     seen[RefreshTrigger.TICK] += 1
     assert pace.due(seen, 10.0) == []
     seen[RefreshTrigger.CHANGES] += 1
-    assert pace.due(seen, APART_S / 2) == []
-    assert pace.wait_s(seen, APART_S / 2) == APART_S / 2
-    assert pace.due(seen, APART_S) == [fragment]
-    assert not pace.news(fragment, "a", APART_S)
-    assert pace.news(fragment, "b", APART_S)
+    assert pace.due(seen, MIN_INTERVAL_S / 2) == []
+    assert pace.wait_s(seen, MIN_INTERVAL_S / 2) == MIN_INTERVAL_S / 2
+    assert pace.due(seen, MIN_INTERVAL_S) == [fragment]
+    assert not pace.has_changed(fragment, "a", MIN_INTERVAL_S)
+    assert pace.has_changed(fragment, "b", MIN_INTERVAL_S)
 
 
 def test_lines_of_a_fragment_cannot_end_its_event() -> None:
@@ -213,7 +221,7 @@ async def test_a_stream_lets_its_session_live_on_and_ends_with_it(monkeypatch: p
 
 def test_a_source_that_failed_once_is_followed_again(monkeypatch: pytest.MonkeyPatch) -> None:
     """The node was busy for a moment: pages that stay open go on being true."""
-    monkeypatch.setattr(live, "AGAIN_S", 0.01)
+    monkeypatch.setattr(live, "RESUBSCRIBE_S", 0.01)
 
     class Busy(MeshInMemory):
         failures = 2
@@ -229,7 +237,7 @@ def test_a_source_that_failed_once_is_followed_again(monkeypatch: pytest.MonkeyP
         hub = Hub(node := Busy(), asyncio.Event())
         async with hub.watching(), asyncio.timeout(60):
             while node.failures or hub.seen[RefreshTrigger.CHANGES] < 3:  # two failures, then one change
-                await ChangeNotifier.wait(hub.bell.listen(), 0.05)
+                await ChangeNotifier.wait(hub.notifier.listen(), 0.05)
 
     asyncio.run(scenario())
 

@@ -29,7 +29,7 @@ HEX = re.compile("^[0-9a-f]{64}$")
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks follow each other sooner than people need them."""
     monkeypatch.setattr(live, "TICK_S", 0.2)
-    monkeypatch.setattr(live, "APART_S", 0.1)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 @pytest.fixture(scope="module")
@@ -146,7 +146,7 @@ def test_a_page_that_stays_open_while_thousands_are_written_does_not_grow(browse
         expect(page.locator("#events tbody tr")).to_have_count(EVENTS)
         assert max(messages) < 150_000
         for early, late in zip(received, received[2:], strict=False):
-            assert late - early > 2 * live.APART_S * 0.8  # two a second at most, as they arrive
+            assert late - early > 2 * live.MIN_INTERVAL_S * 0.8  # two a second at most, as they arrive
         assert held[-1] - held[2] < 4_000_000
 
 

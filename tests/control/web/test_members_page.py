@@ -28,7 +28,7 @@ HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img 
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks follow each other sooner than people need them."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.1)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 def told(page: Page) -> list[str]:

@@ -13,7 +13,7 @@ from meshnode.control.web.display.mesh_diagram import NARROW, WIDE, picture_of, 
 from meshnode.control.web.display.notice_help import KINDS
 from meshnode.control.web.navigation import state_of
 from meshnode.control.web.pages.mesh import attention_of
-from meshnode.control.web.rendering import named_home, told
+from meshnode.control.web.rendering import format_message, named_home
 from meshnode.control.web.throughput import Rate
 from meshnode.errors import CloseCode
 from meshnode.model.notice_kinds import NOTICE_KINDS
@@ -28,15 +28,17 @@ def test_what_steers_text_is_shown_and_what_is_long_is_cut() -> None:
 
 
 def test_backquotes_make_code_and_never_markup() -> None:
-    assert told("run `meshnode up <x>` & `y`") == "run <code>meshnode up &lt;x&gt;</code> &amp; <code>y</code>"
-    assert told("one ` <b>") == "one ` &lt;b&gt;"
+    assert (
+        format_message("run `meshnode up <x>` & `y`") == "run <code>meshnode up &lt;x&gt;</code> &amp; <code>y</code>"
+    )
+    assert format_message("one ` <b>") == "one ` &lt;b&gt;"
 
 
 def test_a_command_for_this_node_names_a_home_that_is_not_the_usual_one() -> None:
-    assert told("`meshnode up` & `id`", home="/srv/a b") == (
+    assert format_message("`meshnode up` & `id`", home="/srv/a b") == (
         "<code>meshnode --home &#39;/srv/a b&#39; up</code> &amp; <code>id</code>"
     )
-    assert told("`meshnode invite` here, `meshnode join` there", home="/x") == (
+    assert format_message("`meshnode invite` here, `meshnode join` there", home="/x") == (
         "<code>meshnode --home /x invite</code> here, <code>meshnode join</code> there"
     )
     assert (named_home("/x", "/x"), named_home("/x", "/y")) == ("", "/x")

@@ -25,7 +25,7 @@ HOSTILE = (
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
     """Looks follow each other sooner than people need them."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.1)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 @pytest.mark.parametrize(

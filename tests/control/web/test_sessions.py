@@ -16,7 +16,7 @@ from support.dashboard import MeshInMemory, Served, peer
 from meshnode.control import connection as connections
 from meshnode.control.connection import Connection
 from meshnode.control.web import page_context
-from meshnode.control.web.guard import CSP, HEADERS, Asked, refusal_of
+from meshnode.control.web.guard import CSP, HEADERS, RequestFacts, refusal_of
 from meshnode.control.web.pages import mesh
 from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, SessionStore
 
@@ -222,14 +222,14 @@ def test_only_so_many_are_open_at_once() -> None:
     assert doors.redeem(tickets[0]) is None
     sessions = [doors.redeem(ticket) for ticket in tickets[1:]]
     assert None not in sessions
-    assert doors.knows(str(sessions[0]))
+    assert doors.renew(str(sessions[0]))
     more = [doors.redeem(doors.ticket()) for _ in range(SESSIONS - 1)]
-    assert [doors.knows(str(each)) for each in sessions] == [True] + [False] * (TICKETS - 1)
-    assert all(doors.knows(str(each)) for each in more)
+    assert [doors.renew(str(each)) for each in sessions] == [True] + [False] * (TICKETS - 1)
+    assert all(doors.renew(str(each)) for each in more)
 
 
 def test_a_safe_request_is_judged_by_what_it_is_alone() -> None:
-    asked = Asked("GET", "/", f"127.0.0.1:{PORT}", None, "same-origin", known=True)
+    asked = RequestFacts("GET", "/", f"127.0.0.1:{PORT}", None, "same-origin", known=True)
     assert refusal_of(asked, PORT) is None
 
 

@@ -124,7 +124,7 @@ def files(*given: home.FileFacts) -> home.HomeFacts:
 BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, and what is named
     "lost triggers": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, ("notes",)), "warn", "notes"),
     "unsigned writes": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, waiting=3), "warn", "3 SQL writes"),
-    "rows to compare": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, looking=1), "warn", "1 table"),
+    "rows to compare": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, scanning=1), "warn", "1 table"),
     "no home": (home.evaluate_home, replace(HOME, folder=None), "fail", "meshnode init"),
     "a closed home": (home.evaluate_home, replace(HOME, folder=None, error="Permission denied"), "fail", "as the user"),
     "a file for a home": (home.evaluate_home, replace(HOME, is_folder=False), "fail", "not a folder"),
@@ -155,7 +155,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
     ),
     "a closed incarnation": (
         keys.evaluate_identity,
-        replace(IDENTITY, beside_error="no", closed=True),
+        replace(IDENTITY, home_error="no", closed=True),
         "fail",
         "`home`",
     ),
@@ -183,8 +183,8 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
     "a moved device": (keys.evaluate_identity, replace(IDENTITY, moved="on Monday"), "fail", "on Monday"),
     "a twin": (keys.evaluate_identity, replace(IDENTITY, twin=True), "fail", "identity resume"),
     "a copied database": (keys.evaluate_identity, replace(IDENTITY, stored="02"), "fail", "identity renew"),
-    "a lost incarnation": (keys.evaluate_identity, replace(IDENTITY, beside=None), "fail", "missing"),
-    "a bad incarnation": (keys.evaluate_identity, replace(IDENTITY, beside_error="is damaged"), "fail", "damaged"),
+    "a lost incarnation": (keys.evaluate_identity, replace(IDENTITY, in_home=None), "fail", "missing"),
+    "a bad incarnation": (keys.evaluate_identity, replace(IDENTITY, home_error="is damaged"), "fail", "damaged"),
     "a renewal cut short": (keys.evaluate_identity, replace(IDENTITY, renewing=True), "warn", "renew INVITE"),
     "no database": (database.evaluate_database, replace(DATABASE, there=False), "fail", "missing"),
     "a locked database": (database.evaluate_database, replace(DATABASE, locked=True), "warn", "--passphrase-fd"),

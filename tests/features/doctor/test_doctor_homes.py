@@ -28,7 +28,7 @@ from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.database import evaluate_database
 from meshnode.features.doctor.offline import diagnose_offline
-from meshnode.features.doctor.probe_database import read_through
+from meshnode.features.doctor.probe_database import scan_database
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.move_marker import MoveMarker, mark_moved
@@ -339,11 +339,11 @@ async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> No
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute("CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n"
                            " LIMIT 20000) SELECT i, hex(randomblob(8)) AS text FROM n")  # fmt: skip
-    facts = read_through(DiagnosticContext(home, 0, home.config), 0.0)
+    facts = scan_database(DiagnosticContext(home, 0, home.config), 0.0)
     assert (facts.finished, facts.problems) == (False, ())
     (finding,) = evaluate_database(facts)
     assert (finding.verdict, "timed out" in finding.found) == ("warn", True)
-    assert read_through(DiagnosticContext(home, 0, home.config), 60.0).finished
+    assert scan_database(DiagnosticContext(home, 0, home.config), 60.0).finished
 
 
 @pytest.mark.usefixtures("cheap_passphrases")
@@ -383,11 +383,11 @@ async def test_a_port_that_another_program_has(path: Path) -> None:
 async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as taking:
         config = Config(metrics_port=taking.getsockname()[1], dashboard_port=free_port())
-        patient = DiagnosticContext(Home(path), 0, config)
-        said = of(await diagnose(patient, ["port"]), "port")[1]
+        context = DiagnosticContext(Home(path), 0, config)
+        said = of(await diagnose(context, ["port"]), "port")[1]
     assert f"(`metrics_port`) is taken by {'process' if sys.platform.startswith('linux') else ''}" in said
     assert "dashboard_port" not in said
-    assert "metrics_port" not in of(await diagnose(patient, ["port"]), "port")[1]
+    assert "metrics_port" not in of(await diagnose(context, ["port"]), "port")[1]
 
 
 async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -425,9 +425,9 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             assert str(ports[1]) in of(view, "port")[1]
             b.home.config_path.write_text("port = what")
             assert of(await b.doctor(["config"]), "config")[0] == "fail"
-            beside = await diagnose_offline(homes[0], ["node", "port"])
-            assert of(beside, "node")[0] == "pass"
-            assert "an embedded Node" in of(beside, "node")[1]
+            in_home = await diagnose_offline(homes[0], ["node", "port"])
+            assert of(in_home, "node")[0] == "pass"
+            assert "an embedded Node" in of(in_home, "node")[1]
             await b.add_table("plans", KEY, COLUMNS)
             await b.put("plans", {"id": "p1"}, {"done": 1})
 

@@ -38,7 +38,7 @@ NARROW: Final = Canvas("narrow", 340, 340, few=6, label=11, ring_label=8)
 
 
 @dataclass(frozen=True, slots=True)
-class Standing:
+class SyncState:
     """A peer's state as a colour class and a label."""
 
     kind: str  # good, warn, bad, idle
@@ -94,17 +94,17 @@ class Picture:
     left_out: int
 
 
-def peer_state(peer: PeerView) -> Standing:
+def peer_state(peer: PeerView) -> SyncState:
     """Return a peer's sync state."""
     if peer.stuck:
-        return Standing("bad", "stalled")
+        return SyncState("bad", "stalled")
     if not peer.linked:
-        return Standing("idle", "relayed" if peer.via else "disconnected")
+        return SyncState("idle", "relayed" if peer.via else "disconnected")
     if peer.behind or peer.ahead:
-        return Standing("warn", "syncing")
+        return SyncState("warn", "syncing")
     if peer.groups_behind or peer.groups_ahead:
-        return Standing("warn", "partly applied")
-    return Standing("good", "up to date")
+        return SyncState("warn", "partly applied")
+    return SyncState("good", "up to date")
 
 
 def lag_of(peer: PeerView) -> str:

@@ -26,7 +26,7 @@ class NoticeHelp:
 
 _SEE: Final = re.compile(r"\b(Members|Tables|Conflicts|Doctor)\b")
 _UPDATE: Final = "If this continues, install the same meshnode version on both devices."
-_REMAINS: Final = "No action is needed."
+_NO_ACTION: Final = "No action is needed."
 
 KINDS: Final[Mapping[str, NoticeHelp]] = {
     "skew": NoticeHelp(
@@ -37,8 +37,8 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "clock-ahead": NoticeHelp(
         "This device dates its changes in the future", "Check the time, then run `meshnode clock --repair`."
     ),
-    "clock-recovered": NoticeHelp("Future-dated changes were reissued", _REMAINS),
-    "voided": NoticeHelp("A change that its author has since reissued was ignored", _REMAINS),
+    "clock-recovered": NoticeHelp("Future-dated changes were reissued", _NO_ACTION),
+    "voided": NoticeHelp("A change that its author has since reissued was ignored", _NO_ACTION),
     "quota": NoticeHelp("A device exceeded its quota of held events", "Add the missing tables: see Tables."),
     "hlc-reuse": NoticeHelp(
         "A device wrote two events with the same timestamp",
@@ -53,7 +53,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
         "Events with an invalid signature", "Check that device: the events differ from what was signed."
     ),
     "retired-signer": NoticeHelp("A retired device kept writing", "Its new writes were rejected. See Members."),
-    "late-below-cutoff": NoticeHelp("Events arrived from before a device's retirement", _REMAINS),
+    "late-below-cutoff": NoticeHelp("Events arrived from before a device's retirement", _NO_ACTION),
     "retired-claim": NoticeHelp(
         "A device claims to be retired", "If that is correct, retire it here too: see Members."
     ),
@@ -65,7 +65,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "unresolved-key": NoticeHelp(
         "A row has an incompatible key", "Compare the table's primary key on both devices: see Tables."
     ),
-    "forgotten": NoticeHelp("Writes to a forgotten row", _REMAINS),
+    "forgotten": NoticeHelp("Writes to a forgotten row", _NO_ACTION),
     "schema-drift": NoticeHelp("Peers write columns that are missing here", "Add the columns here: see Tables."),
     "table-unusable": NoticeHelp("A table cannot sync", "See Tables for the reason, then alter the table in SQLite."),
     "withheld": NoticeHelp(
@@ -98,15 +98,15 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "conflicts-dropped": NoticeHelp("Too many conflicts; some were dropped", "Resolve the open ones: see Conflicts."),
     "unsigned": NoticeHelp("Local changes are not syncing yet", "They sync once this device may write: see Members."),
     "unsyncable": NoticeHelp("Some rows cannot sync", "Fix the reported problem in the application's database."),
-    "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _REMAINS),
-    "mended": NoticeHelp("Rows or clocks were repaired", _REMAINS),
+    "unwatched": NoticeHelp("Change capture on an adopted table was interrupted", _NO_ACTION),
+    "mended": NoticeHelp("Rows or clocks were repaired", _NO_ACTION),
     "too-many-peers": NoticeHelp(
         "The connection limit was reached", "Raise `max_links` if this device has enough memory."
     ),
     "handshakes": NoticeHelp("Many handshakes failed", "To find the device, see the links check on the Doctor page."),
     "handshake-failed": NoticeHelp("A handshake failed", "See the links check on the Doctor page."),
     "taking-back": NoticeHelp("Revoked writes are being reverted", "Rows may show revoked values until this finishes."),
-    "taken-back": NoticeHelp("Revoked writes were reverted", _REMAINS),
+    "taken-back": NoticeHelp("Revoked writes were reverted", _NO_ACTION),
     "retired": NoticeHelp(
         "A retired device was refused", "Retirement is permanent. It can rejoin as a new device: see Members."
     ),
@@ -114,7 +114,7 @@ KINDS: Final[Mapping[str, NoticeHelp]] = {
     "not-authenticated": NoticeHelp("A device failed to authenticate", _UPDATE),
     "protocol-error": NoticeHelp("A device violated the protocol", _UPDATE),
     "version": NoticeHelp("A device uses a different protocol version", "Install the same version on both."),
-    "limit": NoticeHelp("A device was refused because a limit was reached", _REMAINS),
+    "limit": NoticeHelp("A device was refused because a limit was reached", _NO_ACTION),
     "internal": NoticeHelp("An internal error occurred", "See the node's log."),
     "erasure-due": NoticeHelp(
         "A forgotten row may still be on disk", "It is erased automatically; other readers may delay this."

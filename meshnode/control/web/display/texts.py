@@ -11,7 +11,7 @@ import re
 from typing import Final
 
 SHOWN: Final = 80  # characters of a value in a table or a line
-_STEERS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
+_CONTROLS: Final = re.compile("[\x00-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u206f\ufeff]")
 _KEEPS: Final = frozenset("\n\t")
 _HUES: Final = 12
 _BYTES: Final = ("B", "KiB", "MiB", "GiB", "TiB")
@@ -23,7 +23,7 @@ def shown(value: object, most: int = SHOWN) -> str:
     """Return one truncated line, with control and bidirectional characters escaped."""
     text = str(value)
     cut = text[: most + 1]
-    line = _STEERS.sub(_escape, cut[:most]).encode("utf-8", "backslashreplace").decode()
+    line = _CONTROLS.sub(_escape, cut[:most]).encode("utf-8", "backslashreplace").decode()
     return line if len(cut) <= most else f"{line}…"
 
 
@@ -39,7 +39,7 @@ def label(value: object, most: int) -> str:
 def whole(value: object, most: int = 100_000) -> str:
     """Format like `shown`, but keep newlines and tabs."""
     text = str(value)
-    kept = "".join(c if c in _KEEPS else _STEERS.sub(_escape, c) for c in text[:most])
+    kept = "".join(c if c in _KEEPS else _CONTROLS.sub(_escape, c) for c in text[:most])
     kept = kept.encode("utf-8", "backslashreplace").decode()
     return kept if len(text) <= most else f"{kept}…"
 

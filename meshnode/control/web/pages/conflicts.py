@@ -73,7 +73,7 @@ async def _cards(web: Web, query: Query) -> Context:
     except NotFoundError as error:
         found, missing = [], str(error)
     kept = {name: text for name, text in (("show", "all" if everything else ""), ("table", table or "")) if text}
-    status = await web.looks.status()
+    status = await web.reads.status()
     part = paginate(found, CARDS, PATH, {**kept, "page": query.get("page", "1")})
     return {
         "counts": status.conflicts,
@@ -159,14 +159,14 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         form = await read_form(request)
         site = form.get("site", "")
         receipt = await web.operations.resolve_conflict(form.get("id", ""), prefer=site)
-        return _told(request, outcome(receipt, _name_of(await web.looks.status(), site)))
+        return _respond(request, outcome(receipt, _name_of(await web.reads.status(), site)))
 
     async def leave(request: Request) -> Response:
         form = await read_form(request)
-        return _told(request, outcome(await web.operations.acknowledge_conflict(form.get("id", "")), ""))
+        return _respond(request, outcome(await web.operations.acknowledge_conflict(form.get("id", "")), ""))
 
-    def _told(request: Request, text: str) -> Response:
-        web.looks.again()
+    def _respond(request: Request, text: str) -> Response:
+        web.reads.invalidate()
         web.hub.wake(RefreshTrigger.CONFLICTS)
         return action_response(web, request, text, back=PATH)
 

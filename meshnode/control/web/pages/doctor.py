@@ -64,32 +64,32 @@ class CheckRow:
 
 
 async def _checks(web: Web, _query: Query) -> Context:
-    examination = web.examination
-    if not examination.begun:
-        examination.begin()  # the first page load starts a run that all pages share
+    doctor = web.doctor
+    if not doctor.begun:
+        doctor.begin()  # the first page load starts a run that all pages share
     return {
-        "retired": (await web.looks.status()).retired,
-        "rows": rows_of(examination),
-        "running": examination.running,
-        "current": examination.current,
-        "done": examination.done,
-        "of": len(examination.wanted),
-        "summary": summary_of(examination),
-        "latest_ms": max((each.at_ms for each in examination.looked.values()), default=None),
+        "retired": (await web.reads.status()).retired,
+        "rows": rows_of(doctor),
+        "running": doctor.running,
+        "current": doctor.current,
+        "done": doctor.done,
+        "of": len(doctor.wanted),
+        "summary": summary_of(doctor),
+        "latest_ms": max((each.at_ms for each in doctor.looked.values()), default=None),
     }
 
 
-def rows_of(examination: DoctorRunner) -> list[CheckRow]:
+def rows_of(doctor: DoctorRunner) -> list[CheckRow]:
     """Return the checks, worst verdict first and otherwise in run order."""
-    rows = [CheckRow(name, examination.looked.get(name), name == examination.current) for name in NAMES]
+    rows = [CheckRow(name, doctor.looked.get(name), name == doctor.current) for name in NAMES]
     return sorted(rows, key=lambda row: -1 if row.looked is None else VERDICTS.index(row.looked.verdict), reverse=True)
 
 
-def summary_of(examination: DoctorRunner) -> str:
+def summary_of(doctor: DoctorRunner) -> str:
     """Summarize the run in one sentence, which screen readers announce."""
-    if examination.running:
-        return f"Running {count(len(examination.wanted), 'check')}."
-    verdicts = [each.verdict for each in examination.looked.values()]
+    if doctor.running:
+        return f"Running {count(len(doctor.wanted), 'check')}."
+    verdicts = [each.verdict for each in doctor.looked.values()]
     counts = [f"{verdicts.count(verdict)} {_ONES[verdict]}" for verdict in reversed(VERDICTS)]
     return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
 
@@ -98,7 +98,7 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
     async def run(request: Request) -> Response:
         form = await read_form(request)
         name = form.get("check", "")
-        if not web.examination.begin([name] if name else []):
+        if not web.doctor.begin([name] if name else []):
             return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
         text = f"Running the {name} check again." if name else "Running all checks again."
         return action_response(web, request, f"{text} Results appear here.", back="/doctor")

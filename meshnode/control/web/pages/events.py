@@ -21,7 +21,7 @@ from meshnode.model.event import parse_event_untrusted, split_event_untrusted
 
 EVENTS: Final = 100  # per page, which also bounds the size of the DOM
 INSIDE: Final = 24_000  # characters shown of an event's bytes and of each value; the download is complete
-LOOKS: Final = 64  # most log pages to search for an event id
+SEARCH_PAGES: Final = 64  # most log pages to search for an event id
 CHOICES: Final = 200  # tables and sites to choose from
 _BEYOND: Final = 2**63 - 1  # above every position
 _FILTERS: Final = ("table", "site", "verdict")
@@ -57,12 +57,12 @@ async def _read(web: Web, query: Query) -> EventPage:
 
 async def _events(web: Web, query: Query) -> Context:
     found = await _read(web, query)
-    people, kept = SiteLabels(await web.looks.status()), _filtered(query)
+    labels, kept = SiteLabels(await web.reads.status()), _filtered(query)
     live = _position(query, "above") is None and _position(query, "upto") is None
     newest = found.events[0].position if found.events else 0
-    came = web.looks.came(newest) if live and not kept else 0
+    came = web.reads.came(newest) if live and not kept else 0
     return {
-        "events": [_line(each, people) for each in found.events],
+        "events": [_line(each, labels) for each in found.events],
         "live": live,
         "came": max(came - EVENTS, 0),
         "filtered": bool(kept),
@@ -74,9 +74,9 @@ async def _events(web: Web, query: Query) -> Context:
     }
 
 
-def _line(event: EventView, people: SiteLabels) -> tuple[object, ...]:
+def _line(event: EventView, labels: SiteLabels) -> tuple[object, ...]:
     key = "" if event.key is None else ", ".join(display_value(each, most=32).text for each in event.key.values())
-    return event, people.of(event.site), key, address("/events/one", position=str(event.position))
+    return event, labels.of(event.site), key, address("/events/one", position=str(event.position))
 
 
 async def _newer(web: Web, query: Query) -> Context:
@@ -89,8 +89,8 @@ async def _newer(web: Web, query: Query) -> Context:
 
 
 async def _choices(web: Web, query: Query) -> Context:
-    status = await web.looks.status()
-    named = [each.table for each in await web.looks.tables()] + sorted(status.waiting)
+    status = await web.reads.status()
+    named = [each.table for each in await web.reads.tables()] + sorted(status.waiting)
     sites = [(each.site, shown(each.name or each.short, 40), each.short) for each in SiteLabels(status).all[:CHOICES]]
     return {
         "choices": [(name, shown(name, 40)) for name in named[:CHOICES]],
@@ -109,7 +109,7 @@ async def _one(web: Web, query: Query) -> Context:
         "title": f"Event {event.position:,}",
         "event": event,
         "verified": verify,
-        "by": SiteLabels(await web.looks.status()).of(event.site),
+        "by": SiteLabels(await web.reads.status()).of(event.site),
         "keys": [(shown(name, 40), display_value(value, INSIDE)) for name, value in key.items()],
         "values": written(data),
         "data": display_value(data, INSIDE),
@@ -131,7 +131,7 @@ async def event_at(web: Web, query: Query, *, verify: bool = False) -> EventView
 async def position_of(web: Web, id_: str, ms: int) -> int:
     """Find an event's log position by id and timestamp, searching from the newest. Raises NotFoundError."""
     before = _BEYOND
-    for _ in range(LOOKS):
+    for _ in range(SEARCH_PAGES):
         page = await web.operations.events(EventQuery(since_ms=ms, until_ms=ms), before=before, limit=EVENTS)
         found = next((each.position for each in page.events if each.id == id_), None)
         if found is not None:

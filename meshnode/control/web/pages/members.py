@@ -17,17 +17,17 @@ _ROLES: Final = (AUTHORITY, MEMBER, READER)
 
 
 async def _asking(web: Web, _query: Query) -> Context:
-    status = await web.looks.status()
+    status = await web.reads.status()
     return {
         "asking": status.asking[:QUESTIONS],
         "asking_more": max(len(status.asking) - QUESTIONS, 0),
         "warnings": status.warnings,
-        "lonely": roster.is_only_authority(await web.looks.members()),
+        "lonely": roster.is_only_authority(await web.reads.members()),
     }
 
 
 async def _pairing(web: Web, _query: Query) -> Context:
-    status, members = await web.looks.status(), await web.looks.members()
+    status, members = await web.reads.status(), await web.reads.members()
     invites = await web.invites.look(web.operations)
     here = {made.id for made, _ in invites}
     elsewhere = [each for each in await web.operations.invites() if each.id not in here]
@@ -43,7 +43,7 @@ async def _pairing(web: Web, _query: Query) -> Context:
 
 
 async def _device(web: Web, query: Query) -> Context:
-    members = await web.looks.members()
+    members = await web.reads.members()
     device = roster.find_member(members, query.get("device", ""))
     return {
         "device": device,
@@ -58,7 +58,7 @@ async def _device(web: Web, query: Query) -> Context:
 
 
 async def _members(web: Web, query: Query) -> Context:
-    members = await web.looks.members()
+    members = await web.reads.members()
     rows = [(each, roster.member_state(each), roster.rank_of(each)) for each in members[:ROWS]]
     return {
         "rows": rows,

@@ -94,7 +94,7 @@ async def _retire(web: Web, request: Request, form: Form) -> Response:
     except MembershipError as error:
         if company or not str(error).endswith(CASCADE_HINT):
             raise
-        template = "fragments/company.html" if is_htmx_request(request) else "company.html"
+        template = "fragments/retire-cascade.html" if is_htmx_request(request) else "retire-cascade.html"
         context = {"text": str(error), "kind": "bad", "site": site, "back": _back(form)}
         return HTMLResponse(web.render(template, context))
     lost = f" Also removed: {', '.join(shown(each, 40) for each in record.lost)}." if record.lost else ""

@@ -36,8 +36,8 @@ class Attention:
 
 
 async def _mesh(web: Web, _query: Query) -> Context:
-    status = settled(await web.looks.status())
-    throughput = await web.looks.throughput()
+    status = settled(await web.reads.status())
+    throughput = await web.reads.throughput()
     members = members_of(status)[:ROWS]
     attention = list(attention_of(status))
     return {
@@ -91,9 +91,9 @@ def attention_of(status: Status) -> Iterator[Attention]:
 
 def _lagging_text(group: LaggingView) -> str:
     far = "" if group.gap_ms is None else f" by {span(group.gap_ms)}"
-    told = f" ({shown(group.told_by, 40)})" if group.told_by else ""
+    reporter = f" ({shown(group.told_by, 40)})" if group.told_by else ""
     name = shown(group.name or group.site[:8], 40)
-    return f"Table {shown(group.table)} is behind {name}{far}: {_WHY.get(group.reason, group.reason)}{told}."
+    return f"Table {shown(group.table)} is behind {name}{far}: {_WHY.get(group.reason, group.reason)}{reporter}."
 
 
 def _routes(web: Web) -> Sequence[BaseRoute]:

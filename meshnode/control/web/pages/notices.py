@@ -46,8 +46,8 @@ class NoticeLine:
 async def _lines(web: Web, query: Query) -> Context:
     everything, kind = query.get("show") == "all", query.get("kind") or None
     found = await web.operations.notices(everything=everything)
-    status = await web.looks.status()
-    tables = {each.table for each in await web.looks.tables() if not each.unusable}
+    status = await web.reads.status()
+    tables = {each.table for each in await web.reads.tables() if not each.unusable}
     kinds = Counter(each.kind for each in found)
     chosen = [each for each in found if kind in (None, each.kind)]
     kept = {name: text for name, text in (("show", "all" if everything else ""), ("kind", kind or "")) if text}
@@ -92,7 +92,7 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         if not (number.isascii() and number.isdigit() and len(number) < 19):
             raise UsageError("the notice id must be a number")
         await web.operations.acknowledge([int(number)])
-        return _told(request, f"Notice {number} acknowledged. It will reappear if it recurs.")
+        return _respond(request, f"Notice {number} acknowledged. It will reappear if it recurs.")
 
     async def acknowledge_all(request: Request) -> Response:
         """Acknowledge the notices on all pages, except those raised since the page was rendered."""
@@ -104,10 +104,10 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
         newer = len(found) - len(seen)
         rest = f" Kept {count(newer, 'newer notice')}." if newer else ""
-        return _told(request, f"{count(done, 'notice')} acknowledged.{rest}")
+        return _respond(request, f"{count(done, 'notice')} acknowledged.{rest}")
 
-    def _told(request: Request, text: str) -> Response:
-        web.looks.again()
+    def _respond(request: Request, text: str) -> Response:
+        web.reads.invalidate()
         web.hub.wake(RefreshTrigger.NOTICES)
         return action_response(web, request, text, back=PATH)
 

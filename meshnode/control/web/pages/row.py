@@ -60,22 +60,22 @@ async def _row(web: Web, query: Query) -> Context:
     found = await web.operations.explain(table, key)
     if found is None:
         raise NotFoundError(f"table {shown(table)!r} has no record of this row")
-    people = SiteLabels(await web.looks.status())
+    labels = SiteLabels(await web.reads.status())
     conflicts = [each for each in await web.operations.conflicts(table) if each.key == key]
     room = INSIDE // max(len(found.columns), 1)
     return {
         "found": found,
         "standing": _standing(found),
         "keys": [(shown(name, 40), display_value(value, INSIDE // 16, PREVIEW)) for name, value in key.items()],
-        "cells": [_cell(query, each, people, room) for each in found.columns],
-        "existence": _write(found.existence, people),
-        "tombstone": _write(found.tombstone, people),
+        "cells": [_cell(query, each, labels, room) for each in found.columns],
+        "existence": _write(found.existence, labels),
+        "tombstone": _write(found.tombstone, labels),
         "conflicts": [
-            (each, people.of(each.ours.site), display_value(each.ours.value), people.of(each.theirs.site),
+            (each, labels.of(each.ours.site), display_value(each.ours.value), labels.of(each.theirs.site),
              display_value(each.theirs.value))
             for each in conflicts[:CONFLICTS]
         ],
-        "people": people,
+        "people": labels,
     }  # fmt: skip
 
 
@@ -87,18 +87,18 @@ def _standing(found: RowExplanation) -> tuple[str, str]:
     return "idle", "not in the table" if found.reason else "deleted"
 
 
-def _cell(query: Query, cell: CellView, people: SiteLabels, room: int) -> Cell:
+def _cell(query: Query, cell: CellView, labels: SiteLabels, room: int) -> Cell:
     value = {"cleared": CLEARED, "unmaterialized": UNMATERIALIZED}.get(cell.state)
     if value is None:
         value = EVICTED if cell.value is msgspec.UNSET else display_value(cell.value, room, PREVIEW)
     href = ""
     if value.large and not value.whole:
         href = address("/tables/value", table=query["table"], key=query["key"], column=cell.name)
-    return Cell(shown(cell.name, 60), element_id(cell.name), cell.state, value, _write(cell.clock, people), href)
+    return Cell(shown(cell.name, 60), element_id(cell.name), cell.state, value, _write(cell.clock, labels), href)
 
 
-def _write(clock: ClockView | None, people: SiteLabels) -> Write | None:
-    return None if clock is None else Write(people.of(clock.site), *clock.hlc, clock.event)
+def _write(clock: ClockView | None, labels: SiteLabels) -> Write | None:
+    return None if clock is None else Write(labels.of(clock.site), *clock.hlc, clock.event)
 
 
 def value_of(web: Web) -> Callable[[Request], Awaitable[Response]]:

@@ -37,7 +37,7 @@ class Line:
 async def table_named(web: Web, query: Query) -> TableView:
     """Return the requested table. Raises NotFoundError if it is missing or unusable."""
     name = query.get("table", "")
-    found = next((each for each in await web.looks.tables() if each.table == name), None)
+    found = next((each for each in await web.reads.tables() if each.table == name), None)
     if found is None:
         raise NotFoundError(f"no table {shown(name)!r} is registered; see `meshnode table list`")
     if found.unusable:
@@ -98,7 +98,7 @@ def page(classes: Sequence[tuple[str, str]]) -> Page:
         table = await table_named(web, query)
         typed = [(f"k{at}", shown(column.name, 40), query.get(f"k{at}", "")) for at, column in enumerate(table.key)]
         return {"title": shown(table.table), "typed": typed, "classes": classes,
-                "retired": (await web.looks.status()).retired}  # fmt: skip
+                "retired": (await web.reads.status()).retired}  # fmt: skip
 
     async def about(web: Web, query: Query) -> Context:
         return {"table": await table_named(web, query)}

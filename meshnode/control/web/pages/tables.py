@@ -17,7 +17,7 @@ from meshnode.control.web.pages import row, rows
 from meshnode.model.policy import TableClass
 
 LINES: Final = 500  # most tables shown; `meshnode table list` lists all
-WHAT_CLASSES_ARE: Final = {
+CLASS_DESCRIPTIONS: Final = {
     "shared": "it syncs to every member",
     "raw": "it syncs only while replicate_raw_ingress is on",
     "private": "it never leaves this device",
@@ -25,7 +25,7 @@ WHAT_CLASSES_ARE: Final = {
 
 
 async def _tables(web: Web, _query: Query) -> Context:
-    status, tables = await web.looks.status(), await web.looks.tables()
+    status, tables = await web.reads.status(), await web.reads.tables()
     return {
         "tables": [
             (each, address("/tables/rows", table=each.table), element_id(each.table)) for each in tables[:LINES]
@@ -53,8 +53,8 @@ def _routes(web: Web) -> Sequence[BaseRoute]:
         form = await read_form(request)
         table, kind = form.get("table", ""), form.get("class", "")
         await web.operations.classify(table, kind)
-        web.looks.again()
-        text = f"{shown(table)} is now {shown(kind)}: {WHAT_CLASSES_ARE.get(kind, '')}."
+        web.reads.invalidate()
+        text = f"{shown(table)} is now {shown(kind)}: {CLASS_DESCRIPTIONS.get(kind, '')}."
         return action_response(web, request, text, back=address("/tables/rows", table=table))
 
     return [
@@ -72,4 +72,4 @@ PAGE: Final = Page(
     fragments=(Fragment("tables", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _tables),),
     routes=_routes,
 )
-PARTS: Final = (rows.page([(each.value, WHAT_CLASSES_ARE[each.value]) for each in TableClass]), row.PAGE)
+PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE)

@@ -128,8 +128,8 @@
   function pass() {
     clearTimeout(passing);
     passing = setTimeout(() => {
-      const told = one("#said [data-passes]");
-      if (told && (document.hidden || told.matches(":hover"))) pass(); else if (told) told.remove();
+      const message = one("#said [data-passes]");
+      if (message && (document.hidden || message.matches(":hover"))) pass(); else if (message) message.remove();
     }, PASSES_MS);
   }
   document.addEventListener("htmx:afterRequest", pass);
