@@ -1,4 +1,4 @@
-"""Whatever an operation is asked with, it answers as its document says: a value, or a typed error that is short."""
+"""For any arguments, an operation returns a documented value or a short typed error."""
 
 from __future__ import annotations
 
@@ -163,7 +163,7 @@ def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Ru
 
 
 @pytest.mark.parametrize("name", sorted(each.name for each in OPERATIONS.values()))
-def test_an_operation_answers_whatever_it_is_asked_with(name: str, asked: tuple[asyncio.Runner, Node]) -> None:
+def test_operation_responds_as_documented_to_any_arguments(name: str, asked: tuple[asyncio.Runner, Node]) -> None:
     runner, node = asked
     operation = OPERATIONS[f"/v1/{name}"]
     judge = Judge(json.loads(document_bytes()))

@@ -1,4 +1,4 @@
-"""What no operation answers: every such request gets a typed error, and none harms the node."""
+"""Invalid control requests get a typed error and do not harm the node."""
 
 from __future__ import annotations
 
@@ -49,27 +49,27 @@ def said(answer: Answer) -> tuple[int, str]:
     return answer.status, JUDGE.failure(answer)
 
 
-async def test_a_path_that_there_is_not(api: Api) -> None:
+async def test_unknown_path_is_refused(api: Api) -> None:
     paths = ("/", "/v1", "/v1/", "/v1/status/", "/v2/status", "/v1/nothing", "/v1/%73tatus%00", "/v1/../v1/status")
     for path in paths:
         for method in ("GET", "POST", "OPTIONS"):
             assert said(await api.ask(method, path)) == (404, "NotFoundError"), (method, path)
 
 
-async def test_a_method_that_there_is_not(api: Api) -> None:
+async def test_unsupported_method_is_refused(api: Api) -> None:
     for method in ("OPTIONS", "PUT", "DELETE", "PATCH", "TRACE", "BREW"):
         for path, allowed in (("/v1/status", "GET, POST"), ("/v1/put", "POST"), ("/v1/openapi.json", "GET")):
             answer = await api.ask(method, path)
             assert (*said(answer), answer.headers["allow"]) == (405, "UsageError", allowed)
 
 
-async def test_head_has_the_head_of_that_error_and_no_body(api: Api) -> None:
+async def test_head_error_has_no_body(api: Api) -> None:
     for path in ("/v1/status", "/v1/changes", "/v1/openapi.json"):
         answer = await api.ask("HEAD", path)
         assert (answer.status, answer.body, answer.headers["content-type"]) == (405, b"", "application/json")
 
 
-async def test_no_operation_that_writes_is_a_get(api: Api) -> None:
+async def test_writing_operations_refuse_get(api: Api) -> None:
     for operation in OPERATIONS.values():
         if not operation.reads:
             assert said(await api.ask("GET", operation.path)) == (405, "UsageError")
@@ -98,14 +98,14 @@ BODIES = (
 )
 
 
-async def test_a_body_that_is_no_arguments(api: Api) -> None:
+async def test_invalid_body_is_refused(api: Api) -> None:
     for body, says in BODIES:
         answer = await api.ask("POST", "/v1/get", body)
         assert (body[:40], *said(answer)) == (body[:40], 400, "UsageError")
         assert says in answer.json["message"]
 
 
-async def test_unknown_names_are_refused_in_what_is_inside_too(api: Api) -> None:
+async def test_unknown_nested_fields_are_refused(api: Api) -> None:
     for name, arguments in (
         ("events", {"query": {"tabel": "notes"}}),
         ("import-rows", {"table": "notes", "rows": [{"key": {"id": "a"}, "columns": {}, "colums": {}}]}),
@@ -113,14 +113,14 @@ async def test_unknown_names_are_refused_in_what_is_inside_too(api: Api) -> None
         assert said(await api.post(name, arguments)) == (400, "UsageError")
 
 
-async def test_a_body_that_is_not_said_to_be_json(api: Api) -> None:
+async def test_wrong_content_type_is_refused(api: Api) -> None:
     for content_type in (None, "text/plain", "application/x-www-form-urlencoded", "application/jsonl"):
         assert said(await api.ask("POST", "/v1/status", b"{}", content_type=content_type)) == (415, "UsageError")
         assert (await api.ask("POST", "/v1/status", content_type=content_type)).status == 200  # there is none
     assert (await api.ask("POST", "/v1/status", b"{}", content_type="Application/JSON; charset=utf-8")).status == 200
 
 
-async def test_arguments_in_the_wrong_place_or_form(api: Api) -> None:
+async def test_misplaced_or_malformed_arguments_are_refused(api: Api) -> None:
     assert said(await api.ask("POST", "/v1/frontier?peer=nas", b"{}")) == (400, "UsageError")
     for query in ("unheard=1", "peer=a&peer=b"):
         assert said(await api.ask("GET", f"/v1/frontier?{query}")) == (400, "UsageError")
@@ -135,7 +135,7 @@ async def test_a_body_that_is_too_large_is_not_read(api: Api) -> None:
     assert answer.headers["connection"] == "close"
 
 
-async def test_a_body_that_grows_too_large_is_read_no_further(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_oversized_streamed_body_is_cut_off(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_parser, "BODY_BYTES", 1000)
     head = b"POST /v1/put HTTP/1.1\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n"
     assert said(await api.send(head, b"3e9\r\n" + b" " * 1001 + b"\r\n", method="POST")) == (413, "UsageError")
@@ -157,33 +157,33 @@ def _answered(error: Exception) -> Answer:
     return Answer(answer.status_code, dict(answer.headers), bytes(answer.body))
 
 
-async def test_what_one_request_had_is_given_back(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_body_budget_is_released_after_a_request(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_parser, "BODIES_BYTES", 1000)
     for _ in range(3):
         assert said(await api.ask("POST", "/v1/status", b" " * 1001)) == (503, "BusyError")
         assert (await api.ask("POST", "/v1/status", b" " * 900 + b"{}")).status == 200
 
 
-async def test_a_body_that_does_not_come_is_not_waited_for(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_missing_body_times_out(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(request_parser, "BODY_S", 0.01)
     answer = await api.ask("POST", "/v1/put", b"{", length=10)
     assert said(answer) == (408, "UsageError")
 
 
-async def test_a_head_that_does_not_come_is_not_waited_for(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_missing_headers_time_out(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "HEAD_S", 0.01)
     for sent in (b"", b"G", b"GET /v1/status HTTP/1.1\r\nHost: x\r\n"):
         assert said(await api.send(sent)) == (408, "UsageError")
 
 
-async def test_what_is_no_http(api: Api) -> None:
+async def test_non_http_input_is_refused(api: Api) -> None:
     tls = b"\x16\x03\x01\x00\x00" * 40 + b"\r\n\r\n"
     for sent in (tls, b"GET /\r\n\r\n", b"GET /v1/status HTTP/1.1\r\n\r\n", b"x" * 100_000):
         assert said(await api.send(sent)) == (400, "UsageError")
     assert (await api.send(STATUS)).status == 200
 
 
-async def test_connections_have_a_bound(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_connection_count_is_limited(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "CONNECTIONS", 2)
     lost = asyncio.Semaphore(0)
     losing = Connection.connection_lost
@@ -205,9 +205,7 @@ async def test_connections_have_a_bound(api: Api, monkeypatch: pytest.MonkeyPatc
     held.pop()[1].close()
 
 
-async def test_who_does_not_read_makes_room_for_who_does(
-    api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_stalled_client_is_evicted(api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(connection, "CONNECTIONS", 1)
     monkeypatch.setattr(connection, "STALLED_S", 0.0)
     stalled = asyncio.Event()
@@ -228,14 +226,14 @@ async def test_who_does_not_read_makes_room_for_who_does(
     writer.close()
 
 
-async def test_a_fault_is_told_as_an_error_and_its_detail_is_not(api: Api, node: MemoryNode) -> None:
+async def test_internal_error_hides_its_details(api: Api, node: MemoryNode) -> None:
     node.failure = ZeroDivisionError("secret detail")
     answer = await api.post("status", {})
     assert said(answer) == (500, "MeshError")
     assert b"secret" not in answer.body
 
 
-async def test_a_fault_within_a_stream_is_its_last_line(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_internal_error_in_a_stream_is_its_last_line(api: Api, monkeypatch: pytest.MonkeyPatch) -> None:
     async def broken(*_: object, **__: object) -> AsyncIterator[None]:
         raise ZeroDivisionError("secret detail")
         yield
@@ -247,7 +245,7 @@ async def test_a_fault_within_a_stream_is_its_last_line(api: Api, monkeypatch: p
     assert b"secret" not in answer.body
 
 
-async def test_an_error_that_names_what_is_no_unicode_is_told_too(
+async def test_error_with_invalid_unicode_is_returned(
     api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(logging.getLogger("meshnode"), "propagate", False)  # no report can carry what it logs
@@ -255,13 +253,13 @@ async def test_an_error_that_names_what_is_no_unicode_is_told_too(
     assert said(await api.post("status", {})) == (500, "MeshError")
 
 
-async def test_the_document_is_served_as_it_is_kept(api: Api) -> None:
+async def test_committed_openapi_document_is_served(api: Api) -> None:
     answer = await api.ask("GET", "/v1/openapi.json")
     assert (answer.status, answer.headers["content-type"]) == (200, "application/json")
     assert answer.body == document_bytes()
 
 
-async def test_who_serves_the_api_may_answer_in_the_place_of_the_node() -> None:
+async def test_server_can_override_an_operation() -> None:
     async def pong(*_: object) -> dict[str, str]:
         return {"here": "not the node"}
 
@@ -269,7 +267,7 @@ async def test_who_serves_the_api_may_answer_in_the_place_of_the_node() -> None:
     assert (await _direct(app)).json == {"here": "not the node"}
 
 
-async def test_without_its_token_nothing_is_told_on_loopback() -> None:
+async def test_loopback_requires_the_token() -> None:
     app = control_app(MemoryNode(), token="secret", stopping=asyncio.Event())
     for given in ("", "secret", "Bearer wrong", "Bearer s\xe9cret"):
         answer = await _direct(app, given)
@@ -304,7 +302,7 @@ UNFINISHED = (
 )
 
 
-async def test_a_node_that_stops_waits_for_no_request_that_is_not_whole(
+async def test_shutdown_does_not_wait_for_incomplete_requests(
     node: MemoryNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http_server, "SHUTDOWN_S", 3600)
@@ -323,7 +321,7 @@ async def test_a_node_that_stops_waits_for_no_request_that_is_not_whole(
     assert [each for each in caplog.records if each.levelno >= logging.INFO] == []
 
 
-async def test_a_node_that_stops_tells_who_asked_for_what_takes_too_long(
+async def test_shutdown_sends_an_error_to_slow_requests(
     node: MemoryNode, tmp_path: Path, caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(http_server, "SHUTDOWN_S", 0.01)
@@ -342,7 +340,7 @@ async def test_a_node_that_stops_tells_who_asked_for_what_takes_too_long(
     assert [each for each in caplog.records if each.levelno >= logging.INFO] == []
 
 
-async def test_what_is_no_http_is_no_line_of_the_log(api: Api, caplog: pytest.LogCaptureFixture) -> None:
+async def test_non_http_input_is_not_logged(api: Api, caplog: pytest.LogCaptureFixture) -> None:
     for _ in range(3):
         assert said(await api.send(b"GET /\r\n\r\n")) == (400, "UsageError")
     upgrade = b"GET /v1/ping HTTP/1.1\r\nHost: x\r\nConnection: Upgrade, close\r\nUpgrade: websocket\r\n\r\n"

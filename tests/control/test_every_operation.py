@@ -1,4 +1,4 @@
-"""Every operation of a real node, asked over its socket: answers and errors are what the document says."""
+"""The responses and errors of every operation on a real node match the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -188,7 +188,7 @@ async def _members(ask: Asker) -> None:
     await ask("leave", timeout_s=1)
 
 
-async def test_what_another_person_has_part_in_answers_as_documented(tmp_path: Path) -> None:
+async def test_operations_involving_another_device_answer_as_documented(tmp_path: Path) -> None:
     node, home = MemoryNode(), Home(tmp_path / "n", Config())
     home.prepare()
     node.becomes = [InvitedView(state="asks", who=node.guest)]

@@ -1,4 +1,4 @@
-"""The document of the control API: it is that of the code, it is OpenAPI, and it says what there is to say."""
+"""The OpenAPI document is current, valid and complete."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ COMMITTED = openapi.PLACE.read_text(encoding="utf-8")
 DOCUMENT = json.loads(COMMITTED)
 
 
-def test_the_committed_document_is_that_of_the_code() -> None:
+def test_committed_document_matches_the_code() -> None:
     assert openapi.text() == COMMITTED, "write it again: python -m meshnode.control.openapi"
 
 
-def test_it_is_openapi_as_an_independent_validator_reads_it() -> None:
+def test_document_passes_an_independent_validator() -> None:
     assert [error.message for error in OpenAPIV31SpecValidator(DOCUMENT).iter_errors()] == []
 
 
-def test_every_operation_is_in_it_those_of_a_node_among_them() -> None:
+def test_every_operation_is_documented() -> None:
     methods = {f"/v1/{name.replace('_', '-')}" for name in vars(Operations) if not name.startswith("_")}
     assert set(DOCUMENT["paths"]) == {*OPERATIONS, "/v1/openapi.json"}
     assert methods - set(OPERATIONS) == set()
 
 
-def test_every_operation_says_what_it_does() -> None:
+def test_every_operation_has_a_summary_and_a_unique_id() -> None:
     asked = [each for path in DOCUMENT["paths"].values() for each in path.values()]
     assert [each["operationId"] for each in asked if not each["summary"].endswith(".")] == []
     ids = [each["operationId"] for each in asked]
     assert sorted(set(ids)) == sorted(ids)
 
 
-def test_every_error_has_its_name_its_meaning_and_its_status() -> None:
+def test_every_error_has_a_description_and_status() -> None:
     told = {each["const"]: each["description"] for each in DOCUMENT["components"]["schemas"]["ErrorName"]["oneOf"]}
     tree = {name for name, kind in vars(errors).items() if isinstance(kind, type) and issubclass(kind, MeshError)}
     assert set(told) == tree == {kind.__name__ for kind in error_kinds()}
@@ -47,7 +47,7 @@ def test_every_error_has_its_name_its_meaning_and_its_status() -> None:
     assert {int(text.rpartition(" ")[2].rstrip(".")) for text in told.values()} == set(STATUSES.values())
 
 
-def test_comments_of_the_source_describe_fields() -> None:
+def test_source_comments_become_field_descriptions() -> None:
     peer = DOCUMENT["components"]["schemas"]["PeerView"]
     assert peer["properties"]["behind"]["description"].startswith("Events that this node holds and the peer")
     assert DOCUMENT["components"]["schemas"]["Put"]["properties"]["columns"]["additionalProperties"] == {

@@ -1,4 +1,4 @@
-"""Programs of this machine that open connections to a port of the node without end, or never say what they want."""
+"""Connection limits and idle timeouts on the node's TCP ports."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def open_files() -> int:
     return len(os.listdir("/dev/fd"))
 
 
-async def test_connections_without_a_request_make_room_and_end() -> None:
+async def test_idle_connections_are_evicted_and_time_out() -> None:
     """Else anybody on this machine could take all descriptors of the node: no control socket, no settings, no links."""
     port, most = free_port(), 8
     with pytest.MonkeyPatch.context() as patch:

@@ -1,4 +1,4 @@
-"""Conflicts, notices and doctor in a real browser: what is decided, acknowledged and looked at, and by keys alone."""
+"""The Conflicts, Notices and Doctor pages in a real browser."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ LONG = HOSTILE + "x" * 1_000_000
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.05)
 
@@ -33,7 +33,7 @@ def side(site: str, name: str, value: Any) -> SideView:
 
 @pytest.fixture
 def crowded() -> CasesInMemory:
-    """Everything that may be shown, as hostile as it may be."""
+    """Return a node with hostile content in every displayed field."""
     ours, theirs = side(SITE, "desk", LONG), side(LAP.site, HOSTILE, {HOSTILE: LONG, "b": b"\x00" * 9, "n": None})
     text = side(LAP.site, HOSTILE, HOSTILE)
     ledger = [conflict(1), conflict(2, table=HOSTILE, key={"a": HOSTILE, "b": 1}, ours=ours, theirs=text)]
@@ -49,7 +49,7 @@ def crowded() -> CasesInMemory:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1600, "light")])
-def test_hostile_content_is_shown_at_every_width_and_the_pages_pass_the_audit(
+def test_hostile_content_is_escaped_and_pages_pass_the_audit(
     browser: Browser, crowded: CasesInMemory, width: int, scheme: str
 ) -> None:
     options: dict[str, Any] = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
@@ -65,7 +65,7 @@ def test_hostile_content_is_shown_at_every_width_and_the_pages_pass_the_audit(
             assert violations(page) == []
 
 
-def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(browser: Browser) -> None:
+def test_conflicts_are_resolved_by_keyboard_and_focus_advances(browser: Browser) -> None:
     node = CasesInMemory([conflict(number) for number in range(1, 4)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(page.url + "conflicts")
@@ -92,7 +92,7 @@ def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(brows
         assert [each.status for each in node.ledger] == ["acknowledged", "resolved", "resolved"]
 
 
-def test_notices_arise_on_an_open_page_which_does_not_grow_and_are_acknowledged(browser: Browser) -> None:
+def test_notices_appear_live_and_can_be_acknowledged(browser: Browser) -> None:
     node = CasesInMemory(notices=[*(notice(number, "joined") for number in range(50, 80)), notice(90)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(page.url + "notices")
@@ -116,7 +116,7 @@ async def ring(node: CasesInMemory) -> None:
     node.rang.set()
 
 
-def test_doctor_runs_once_for_all_pages_and_shows_how_far_it_is(browser: Browser) -> None:
+def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> None:
     node = CasesInMemory()
     node.told = {"mdns": ("warn", "nobody is heard"), "links": ("fail", "0 of 1 connected")}
     node.hold = asyncio.Event()
@@ -146,9 +146,7 @@ async def release(node: CasesInMemory) -> None:
     node.hold.set()
 
 
-def test_a_page_whose_session_is_over_says_so_and_connects_no_more(
-    browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_expired_session_is_reported_on_an_open_page(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "ALIVE_S", 0.1)
     clock = [0.0]
     with Served(CasesInMemory(), clock=lambda: clock[0]) as served, visiting(browser, served) as (page, watch):

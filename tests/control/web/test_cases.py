@@ -1,4 +1,4 @@
-"""What cards show, as plain functions: values in words, names that differ, pages by address."""
+"""Formatting of conflict cards and notices, and pagination."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshnode.limits import FRONTIER_SITES
 from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
-def test_values_that_look_alike_are_told_apart() -> None:
+def test_similar_values_are_distinguished_by_type() -> None:
     said = [(each.kind, each.text) for each in map(written, (None, True, 1, 1.0, "1", "", b"\x01\x02"))]
     assert said == [
         ("no value (null)", ""), ("boolean", "true"), ("integer", "1"), ("real", "1.0"), ("text", "1"),
@@ -26,7 +26,7 @@ def test_values_that_look_alike_are_told_apart() -> None:
     assert written(b"x" * 2001).left_out == "1 more bytes"
 
 
-def test_a_row_that_was_written_shows_its_columns_and_a_delete_says_so() -> None:
+def test_row_conflict_shows_columns_or_delete() -> None:
     deleted = SideView(site=SITE, name="desk", value=None, hlc=(1, 0), event="ab" * 32)
     wide = {f"c{number:02}": number for number in range(COLUMNS + 2)}
     row = SideView(site=LAP.site, name="lap", value=wide, hlc=(1, 0), event="cd" * 32)
@@ -36,13 +36,13 @@ def test_a_row_that_was_written_shows_its_columns_and_a_delete_says_so() -> None
     assert values_of(one, row)[-1].kind == "and 2 more columns"
 
 
-def test_a_key_reads_as_one_value_or_as_named_ones() -> None:
+def test_composite_keys_include_column_names() -> None:
     assert key_of(conflict(1, key={"id": "n1"})) == "n1"
     assert key_of(conflict(1, key={"a": 1, "b": b"\xff"})) == "a 1, b ff"
     assert key_of(conflict(1, key={})) == "a key too large to show"
 
 
-def test_two_devices_of_one_name_are_told_apart_by_their_ids() -> None:
+def test_devices_with_the_same_name_show_their_ids() -> None:
     ours, theirs = (SideView(site=site, name="lap", hlc=(1, 0), event="ab" * 32) for site in (SITE, LAP.site))
     assert distinct_names(ours, theirs) == [f"lap {SITE[:8]}", f"lap {LAP.site[:8]}"]
     card = card_of(conflict(1, ours=ours, theirs=theirs, certainty="possible"), SITE)
@@ -50,7 +50,7 @@ def test_two_devices_of_one_name_are_told_apart_by_their_ids() -> None:
     assert [side.here for side in card.sides] == [True, False]
 
 
-def test_pages_follow_each_other_and_a_number_that_is_none_is_the_first() -> None:
+def test_pagination_links_pages_and_clamps_invalid_numbers() -> None:
     part = paginate(range(25), 10, "/x", {"show": "all", "page": "2"})
     assert (list(part.items), part.text) == (list(range(10, 20)), "11 to 20 of 25")
     assert (part.previous, part.next) == ("/x?show=all&page=1", "/x?show=all&page=3")
@@ -59,7 +59,7 @@ def test_pages_follow_each_other_and_a_number_that_is_none_is_the_first() -> Non
     assert paginate([], 10, "/x", {}).text == ""
 
 
-def test_why_a_conflict_is_over_is_a_sentence_with_names() -> None:
+def test_closing_reason_uses_device_names() -> None:
     assert reason_of(f"what {LAP.site[:8]} wrote was preferred here", {SITE: "desk", LAP.site: "lap"}) == (
         "What lap wrote was preferred here."
     )
@@ -69,7 +69,7 @@ def test_why_a_conflict_is_over_is_a_sentence_with_names() -> None:
 _JOINED = ("If you do not know it, retire it: see ", "Members", "/members", ".")
 
 
-def test_a_notice_leads_to_the_pages_of_what_it_is_about() -> None:
+def test_notice_links_to_its_device_and_table() -> None:
     status = Status(
         running=True, site=SITE, short=SITE[:8], name="desk", mesh_tag="", home="/x", database="", role="member",
         software="", tables=1, rows=1, events=1, peers=[LAP],
@@ -80,13 +80,13 @@ def test_a_notice_leads_to_the_pages_of_what_it_is_about() -> None:
     assert (line.name, line.member, line.rows, line.kind.see) == ("efefefef", "", "", _JOINED)
 
 
-def test_every_kind_of_notice_has_words() -> None:
+def test_every_notice_kind_has_help() -> None:
     ordinary = {"done", "duplicate", "reserved", "shutting-down"}  # ends of links that need none
     assert NOTICE_KINDS - KINDS.keys() == ordinary
     assert KINDS["retired"].todo
 
 
-def test_a_kind_that_has_no_words_is_called_what_it_is() -> None:
+def test_unknown_notice_kind_gets_a_title_from_its_name() -> None:
     assert help_for_notice("schema-drift").todo
     assert (help_for_notice("new-kind").title, help_for_notice("new-kind").todo) == ("New kind", "")
 

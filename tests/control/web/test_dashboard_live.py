@@ -1,4 +1,4 @@
-"""The streams of open pages: what is sent, how often, and what a page that does not read costs."""
+"""The dashboard's event streams: content, rate limits and slow clients."""
 
 from __future__ import annotations
 
@@ -62,14 +62,14 @@ def events(stream: http.client.HTTPResponse) -> Iterator[tuple[str, str]]:
 @pytest.mark.parametrize(
     ("page", "first"), [("conflicts?page=2", "11 to 20 of 25"), ("notices?page=2", "21 to 25 of 25")], ids=str
 )
-def test_the_stream_of_a_second_page_goes_on_showing_it(page: str, first: str) -> None:
+def test_stream_keeps_the_page_number(page: str, first: str) -> None:
     node = CasesInMemory([conflict(at) for at in range(25)], [notice(at, "joined") for at in range(25)])
     with Served(node) as served, opened(served, page) as stream:
         told = events(stream)
         assert first in dict(next(told) for _ in range(3))[page.partition("?")[0]]
 
 
-def test_a_stream_tells_at_once_then_what_is_otherwise_and_ends_with_the_node(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_sends_initial_state_then_changes_until_shutdown(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "TICK_S", 0.05)
     node = MeshInMemory([peer(0), peer(1)])
     with Served(node) as served, opened(served) as stream:
@@ -85,13 +85,13 @@ def test_a_stream_tells_at_once_then_what_is_otherwise_and_ends_with_the_node(mo
             pass
 
 
-def test_so_many_pages_and_no_more(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stream_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "STREAMS", 2)
     with Served(MeshInMemory()) as served, opened(served) as first, opened(served) as second, opened(served) as third:
         assert (first.status, second.status, third.status) == (200, 200, 503)
 
 
-async def test_a_page_that_sleeps_is_told_the_latest_and_makes_nothing_wait() -> None:
+async def test_slow_client_gets_only_the_latest_state() -> None:
     """The first send does not return: meanwhile a thousand wakes, and then one event of the state by then."""
     hub, state, sent = Hub(large_mesh(1), asyncio.Event()), [0], []
     awake, stalled, latest = asyncio.Event(), asyncio.Event(), asyncio.Event()
@@ -126,7 +126,7 @@ async def test_a_page_that_sleeps_is_told_the_latest_and_makes_nothing_wait() ->
     await stream
 
 
-async def test_followers_live_while_a_page_is_open() -> None:
+async def test_subscriptions_run_only_while_a_page_is_open() -> None:
     hub = Hub(MeshInMemory(), asyncio.Event())
     before = asyncio.all_tasks()
     async with hub.watching(), hub.watching():
@@ -134,8 +134,8 @@ async def test_followers_live_while_a_page_is_open() -> None:
     assert asyncio.all_tasks() == before
 
 
-async def test_a_flood_of_changes_is_taken_to_its_end_and_rung_for_twice() -> None:
-    """Whoever takes one of them at a time is still told of a flood an hour later."""
+async def test_flood_of_changes_is_drained_and_triggers_twice() -> None:
+    """Consuming one change per refresh would keep refreshing long after the flood."""
     taken, ended = [0], asyncio.Event()
 
     class Flooded(MeshInMemory):
@@ -159,7 +159,7 @@ async def test_a_flood_of_changes_is_taken_to_its_end_and_rung_for_twice() -> No
                 await hub.notifier.wait(hub.notifier.listen(), 1.0)
 
 
-def test_a_fragment_is_looked_at_twice_a_second_at_most_and_sent_when_it_differs() -> None:
+def test_fragments_are_throttled_and_sent_only_when_changed() -> None:
     async def html() -> str:
         return ""
 
@@ -178,11 +178,11 @@ def test_a_fragment_is_looked_at_twice_a_second_at_most_and_sent_when_it_differs
     assert pace.has_changed(fragment, "b", MIN_INTERVAL_S)
 
 
-def test_lines_of_a_fragment_cannot_end_its_event() -> None:
+def test_newlines_in_a_fragment_do_not_end_the_event() -> None:
     assert event_text("x", "a\r\n\n\rb") == "event: x\ndata: a\ndata: \ndata: \ndata: b\n\n"
 
 
-def test_throughput_is_what_a_counter_grew_by() -> None:
+def test_throughput_is_derived_from_counter_increases() -> None:
     def reading(sent: float, received: float) -> list[object]:
         values = {("aa", "sent"): sent, ("aa", "received"): received}
         return [labelled("meshnode_link_bytes", GAUGE, "", ["peer", "direction"], values)]
@@ -199,7 +199,7 @@ def test_throughput_is_what_a_counter_grew_by() -> None:
     assert passing.of("aa") == Rate()
 
 
-async def test_a_stream_lets_its_session_live_on_and_ends_with_it(monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_stream_renews_its_session_and_ends_when_it_expires(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "ALIVE_S", 0.0)
     monkeypatch.setattr(live, "TICK_S", 0.01)
     answers: Iterator[bool] = iter([True, True, False])
@@ -219,8 +219,8 @@ async def test_a_stream_lets_its_session_live_on_and_ends_with_it(monkeypatch: p
     assert next(answers, None) is None
 
 
-def test_a_source_that_failed_once_is_followed_again(monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node was busy for a moment: pages that stay open go on being true."""
+def test_failed_source_is_resubscribed(monkeypatch: pytest.MonkeyPatch) -> None:
+    """The node was busy for a moment: open pages must keep updating."""
     monkeypatch.setattr(live, "RESUBSCRIBE_S", 0.01)
 
     class Busy(MeshInMemory):
@@ -242,7 +242,7 @@ def test_a_source_that_failed_once_is_followed_again(monkeypatch: pytest.MonkeyP
     asyncio.run(scenario())
 
 
-async def test_streams_that_show_the_same_are_drawn_once_for_all() -> None:
+async def test_identical_streams_share_one_rendering() -> None:
     """Else sixteen open pages of one kind draw each change sixteen times, and writes wait for that."""
     hub, drawn = Hub(MeshInMemory(), asyncio.Event()), [0]
 

@@ -1,4 +1,4 @@
-"""The events page in a real browser: life, filters, standing still, one event, and an hour of writes at speed."""
+"""The Events page in a real browser: live updates, filters, pausing, details and sustained load."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ HEX = re.compile("^[0-9a-f]{64}$")
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.2)
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
@@ -50,7 +50,7 @@ def go(page: Page, served: Served, path: str) -> None:
 
 
 @pytest.mark.usefixtures("quick")
-def test_events_come_by_themselves_stand_still_and_go_on_by_keys_alone(browser: Browser, served: Served) -> None:
+def test_events_update_live_and_pause_by_keyboard(browser: Browser, served: Served) -> None:
     with visiting(browser, served) as (page, _):
         page.keyboard.press("g")
         page.keyboard.press("e")
@@ -70,7 +70,7 @@ def test_events_come_by_themselves_stand_still_and_go_on_by_keys_alone(browser: 
         expect(rows.first).to_contain_text("later")
 
 
-def test_filters_stand_in_the_address(browser: Browser, served: Served) -> None:
+def test_filters_are_kept_in_the_url(browser: Browser, served: Served) -> None:
     with visiting(browser, served) as (page, _):
         go(page, served, "/events")
         page.get_by_label("Table").select_option("other")
@@ -84,7 +84,7 @@ def test_filters_stand_in_the_address(browser: Browser, served: Served) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "light"), (1600, "dark")])
-def test_one_event_with_all_there_is_of_it(browser: Browser, served: Served, width: int, scheme: str) -> None:
+def test_event_page_shows_values_signature_and_bytes(browser: Browser, served: Served, width: int, scheme: str) -> None:
     options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
     with visiting(browser, served, **options) as (page, _):
         go(page, served, "/events?table=other")
@@ -103,7 +103,7 @@ def test_one_event_with_all_there_is_of_it(browser: Browser, served: Served, wid
         assert not overflows(page)
 
 
-def test_where_it_is_narrowest_nothing_leaves_its_card_and_no_name_is_broken(browser: Browser, served: Served) -> None:
+def test_narrow_layout_does_not_overflow_or_wrap_names(browser: Browser, served: Served) -> None:
     with visiting(browser, served, viewport={"width": 320, "height": 900}) as (page, _):
         go(page, served, "/events?table=other")
         name, when = page.locator("#events .site-name").first, page.locator("#events time").first
@@ -113,7 +113,7 @@ def test_where_it_is_narrowest_nothing_leaves_its_card_and_no_name_is_broken(bro
         assert not overflows(page)
 
 
-def test_a_page_that_stays_open_while_thousands_are_written_does_not_grow(browser: Browser, served: Served) -> None:
+def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, served: Served) -> None:
     """As an hour of writes, at speed: nodes of the DOM, bytes and messages of the stream, memory of the node."""
     node = served.node
     with visiting(browser, served) as (page, _):
@@ -150,7 +150,7 @@ def test_a_page_that_stays_open_while_thousands_are_written_does_not_grow(browse
         assert held[-1] - held[2] < 4_000_000
 
 
-def test_arrivals_between_two_looks() -> None:
+def test_event_counter_counts_arrivals_between_samples() -> None:
     arrivals = EventCounter()
     assert arrivals.look(500, 10.0) == 0  # whoever looks for the first time has seen nothing come
     assert arrivals.look(900, 10.1) == 0

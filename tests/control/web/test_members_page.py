@@ -1,4 +1,4 @@
-"""The members page in a real browser: who is in, letting devices in by an invite and by six digits, and retiring."""
+"""The Members page in a real browser: invites, nearby pairing, roles and retirement."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img 
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 def told(page: Page) -> list[str]:
-    """What the streams of a page are sent from now on."""
+    """Record the page's server-sent events."""
     heard: list[str] = []
     session = page.context.new_cdp_session(page)
     session.on("Network.eventSourceMessageReceived", lambda message: heard.append(message["data"]))
@@ -41,7 +41,7 @@ def told(page: Page) -> list[str]:
 
 
 def asks(node: Crowd, name: str = "phone") -> None:
-    """Somebody holds an invite, and somebody else is nearby."""
+    """Add a join request and a nearby pairing request."""
     who = candidate(name)
     node.said["asking"] = [who]
     node.becomes = [InvitedView(state="asks", who=who)]
@@ -69,7 +69,7 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser
         expect(page.locator("#invite-text")).to_have_count(0)
 
 
-def test_a_device_joins_by_the_invite_of_the_page_which_nothing_else_has(
+def test_device_joins_by_invite_and_the_secret_does_not_leak(
     browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -128,7 +128,7 @@ def test_a_nearby_device_pairs_by_six_digits(browser: Browser, tmp_path: Path) -
         expect(page.locator("tbody tr", has_text=joined.short)).to_be_visible()
 
 
-def test_a_member_is_retired_by_keys_alone_and_whom_it_let_in_only_by_a_further_step(browser: Browser) -> None:
+def test_cascading_retirement_by_keyboard_needs_a_second_confirmation(browser: Browser) -> None:
     node = crowd(3)
     node.company = ("phone (3c6f239b)",)
     lap = node.members_now[1]
@@ -168,7 +168,7 @@ def test_acknowledgements_of_a_retirement_and_relays_are_shown(browser: Browser)
 
 
 def tab_to(page: Page, name: str) -> None:
-    """As somebody without a mouse gets there."""
+    """Press Tab until the named element has focus."""
     said = "document.activeElement.getAttribute('aria-label') || document.activeElement.textContent.trim()"
     for _ in range(60):
         if page.evaluate(said) == name:
@@ -177,7 +177,7 @@ def tab_to(page: Page, name: str) -> None:
     raise AssertionError(f"no key leads to {name}")
 
 
-def test_roles_words_and_answers_are_given(browser: Browser) -> None:
+def test_role_vouch_and_deny_actions_reach_the_node(browser: Browser) -> None:
     node = crowd(3)
     nas = node.members_now[2]
     with Served(node) as served, visiting(browser, served) as (page, _):
@@ -208,7 +208,7 @@ def test_roles_words_and_answers_are_given(browser: Browser) -> None:
         assert node.becomes[0].state == "denied"
 
 
-def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_answer(browser: Browser) -> None:
+def test_nearby_button_keeps_focus_if_an_update_precedes_the_response(browser: Browser) -> None:
     node = crowd(3)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
@@ -231,7 +231,7 @@ def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_an
         expect(page.locator("#said")).to_have_text("Nearby pairing is closed.")
 
 
-def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
+def test_non_authority_sees_an_explanation_instead_of_forms(browser: Browser) -> None:
     node = Crowd([peer(0), peer(1)], own={"role": "reader", "seniority": None})
     node.members_now[1] = msgspec.structs.replace(node.members_now[1], role="authority", seniority=1)
     with Served(node) as served, visiting(browser, served) as (page, _):
@@ -243,7 +243,7 @@ def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
         assert page.locator("main form").count() == 0
 
 
-def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
+def test_hostile_names_are_escaped(browser: Browser) -> None:
     node = Crowd([peer(0, name=HOSTILE), peer(1, name=HOSTILE)])
     asks(node, HOSTILE)
     node.members_now = [msgspec.structs.replace(each, by=HOSTILE, since_ms=2**63) for each in node.members_now]
@@ -259,7 +259,7 @@ def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
 
 
 @pytest.mark.parametrize("scripts", [True, False], ids=["scripts", "none"])
-def test_an_invite_is_taken_back_and_of_two_pages_the_second_is_told(browser: Browser, scripts: bool) -> None:
+def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, scripts: bool) -> None:
     node = crowd(1)
     elsewhere = OpenInviteView(id="ee" * 8, expires_ms=wall_ms() + 3_600_000, who=candidate("phone"))
     node.open_invites.append(elsewhere)
@@ -323,7 +323,7 @@ def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> 
         expect(page.locator(".device")).to_contain_text("Retirement is permanent")
 
 
-def test_fifty_members_are_one_small_page(browser: Browser) -> None:
+def test_page_with_fifty_members_stays_small_and_keeps_focus(browser: Browser) -> None:
     node = crowd(50)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")

@@ -1,4 +1,4 @@
-"""What pages show, as plain functions: texts, the picture, what is to be looked at."""
+"""Text formatting, the diagram's layout and the status summary."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.errors import CloseCode
 from meshnode.model.notice_kinds import NOTICE_KINDS
 
 
-def test_what_steers_text_is_shown_and_what_is_long_is_cut() -> None:
+def test_control_characters_are_escaped_and_long_text_is_truncated() -> None:
     assert texts.shown("a\u202eb\x1b[0m\n\u2066") == "a\\u202eb\\x1b[0m\\x0a\\u2066"
     assert texts.shown("x" * 10_000) == "x" * 80 + "…"
     assert texts.shown("\ud800") == "\\ud800"
@@ -34,7 +34,7 @@ def test_backquotes_make_code_and_never_markup() -> None:
     assert format_message("one ` <b>") == "one ` &lt;b&gt;"
 
 
-def test_a_command_for_this_node_names_a_home_that_is_not_the_usual_one() -> None:
+def test_commands_include_a_non_default_home() -> None:
     assert format_message("`meshnode up` & `id`", home="/srv/a b") == (
         "<code>meshnode --home &#39;/srv/a b&#39; up</code> &amp; <code>id</code>"
     )
@@ -52,7 +52,7 @@ def test_sizes(given: int, said: str) -> None:
     assert texts.size(given) == said
 
 
-def test_times_read_well_whatever_a_clock_says() -> None:
+def test_time_formatting_handles_any_timestamp() -> None:
     assert [texts.ago(1000_000 - ms, 1000_000) for ms in (0, 5_000, 125_000, -60_000)] == [
         "now", "5 s ago", "2 min ago", "in 1 min",
     ]  # fmt: skip
@@ -74,13 +74,13 @@ def test_times_read_well_whatever_a_clock_says() -> None:
 @pytest.mark.parametrize(
     ("minutes", "said"), [(0, "UTC"), (60, "UTC+1"), (-210, "UTC-3:30"), (345, "UTC+5:45"), (840, "UTC+14")]
 )
-def test_a_time_says_its_zone(minutes: int, said: str) -> None:
+def test_utc_offsets_are_formatted(minutes: int, said: str) -> None:
     assert texts.zone(datetime.timedelta(minutes=minutes)) == said
 
 
 @pytest.mark.parametrize("members", [1, 2, 3, 6, 8, 9, 50, 200])
 @pytest.mark.parametrize("canvas", [WIDE, NARROW], ids=["wide", "narrow"])
-async def test_everybody_has_a_place_of_their_own(members: int, canvas: object) -> None:
+async def test_members_do_not_overlap(members: int, canvas: object) -> None:
     status = await large_mesh(members).status()
     picture = picture_of(status, lambda _short: Rate(10.0, 10.0), canvas)  # type: ignore[arg-type]
     assert len(picture.spots) == min(members, 60)
@@ -92,13 +92,13 @@ async def test_everybody_has_a_place_of_their_own(members: int, canvas: object) 
     assert all(0 < x < picture.width and 0 < y < picture.height for x, y in places)
 
 
-async def test_what_stands_below_a_place_is_short() -> None:
+async def test_diagram_labels_omit_the_cause() -> None:
     """The reason stands in the table: the picture ends not far right of a place, and would cut it."""
     spot = picture_of(await MeshInMemory([peer(0, groups_behind=2)]).status(), lambda _short: Rate(), WIDE).spots[0]
     assert spot.detail == "2 groups not applied there"
 
 
-async def test_a_place_stays_when_its_state_changes() -> None:
+async def test_positions_are_stable_across_state_changes() -> None:
     node = large_mesh(5)
     before = picture_of(await node.status(), lambda _short: Rate(), WIDE)
     node.changed(0, linked=False, opened_by_us=None)
@@ -107,7 +107,7 @@ async def test_a_place_stays_when_its_state_changes() -> None:
     assert before != after
 
 
-async def test_the_state_says_the_most_important_thing() -> None:
+async def test_badge_shows_the_most_important_condition() -> None:
     async def said(node: MeshInMemory) -> tuple[str, str]:
         state = state_of(await node.status())
         return state.kind, state.text
@@ -124,7 +124,7 @@ async def test_the_state_says_the_most_important_thing() -> None:
     assert (await said(MeshInMemory([peer(0, retired=True)])))[0] == "idle"
 
 
-async def test_what_stands_still_is_said_with_its_reason() -> None:
+async def test_problems_are_listed_worst_first() -> None:
     node = MeshInMemory(
         [peer(0, stuck=True, note="unreadable")],
         publishing=False,
@@ -139,12 +139,12 @@ async def test_what_stands_still_is_said_with_its_reason() -> None:
     assert summary_of(status) == "desk is connected to 1 of 1 other member."
 
 
-def test_every_kind_of_notice_has_words_but_those_by_which_a_link_ended() -> None:
+def test_every_notice_kind_except_close_codes_has_help() -> None:
     ends = {code.name.lower().replace("_", "-") for code in CloseCode}
     assert NOTICE_KINDS - KINDS.keys() <= ends
     assert KINDS.keys() <= NOTICE_KINDS
 
 
-async def test_a_link_on_which_next_to_nothing_passes_is_drawn() -> None:
+async def test_negligible_traffic_is_drawn_as_idle() -> None:
     picture = picture_of(await MeshInMemory([peer(0)]).status(), lambda _short: Rate(0.6, 0.6), WIDE)
     assert [line.flow for line in picture.lines] == [""]

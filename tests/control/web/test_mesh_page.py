@@ -1,4 +1,4 @@
-"""The mesh page in a real browser: looks, life, keys, and what peers may call themselves."""
+"""The Mesh page in a real browser: layout, live updates, keyboard use and hostile names."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ HOSTILE = (
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
@@ -43,7 +43,7 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_real_node_is_seen_to_change_without_a_reload(browser: Browser, tmp_path: Path) -> None:
+def test_real_node_changes_appear_without_a_reload(browser: Browser, tmp_path: Path) -> None:
     node = Node(tmp_path / "n", config=loopback(name="desk"))
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".node-name")).to_have_text("desk")
@@ -56,7 +56,7 @@ def test_a_real_node_is_seen_to_change_without_a_reload(browser: Browser, tmp_pa
 
 
 @pytest.mark.usefixtures("quick")
-def test_links_come_and_go_before_ones_eyes_and_focus_stays(browser: Browser) -> None:
+def test_connection_changes_appear_live_and_keep_focus(browser: Browser) -> None:
     node = MeshInMemory([peer(0), peer(1)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         state = page.locator(".state")
@@ -69,7 +69,7 @@ def test_links_come_and_go_before_ones_eyes_and_focus_stays(browser: Browser) ->
         expect(button).to_be_focused()
 
 
-def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -> None:
+def test_sync_is_requested_by_keyboard(browser: Browser) -> None:
     node = MeshInMemory([peer(0), peer(1, linked=False)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.keyboard.press("Tab")
@@ -87,7 +87,7 @@ def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -
         assert node.asked == [None, peer(0).site]
 
 
-def test_what_was_told_of_an_action_goes_after_a_while_and_what_is_needed_later_stays(browser: Browser) -> None:
+def test_success_message_disappears_after_twenty_seconds(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
         page.clock.install()
         page.reload()
@@ -100,7 +100,7 @@ def test_what_was_told_of_an_action_goes_after_a_while_and_what_is_needed_later_
         expect(page.locator("#said")).to_have_text("")
 
 
-def test_a_retired_device_offers_no_sync_and_says_what_it_is(browser: Browser) -> None:
+def test_retired_device_shows_a_warning_and_no_sync_button(browser: Browser) -> None:
     node = MeshInMemory([peer(0, behind=7)], retired=True)
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".attention-bad")).to_contain_text("This device is retired")
@@ -110,7 +110,7 @@ def test_a_retired_device_offers_no_sync_and_says_what_it_is(browser: Browser) -
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1600, "light")])
-def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, scheme: str) -> None:
+def test_access_denied_page_is_styled_and_accessible(browser: Browser, width: int, scheme: str) -> None:
     with Served(MeshInMemory()) as served:
         context = browser.new_context(viewport={"width": width, "height": 600}, color_scheme=scheme)  # type: ignore[arg-type]
         page = context.new_page()
@@ -124,7 +124,7 @@ def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, schem
         context.close()
 
 
-def test_the_page_says_when_the_node_is_gone(browser: Browser) -> None:
+def test_page_reports_a_lost_connection(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, watch):
         expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         expect(page.get_by_role("alert")).to_be_hidden()
@@ -135,7 +135,7 @@ def test_the_page_says_when_the_node_is_gone(browser: Browser) -> None:
         assert violations(page) == []
 
 
-def test_an_open_page_is_good_again_once_the_restarted_node_let_its_browser_in(browser: Browser) -> None:
+def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
     """The cookie from before opens nothing: whoever got the port meanwhile may have been sent it."""
     with Served(MeshInMemory([peer(0)])) as before, visiting(browser, before) as (page, watch):
         page.evaluate("window.stayed = true")
@@ -154,7 +154,7 @@ def test_an_open_page_is_good_again_once_the_restarted_node_let_its_browser_in(b
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(browser: Browser) -> None:
+def test_hidden_tab_closes_its_stream_and_reopens_it(browser: Browser) -> None:
     """A browser has six connections to one host: a seventh page would wait for ever."""
     node = MeshInMemory([peer(0)])
     with Served(node) as served, visiting(browser, served) as (page, watch):
@@ -175,7 +175,7 @@ def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(br
 
 
 @pytest.mark.usefixtures("quick")
-def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
+def test_hostile_names_are_escaped(browser: Browser) -> None:
     node = MeshInMemory([peer(at, name=name) for at, name in enumerate(HOSTILE)])
     with Served(node) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
         rows = page.locator("tbody tr")
@@ -191,7 +191,7 @@ def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
         assert violations(page) == []
 
 
-def test_every_page_is_reached_by_keys(browser: Browser) -> None:
+def test_every_page_has_a_keyboard_shortcut(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
         for each in PAGES:
             page.keyboard.press("g")
@@ -208,7 +208,7 @@ def test_every_page_is_reached_by_keys(browser: Browser) -> None:
         expect(page.locator("h1")).to_have_text(PAGES[-1].title)
 
 
-def test_the_theme_that_was_chosen_stays(browser: Browser) -> None:
+def test_chosen_theme_persists(browser: Browser) -> None:
     with Served(MeshInMemory()) as served, visiting(browser, served, color_scheme="light") as (page, _):
         theme = page.get_by_role("button", name="Theme")
         ground = "getComputedStyle(document.documentElement).backgroundColor"

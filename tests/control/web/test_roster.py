@@ -1,4 +1,4 @@
-"""What the members page says, as plain functions: how each device stands, why something cannot be done, the QR code."""
+"""Display logic of the Members page: states, permissions, invites and QR codes."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from meshnode.control.web.display.texts import left
 from meshnode.control.web.invites import KEPT, Invites
 
 
-def test_a_path_draws_the_very_code() -> None:
+def test_qr_path_matches_the_matrix() -> None:
     text = "meshnode-invite:" + "abcdefghijklmnop234567" * 12
     code = qr_of(text)
     drawn = [[0] * code.size for _ in range(code.size)]
@@ -26,13 +26,13 @@ def test_a_path_draws_the_very_code() -> None:
     assert drawn == [list(row) for row in segno.make(text.upper(), error="l").matrix_iter(border=QUIET)]
 
 
-def test_every_device_stands_somehow() -> None:
+def test_member_states_and_ranks_have_labels() -> None:
     said = [roster.member_state(each).text for each in crowd(5).members_now]
     assert said == ["this device", "connected", "connected", "never connected", "disconnected", "retired"]
     assert [roster.rank_of(each) for each in crowd(1).members_now] == ["most senior", "seniority 2"]
 
 
-def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
+def test_uneditable_member_has_a_reason() -> None:
     desk, lap, nas = Crowd([peer(0), peer(1)]).members_now
     senior = msgspec.structs.replace(lap, role="authority", seniority=1)
     junior = msgspec.structs.replace(desk, seniority=2)
@@ -52,7 +52,7 @@ def test_it_is_said_why_a_device_cannot_be_changed_here() -> None:
     ],
     ids=["reader", "retired", "out"],
 )
-def test_who_can_do_nothing_is_told_who_can(own: dict[str, object], why: str) -> None:
+def test_non_authority_is_directed_to_the_authorities(own: dict[str, object], why: str) -> None:
     desk, *others = Crowd([peer(number) for number in range(5)]).members_now
     desk = msgspec.structs.replace(desk, seniority=None, **own)
     assert roster.cannot_manage_reason([desk, *others]).startswith(why)
@@ -61,14 +61,14 @@ def test_who_can_do_nothing_is_told_who_can(own: dict[str, object], why: str) ->
     assert roster.cannot_manage_reason([desk, *able]).endswith("Manage members on lap, nas, phone and 2 more.")
 
 
-def test_one_device_alone_with_the_say_is_lonely_where_it_is_this_one() -> None:
+def test_sole_authority_is_detected() -> None:
     desk, lap = Crowd([peer(0)]).members_now
     assert roster.is_only_authority([desk, lap])
     assert not roster.is_only_authority([desk])
     assert not roster.is_only_authority([desk, msgspec.structs.replace(member(peer(0)), seniority=2)])
 
 
-async def test_what_became_of_invites_is_kept_and_bounded() -> None:
+async def test_invite_states_are_cached_and_bounded() -> None:
     node, invites = Crowd(), Invites()
     for _ in range(KEPT + 3):
         invites.add(await node.invite())

@@ -1,4 +1,4 @@
-"""Tables, rows and one row in a real browser: looks, paging, life, keys, and what rows may hold."""
+"""The table and row pages in a real browser: paging, live updates, and hostile or large values."""
 
 from __future__ import annotations
 
@@ -30,7 +30,7 @@ HOSTILE = {
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.2)
     monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
@@ -60,7 +60,7 @@ def row(table: str, key: dict[str, Any]) -> str:
     return f"/tables/row?table={quote(table)}&key={quote(key_token(key))}"
 
 
-def test_rows_are_paged_both_ways_by_keys_alone_and_found_by_key(browser: Browser, served: Served) -> None:
+def test_rows_are_paged_by_keyboard_and_found_by_key(browser: Browser, served: Served) -> None:
     with visiting(browser, served) as (page, _):
         first = page.locator("#rows tbody tr").first
         page.keyboard.press("g")
@@ -86,7 +86,7 @@ def test_rows_are_paged_both_ways_by_keys_alone_and_found_by_key(browser: Browse
         expect(first).to_contain_text("n000")
 
 
-def test_what_is_written_shows_by_itself_and_a_page_stays_where_it_is(browser: Browser, served: Served) -> None:
+def test_writes_appear_without_a_reload(browser: Browser, served: Served) -> None:
     node = served.node
     with visiting(browser, served) as (page, _):
         go(page, served, "/tables/rows?table=notes")
@@ -118,7 +118,7 @@ def test_a_null_a_cleared_column_and_one_never_written_look_different(browser: B
         assert page.request.get(f"{served.origin}/events/named?id={named}&ms=1").status == 404
 
 
-def test_actions_of_a_table(browser: Browser, served: Served) -> None:
+def test_digest_sync_and_class_actions_work(browser: Browser, served: Served) -> None:
     with visiting(browser, served) as (page, _):
         go(page, served, "/tables/rows?table=notes")
         page.get_by_role("button", name="Digest").press("Enter")
@@ -134,7 +134,7 @@ def test_actions_of_a_table(browser: Browser, served: Served) -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1600, "light")])
-def test_hostile_content_is_shown_and_every_page_passes_the_audit(
+def test_hostile_content_is_escaped_and_pages_pass_the_audit(
     browser: Browser, served: Served, width: int, scheme: str
 ) -> None:
     options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
@@ -155,7 +155,7 @@ def test_hostile_content_is_shown_and_every_page_passes_the_audit(
         assert page.locator('main a[href^="javascript"]').count() == 0
 
 
-def test_ten_megabytes_are_a_line_their_beginning_and_a_file(browser: Browser) -> None:
+def test_large_values_are_truncated_and_downloadable(browser: Browser) -> None:
     node = MeshInMemory()
     values = {"text": "<b>x</b>\n" * 1_200_000, "raw": b"\xff" * 10_000_000}
     with Served(node) as served, visiting(browser, served) as (page, _):
@@ -175,7 +175,7 @@ def test_ten_megabytes_are_a_line_their_beginning_and_a_file(browser: Browser) -
         assert answer.headers["content-disposition"] == 'attachment; filename="value.bin"'
 
 
-def test_values_as_they_are_shown() -> None:
+def test_values_and_keys_are_formatted() -> None:
     assert cells_of(["a", "b", "c", "d"], {"a": 1, "b": None, "c": None}, ["c"]) == [
         display_value(1), display_value(None), CLEARED, UNMATERIALIZED,
     ]  # fmt: skip

@@ -1,4 +1,4 @@
-"""Who gets in: one way in used once, the cookie, Host and Origin, by a plain HTTP client that sends what it likes."""
+"""Dashboard access control, tested with raw HTTP: login tickets, cookies, Host and Origin."""
 
 from __future__ import annotations
 
@@ -52,7 +52,7 @@ class Desk:
         return found
 
     def enter(self, way_in: str | None = None) -> str:
-        """The cookie that a way in gives."""
+        """Sign in and return the session cookie."""
         url = way_in or self.served.way_in()
         status, _, headers = self.ask(url.removeprefix(f"http://{self.host}"))
         assert status == 200
@@ -66,7 +66,7 @@ def desk() -> Iterator[Desk]:
         yield Desk(served, node)
 
 
-def test_a_way_in_gives_a_cookie_that_no_script_and_no_other_site_has(desk: Desk) -> None:
+def test_login_sets_an_httponly_strict_cookie(desk: Desk) -> None:
     status, body, headers = desk.ask(desk.served.way_in().removeprefix(f"http://{desk.host}"))
     name, *attributes = headers["set-cookie"].split("; ")
     assert status == 200
@@ -76,7 +76,7 @@ def test_a_way_in_gives_a_cookie_that_no_script_and_no_other_site_has(desk: Desk
     assert desk.ask("/", Cookie=name)[0] == 200
 
 
-def test_nothing_is_served_without_the_cookie_but_files(desk: Desk) -> None:
+def test_only_static_files_are_served_without_a_cookie(desk: Desk) -> None:
     page = desk.ask("/", Cookie=desk.enter())[1]
     file = page.partition('href="/static/')[2].partition('"')[0]
     status, _, headers = desk.ask(f"/static/{file}")
@@ -90,7 +90,7 @@ def test_nothing_is_served_without_the_cookie_but_files(desk: Desk) -> None:
     assert desk.ask(ACTION, "POST", Origin=f"http://{desk.host}")[0] == 403
 
 
-def test_a_way_in_is_one_once_and_for_a_short_time() -> None:
+def test_tickets_are_single_use_and_expire_like_sessions() -> None:
     clock = [0.0]
     with Served(MeshInMemory(), clock=lambda: clock[0]) as served:
         desk = Desk(served, MeshInMemory())
@@ -106,7 +106,7 @@ def test_a_way_in_is_one_once_and_for_a_short_time() -> None:
         assert desk.ask("/", Cookie=cookie)[0] == 403
 
 
-def test_guesses_open_nothing_and_close_nothing(desk: Desk) -> None:
+def test_wrong_tickets_do_not_sign_in_or_consume_the_real_one(desk: Desk) -> None:
     way_in = desk.served.way_in()
     token = way_in.partition("token=")[2]
     for guess in [f"{number:043}" for number in range(50)] + [token[:-1], token + "x", token.swapcase(), "é", "%00"]:
@@ -121,7 +121,7 @@ def test_guesses_open_nothing_and_close_nothing(desk: Desk) -> None:
      "{name}=forged; {ours}", "a=" + "x" * 10_000 + "; {ours}"],
     ids=["json", "json-after", "brackets", "attribute", "quote", "same-name-after", "same-name-before", "large"],
 )  # fmt: skip
-def test_cookies_that_other_programs_of_this_machine_set_do_not_lock_out(desk: Desk, others: str) -> None:
+def test_other_programs_cookies_do_not_hide_the_session(desk: Desk, others: str) -> None:
     """Cookies do not tell ports apart: whatever was set by another server on 127.0.0.1 is sent here too."""
     cookie = desk.enter()
     line = others.replace("{ours}", cookie).replace("{name}", cookie.partition("=")[0])
@@ -136,7 +136,7 @@ def test_cookies_that_other_programs_of_this_machine_set_do_not_lock_out(desk: D
     ids=["rebound", "rebound-port", "no-port", "other-port", "localhost-other-port", "v6", "empty", "none", "suffix",
          "capitals"],
 )  # fmt: skip
-def test_another_host_is_not_answered(desk: Desk, host: str | None) -> None:
+def test_foreign_host_header_is_refused(desk: Desk, host: str | None) -> None:
     """DNS rebinding: a page's own name that was made to point here, with a cookie and even with a way in."""
     port = desk.host.partition(":")[2]
     named = None if host is None else host.format(port=port)
@@ -145,7 +145,7 @@ def test_another_host_is_not_answered(desk: Desk, host: str | None) -> None:
     assert desk.ask(desk.served.way_in().removeprefix(f"http://{desk.host}"), Host=named)[0] in (400, 403)
 
 
-def test_both_names_of_this_machine_are_answered(desk: Desk) -> None:
+def test_localhost_is_accepted(desk: Desk) -> None:
     port = desk.host.partition(":")[2]
     cookie = desk.enter()
     origin = f"http://localhost:{port}"
@@ -160,7 +160,7 @@ def test_both_names_of_this_machine_are_answered(desk: Desk) -> None:
      ("http://{host}", "cross-site"), ("http://{host}.evil.example", None)],
     ids=["none", "null", "elsewhere", "other-port", "other-name", "scheme", "same-site", "cross-site", "suffix"],
 )  # fmt: skip
-def test_no_other_page_makes_the_node_do_something(desk: Desk, origin: str | None, site: str | None) -> None:
+def test_cross_origin_posts_are_refused(desk: Desk, origin: str | None, site: str | None) -> None:
     """A program on another port of this machine is the same site to a browser, which sends the cookie along."""
     port = desk.host.partition(":")[2]
     named = None if origin is None else origin.format(host=desk.host, port=port)
@@ -170,7 +170,7 @@ def test_no_other_page_makes_the_node_do_something(desk: Desk, origin: str | Non
     assert not any(name.startswith("access-control") for name in headers)
 
 
-def test_no_other_page_reads_or_frames_it(desk: Desk) -> None:
+def test_cross_origin_reads_and_framing_are_refused(desk: Desk) -> None:
     cookie = desk.enter()
     for origin in ("same-site", "cross-site", "nonsense"):
         assert desk.ask("/", Cookie=cookie, Sec_Fetch_Site=origin)[0] == 403
@@ -182,7 +182,7 @@ def test_no_other_page_reads_or_frames_it(desk: Desk) -> None:
     assert not any(name.startswith("access-control") for name in headers)
 
 
-def test_the_cookie_of_another_node_is_none_here(desk: Desk) -> None:
+def test_another_nodes_cookie_is_refused(desk: Desk) -> None:
     with Served(MeshInMemory()) as served:
         theirs = Desk(served, MeshInMemory()).enter()
     renamed = f"meshnode-{desk.host.partition(':')[2]}={theirs.partition('=')[2]}"
@@ -194,7 +194,7 @@ def test_the_cookie_of_another_node_is_none_here(desk: Desk) -> None:
         assert desk.ask("/", Cookie=broken.encode().decode("latin-1"))[0] in (400, 403)
 
 
-def test_what_a_form_says_is_bounded_and_errors_are_pages(desk: Desk) -> None:
+def test_forms_are_bounded_and_errors_are_pages(desk: Desk) -> None:
     ours = {"Cookie": desk.enter(), "Origin": f"http://{desk.host}"}
     status, body, _ = desk.ask(ACTION, "POST", "peer=" + "x" * (1024 * 1024), **ours)
     assert (status, "at most" in body) == (400, True)
@@ -206,7 +206,7 @@ def test_what_a_form_says_is_bounded_and_errors_are_pages(desk: Desk) -> None:
     assert desk.ask("/?" + "x" * 5000, **ours)[0] == 414
 
 
-def test_without_scripts_an_action_leads_to_a_page_that_says_what_came_of_it(desk: Desk) -> None:
+def test_action_returns_a_full_page_without_javascript(desk: Desk) -> None:
     ours = {"Cookie": desk.enter(), "Origin": f"http://{desk.host}"}
     status, body, _ = desk.ask(ACTION, "POST", **ours)
     assert status == 200
@@ -215,7 +215,7 @@ def test_without_scripts_an_action_leads_to_a_page_that_says_what_came_of_it(des
     assert "<!doctype html>" not in desk.ask(ACTION, "POST", HX_Request="true", **ours)[1]
 
 
-def test_only_so_many_are_open_at_once() -> None:
+def test_tickets_and_sessions_are_limited() -> None:
     names = iter(range(10_000))
     doors = SessionStore(lambda: 0.0, lambda: f"secret {next(names)}")
     tickets = [doors.ticket() for _ in range(TICKETS + 1)]
@@ -228,7 +228,7 @@ def test_only_so_many_are_open_at_once() -> None:
     assert all(doors.renew(str(each)) for each in more)
 
 
-def test_a_safe_request_is_judged_by_what_it_is_alone() -> None:
+def test_same_origin_get_needs_no_origin_header() -> None:
     asked = RequestFacts("GET", "/", f"127.0.0.1:{PORT}", None, "same-origin", known=True)
     assert refusal_of(asked, PORT) is None
 
@@ -241,13 +241,13 @@ def half_a_form(desk: Desk) -> socket.socket:
     return connection
 
 
-def test_a_form_that_never_ends_is_ended(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_unfinished_form_times_out(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(page_context, "FORM_S", 0.05)
     with half_a_form(desk) as connection:
         assert connection.recv(15) == b"HTTP/1.1 400 Ba"
 
 
-def test_a_browser_that_goes_away_in_the_middle_of_a_form_is_no_fault(
+def test_disconnect_during_a_form_logs_no_error(
     monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
 ) -> None:
     asked, left = threading.Event(), threading.Event()
@@ -267,7 +267,7 @@ def test_a_browser_that_goes_away_in_the_middle_of_a_form_is_no_fault(
     assert not [each for each in caplog.records if each.levelno >= logging.ERROR]
 
 
-def test_who_has_no_cookie_and_reads_nothing_keeps_nobody_out(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_stalled_unauthenticated_client_is_evicted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
     """Another person's program may fill the port: what it leaves unread makes room at once for the owner."""
     stalled = threading.Event()
     pause = Connection.pause_writing

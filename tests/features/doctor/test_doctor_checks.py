@@ -1,4 +1,4 @@
-"""What gathered facts mean: each check of `doctor` passes on good ones, and warns or fails on each kind of bad ones."""
+"""Each doctor check passes on healthy facts, and warns or fails on each kind of problem."""
 
 from __future__ import annotations
 
@@ -110,7 +110,7 @@ GOOD: dict[str, tuple[Judge, Any]] = {
 
 
 @pytest.mark.parametrize("case", GOOD)
-def test_what_is_well_passes_with_nothing_to_do(case: str) -> None:
+def test_healthy_facts_pass_without_advice(case: str) -> None:
     judge, facts = GOOD[case]
     (finding,) = judge(facts)
     assert (finding.verdict, finding.todo) == ("pass", "")
@@ -425,7 +425,7 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, an
 
 
 @pytest.mark.parametrize("case", BAD)
-def test_what_is_wrong_is_named_with_what_to_do(case: str) -> None:
+def test_problems_are_reported_with_advice(case: str) -> None:
     judge, facts, verdict, named = BAD[case]
     findings = judge(facts)
     assert worst(findings) == verdict
@@ -434,13 +434,13 @@ def test_what_is_wrong_is_named_with_what_to_do(case: str) -> None:
     assert all("\n" not in each.found + each.todo for each in findings)
 
 
-def test_a_program_of_another_version_than_the_node_is_told() -> None:
+def test_version_mismatch_with_the_node_warns() -> None:
     assert software.evaluate_program("meshnode/1", "meshnode/1") == []
     (finding,) = software.evaluate_program("meshnode/1", "meshnode/2")
     assert finding.verdict == "warn"
 
 
-def test_each_interface_is_told_with_what_is_known_of_it() -> None:
+def test_each_interface_is_described() -> None:
     many = tuple(replace(DOCKER, name=f"veth{number}") for number in range(8))
     findings = network.evaluate_interfaces(network.InterfacesFacts((ETH, *many, LOOPBACK)))
     said = [each.found for each in findings]

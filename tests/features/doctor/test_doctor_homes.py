@@ -1,4 +1,4 @@
-"""`doctor` on real homes, whole and damaged: what is wrong is named, everything else is still looked at, all stays."""
+"""`doctor` on real healthy and damaged homes: it reports problems, runs all checks and changes nothing."""
 
 from __future__ import annotations
 
@@ -78,7 +78,7 @@ def of(view: DoctorView, check: str) -> tuple[str, str]:
     return worst(found), " | ".join(f"{each.found}: {each.todo}" for each in found)
 
 
-async def test_a_node_that_does_not_run_and_is_well(path: Path) -> None:
+async def test_healthy_stopped_node_is_checked_without_changes(path: Path) -> None:
     before = contents(path)
     told: list[str] = []
     started = time.process_time()
@@ -167,7 +167,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, 
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-async def test_damage_is_named_and_hides_nothing_else(path: Path, damage: str) -> None:
+async def test_damage_is_reported_and_other_checks_still_run(path: Path, damage: str) -> None:
     do, check, named = DAMAGE[damage]
     do(path)
     view = await diagnose_offline(path)
@@ -210,7 +210,7 @@ SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the 
 
 
 @pytest.mark.parametrize("sign", SIGNS)
-async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str) -> None:
+async def test_problems_recorded_in_the_database_are_reported(path: Path, sign: str) -> None:
     statement, check, verdict, named = SIGNS[sign]
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute(statement)
@@ -220,15 +220,15 @@ async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str)
     assert "5ec7e7" not in repr(view)
 
 
-async def test_what_needs_the_store_says_so_where_that_does_not_open(path: Path) -> None:
+async def test_checks_are_skipped_if_the_store_cannot_be_opened(path: Path) -> None:
     truncated(path)
     view = await diagnose_offline(path, ["links", "notices"])
     assert [(each.check, each.verdict) for each in view.findings] == [("links", "warn"), ("notices", "warn")]
     assert all("skipped" in each.found for each in view.findings)
 
 
-async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> None:
-    """`quick_check` says of it that it is whole."""
+async def test_corruption_found_by_another_check_fails_the_database_check(path: Path) -> None:
+    """`quick_check` misses this damage."""
 
     class Reading(LocalNode):
         async def status(self) -> Status:
@@ -248,7 +248,7 @@ async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> 
 
 @contextmanager
 def unwritable(pristine: Path) -> Iterator[Path]:
-    """A home of mode 500, and this process as a user to whom that says something."""
+    """Yield a home of mode 500, dropping root privileges so that the mode applies."""
     user = os.geteuid()
     codecs.lookup("ascii")  # as in `shut`
     with tempfile.TemporaryDirectory() as folder:  # pytest's own is closed to others above it
@@ -268,7 +268,7 @@ def unwritable(pristine: Path) -> Iterator[Path]:
             path.chmod(0o700)
 
 
-async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path) -> None:
+async def test_read_only_home_is_checked(pristine: Path) -> None:
     with unwritable(pristine) as path:
         view = await diagnose_offline(path, ["database", "key", "disk"])
         with pytest.raises(NotAllowedError, match="meshnode doctor home disk"):
@@ -277,7 +277,7 @@ async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path
     assert "not writable" in of(view, "disk")[1]
 
 
-async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
+async def test_missing_unfinished_or_non_folder_home_is_reported(tmp_path: Path) -> None:
     nothing = await diagnose_offline(tmp_path / "none")
     assert "meshnode init" in of(nothing, "home")[1]
     assert {each.check for each in nothing.findings} == {"home", "versions", "interfaces", "mdns"}
@@ -291,7 +291,7 @@ async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
 
 @contextmanager
 def shut(path: Path) -> Iterator[None]:
-    """Whoever runs this cannot look into the folder meanwhile."""
+    """Make the folder inaccessible to this process."""
     user = os.geteuid()
     codecs.lookup("ascii")  # looked up first by who may not read Python's own files, it is unknown from then on
     path.chmod(0)
@@ -304,7 +304,7 @@ def shut(path: Path) -> Iterator[None]:
         path.chmod(0o700)
 
 
-async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
+async def test_inaccessible_home_is_reported(path: Path) -> None:
     with shut(path):
         view = await diagnose_offline(path)
         with pytest.raises(ConfigError, match="run meshnode as the user whose home it is"):
@@ -312,14 +312,14 @@ async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
     assert f"cannot list {path}: Permission denied" in of(view, "home")[1]
 
 
-async def test_networks_that_are_not_trusted_are_not_used_while_no_node_runs_either(path: Path) -> None:
+async def test_untrusted_networks_are_reported_for_a_stopped_node(path: Path) -> None:
     home = Home(path, Config())
     config = Config(announce_on_untrusted_wifi=False, announce_on_wired_networks=False)
     view = await diagnose(DiagnosticContext(home, 0, config), ["interfaces", "mdns"])
     assert [of(view, check)[0] for check in ("interfaces", "mdns")] == ["warn", "warn"]
 
 
-async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) -> None:
+async def test_moved_device_and_interrupted_renewal_are_reported(path: Path) -> None:
     home = Home(path)
     mark_moved(home, MoveMarker(file="/usb/desk", draft="", day="1 May"))
     home.write_renewed_key(bytes(32))
@@ -328,13 +328,13 @@ async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) ->
     assert "/usb/desk" in of(view, "identity")[1]
 
 
-async def test_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_fails(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
     view = await diagnose_offline(path, ["disk"])
     assert of(view, "disk")[0] == "fail"
 
 
-async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> None:
+async def test_scan_timeout_warns(path: Path) -> None:
     home = Home(path)
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute("CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n"
@@ -347,7 +347,7 @@ async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> No
 
 
 @pytest.mark.usefixtures("cheap_passphrases")
-async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
+async def test_missing_passphrase_warns_and_a_wrong_one_fails(tmp_path: Path) -> None:
     pytest.importorskip("sqlcipher3")
     home = Home(tmp_path / "n", loopback(), passphrase="correct horse", encrypt=True)
     home.prepare()
@@ -370,7 +370,7 @@ async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
     assert "horse" not in repr(view) + repr(wrong)
 
 
-async def test_a_port_that_another_program_has(path: Path) -> None:
+async def test_udp_port_in_use_warns(path: Path) -> None:
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as taking:
         taking.bind(("127.0.0.1", Home(path).config.port))
         verdict, said = of(await diagnose_offline(path, ["port"]), "port")
@@ -380,7 +380,7 @@ async def test_a_port_that_another_program_has(path: Path) -> None:
     assert of(await diagnose_offline(path, ["port"]), "port")[0] == "pass"
 
 
-async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
+async def test_metrics_port_in_use_is_reported(path: Path) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as taking:
         config = Config(metrics_port=taking.getsockname()[1], dashboard_port=free_port())
         context = DiagnosticContext(Home(path), 0, config)
@@ -390,7 +390,7 @@ async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
     assert "metrics_port" not in of(await diagnose(context, ["port"]), "port")[1]
 
 
-async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_crashing_check_does_not_stop_the_others(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def broken(_patient: DiagnosticContext) -> None:
         raise ZeroDivisionError("oh")
 
@@ -405,12 +405,12 @@ async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch:
     assert "ZeroDivisionError" in view.findings[0].found
 
 
-async def test_a_check_that_is_none_is_refused_with_the_nearest(path: Path) -> None:
+async def test_unknown_check_name_gets_a_suggestion(path: Path) -> None:
     with pytest.raises(UsageError, match="did you mean 'disk'"):
         await diagnose_offline(path, ["disc"])
 
 
-async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
+async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Path) -> None:
     """Linked and well; then one of them goes, and its clock is off."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
@@ -463,7 +463,7 @@ def test_a_process_is_found_by_its_port() -> None:
     assert probe_network.process_at(port) is None
 
 
-def test_who_holds_a_lock_is_read_of_the_kernel_s_list() -> None:
+def test_lock_holder_is_parsed_from_proc_locks() -> None:
     lines = ["1: FLOCK  ADVISORY  WRITE 3817 08:01:4711 0 EOF", "2: POSIX", ""]
     assert probe_network.locks_file(lines, 3817, 4711)
     assert not probe_network.locks_file(lines, 3817, 711)

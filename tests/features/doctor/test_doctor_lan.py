@@ -1,4 +1,4 @@
-"""`doctor` on a real network: a container bridge, an interface that is too narrow, and one without its cable."""
+"""`doctor` in a network namespace: a container bridge, a small MTU and a disconnected interface."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ def looked(lan: Lan, home: Path) -> dict[str, list[tuple[str, str]]]:
     return told
 
 
-def test_interfaces_of_a_host(tmp_path: Path) -> None:
+def test_interface_problems_are_reported(tmp_path: Path) -> None:
     with Lan(1) as lan:
         for command in ("link add docker0 type bridge", "address add 172.17.0.1/16 dev docker0", "link set docker0 up"):
             lan.configure(0, *command.split())

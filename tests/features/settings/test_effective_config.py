@@ -1,4 +1,4 @@
-"""What of the settings is in force, decided without a node; and when a saved file is read."""
+"""The effective configuration, and when a changed file is reloaded."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from meshnode.util.file_poll import Settling
 FILE = parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\n")
 
 
-def test_what_is_live_follows_the_file_and_the_rest_waits() -> None:
+def test_live_settings_follow_the_file_and_others_need_a_restart() -> None:
     force, changed = EffectiveConfig.begin(FILE).with_file_config(
         parse_config_text("port = 2\nscope = ['main.b']\npeers = ['a:1']\n")
     )
@@ -29,7 +29,7 @@ def test_what_is_live_follows_the_file_and_the_rest_waits() -> None:
     assert (back, changed) == (EffectiveConfig.begin(FILE), ["peers", "scope"])
 
 
-def test_what_a_run_was_started_with_stands_until_its_line_changes_or_somebody_names_it() -> None:
+def test_startup_override_lasts_until_the_setting_is_changed() -> None:
     given = msgspec.structs.replace(FILE.config, port=9, scope=[], mdns_enabled=False)
     force = EffectiveConfig.begin(FILE, given)
     assert force.overridden == ("port", "mdns_enabled", "scope")
@@ -44,13 +44,13 @@ def test_what_a_run_was_started_with_stands_until_its_line_changes_or_somebody_n
     assert (moved.config.scope, moved.config.mdns_enabled, changed) == (["main.c"], False, ["scope"])
 
 
-def test_the_digest_is_of_what_is_said_and_not_of_how() -> None:
+def test_digest_depends_on_values_not_formatting() -> None:
     assert config_digest(parse_config_text("port = 0 # default\n").config) == config_digest(Config())
     assert config_digest(FILE.config) != config_digest(Config())
     assert len(config_digest(Config())) == 64
 
 
-def test_a_file_is_read_once_it_stands_still() -> None:
+def test_file_is_read_once_it_stops_changing() -> None:
     settling = Settling()
     looks = ["a", "a", "a", "b", "c", "c", "c", "a", "a"]
     assert [settling.look(each) for each in looks] == [False, True, False, False, False, True, False, False, True]
@@ -59,7 +59,7 @@ def test_a_file_is_read_once_it_stands_still() -> None:
 
 
 @given(st.lists(st.sampled_from("abc"), max_size=30))
-def test_every_state_that_lasts_is_read_in_the_end(looks: list[str]) -> None:
+def test_every_stable_state_is_eventually_read(looks: list[str]) -> None:
     settling = Settling()
     told = [each for each in looks if settling.look(each)]
     assert all(one != other for one, other in pairwise(told))

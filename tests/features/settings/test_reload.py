@@ -1,4 +1,4 @@
-"""Settings of a node that runs: changed by whatever way, confirmed by digest, taken when the file is saved."""
+"""Changing and reloading the settings of a running node."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(reload, "watch_file", partial(file_poll.watch_file, look_s=0.02))
 
 
-async def test_a_change_is_in_force_or_waits_for_a_new_start(tmp_path: Path) -> None:
+async def test_change_applies_live_or_needs_a_restart(tmp_path: Path) -> None:
     started = loopback()
     async with Node(tmp_path / "n", config=started) as node:
         receipt = await node.set_config({"port": 9, "replay_budget_days": 5, "database": "x"})
@@ -58,7 +58,7 @@ async def test_a_change_is_in_force_or_waits_for_a_new_start(tmp_path: Path) -> 
         assert (await node.status()).restart_required == []
 
 
-async def test_a_change_that_cannot_be_changes_nothing(tmp_path: Path) -> None:
+async def test_invalid_change_has_no_effect(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         before = node.home.config_path.read_text()
         for values in ({"scope": ["main.x"], "prot": 1}, {"scope": ["main.x"], "port": True}):
@@ -69,7 +69,7 @@ async def test_a_change_that_cannot_be_changes_nothing(tmp_path: Path) -> None:
         assert (node.home.config_path.read_text(), (await node.policy()).scope) == (before, [])
 
 
-async def test_many_changes_at_once_are_all_kept(tmp_path: Path) -> None:
+async def test_concurrent_changes_are_all_kept(tmp_path: Path) -> None:
     values = {"scope": ["main.x"], "replay_budget_days": 5, "peers": [], "deny_interfaces": ["x*"], "max_links": 4}
     async with Node(tmp_path / "n", config=loopback()) as node:
         receipts = await asyncio.gather(*(node.set_config({name: value}) for name, value in values.items()))
@@ -78,7 +78,7 @@ async def test_many_changes_at_once_are_all_kept(tmp_path: Path) -> None:
         assert {name: getattr(said, name) for name in values} == values
 
 
-async def test_a_file_that_cannot_be_used_is_a_notice_until_it_can(tmp_path: Path, hasty: None) -> None:
+async def test_invalid_file_raises_a_notice_until_fixed(tmp_path: Path, hasty: None) -> None:
     async def notices() -> list[str]:
         return [notice.sample for notice in (await node.status()).notices if notice.kind == REFUSED]
 
@@ -105,9 +105,7 @@ async def test_a_file_that_cannot_be_used_is_a_notice_until_it_can(tmp_path: Pat
         await until(node, ended)
 
 
-async def test_what_could_not_be_put_in_force_is_tried_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None
-) -> None:
+async def test_failed_reload_is_retried(tmp_path: Path, monkeypatch: pytest.MonkeyPatch, hasty: None) -> None:
     async def follow(self: Node, config: Config) -> None:
         if failures:
             raise failures.pop()
@@ -131,7 +129,7 @@ async def test_what_could_not_be_put_in_force_is_tried_again(
         assert not failures
 
 
-async def test_without_a_running_node_nothing_is_reloaded_and_nothing_waits(tmp_path: Path) -> None:
+async def test_stopped_node_needs_no_reload_or_restart(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()):
         pass
     home = tmp_path / "n"
@@ -141,7 +139,7 @@ async def test_without_a_running_node_nothing_is_reloaded_and_nothing_waits(tmp_
     assert done.json["digest"] == config_digest(load_config(home / "config.toml"))
 
 
-async def test_a_real_node_confirms_by_digest_and_takes_what_is_saved(tmp_path: Path) -> None:
+async def test_real_node_confirms_by_digest_and_reloads_a_saved_file(tmp_path: Path) -> None:
     home = tmp_path / "n"
     async with Node(home, config=loopback(name="desk")):
         pass

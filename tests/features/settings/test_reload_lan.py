@@ -1,4 +1,4 @@
-"""Whom to dial and where to be found changes while a node runs, as the network hears it."""
+"""Changes to peers and discovery settings take effect on a real network without a restart."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""`discover`: who is around a node, members and strangers apart, and why each is dialed or is not (profile §11)."""
+"""`discover` lists members and non-members and explains each dial state (profile §11)."""
 
 from __future__ import annotations
 
@@ -69,11 +69,11 @@ LINKED = PeerState(linked=True, address="10.0.0.1:4747", opened_by_us=True)
     ],
     ids=lambda value: value.state.value if isinstance(value, DialReason) else "",
 )
-def test_every_reason_is_a_sentence(reason: DialReason, heard: PeerState, says: str) -> None:
+def test_every_dial_state_has_an_explanation(reason: DialReason, heard: PeerState, says: str) -> None:
     assert dial_words(reason, heard) == says
 
 
-def test_without_a_node_everybody_is_a_stranger() -> None:
+def test_without_a_node_all_devices_are_non_members() -> None:
     seen = SeenAnnouncement(
         "desk-01.",
         AnnouncementStatus.UNKNOWN_SITE,
@@ -91,7 +91,7 @@ def test_without_a_node_everybody_is_a_stranger() -> None:
     assert stranger.addresses == ("10.0.0.1:4747", "[fe80::1%2]:4747")
 
 
-async def test_a_running_node_explains_each_member_and_each_address_of_its_settings(tmp_path: Path) -> None:
+async def test_running_node_explains_members_and_configured_addresses(tmp_path: Path) -> None:
     ports, dead = [free_port(), free_port()], free_port()
     first, second = await pair_of_homes(tmp_path, ports)
     async with Node(first, config=loopback(ports[1], dead, port=ports[0], name="a")) as a:
@@ -128,7 +128,7 @@ async def test_a_running_node_explains_each_member_and_each_address_of_its_setti
         assert (cut.running, cut.discovery) == (True, "this node is cut off from others on purpose")
 
 
-async def test_where_no_node_runs_that_is_the_reason_and_mdns_that_is_off_stays_off(
+async def test_stopped_node_is_reported_and_disabled_mdns_stays_off(
     tmp_path: Path,
 ) -> None:
     home, _ = await pair_of_homes(tmp_path, [free_port(), free_port()])
@@ -141,7 +141,7 @@ async def test_where_no_node_runs_that_is_the_reason_and_mdns_that_is_off_stays_
     assert (await discover_without_node(quiet.config, 60)).members == ()
 
 
-async def test_an_address_at_which_another_member_answers_is_passed_over_and_named(tmp_path: Path) -> None:
+async def test_address_answered_by_another_member_is_skipped_and_reported(tmp_path: Path) -> None:
     ports, away = [free_port(), free_port()], SiteKey.from_seed(bytes(32))
     first, second = await pair_of_homes(tmp_path, ports)
     async with Node(first, config=loopback(port=ports[0], name="a")) as a:
@@ -161,7 +161,7 @@ async def test_an_address_at_which_another_member_answers_is_passed_over_and_nam
         await until(a, told)
 
 
-async def test_an_address_of_the_node_itself_is_told_as_such_and_left_alone(tmp_path: Path) -> None:
+async def test_own_address_is_reported_and_not_redialed(tmp_path: Path) -> None:
     port = free_port()
     async with Node(tmp_path / "home", config=loopback(port, port=port, name="a")) as node:
 

@@ -1,4 +1,4 @@
-"""`discover` on a real network: with a running node, with none, and without a home (profile §11)."""
+"""`discover` on a real network with a running node, a stopped node and no home (profile §11)."""
 
 from __future__ import annotations
 
@@ -41,7 +41,7 @@ async def seen_by(node: Operations, site: str) -> DiscoverView:
             return found
 
 
-async def test_who_is_told_apart_and_why_depends_on_who_looks(tmp_path: Path) -> None:
+async def test_classification_depends_on_the_observing_node(tmp_path: Path) -> None:
     first, second = await pair_of_homes(tmp_path, [free_port(), free_port()])
     port, stranger = Home(first).port, site_key(3).site.hex()
     with Lan(2) as lan:
@@ -69,7 +69,7 @@ async def test_who_is_told_apart_and_why_depends_on_who_looks(tmp_path: Path) ->
     assert not (tmp_path / "none").exists()
 
 
-async def test_without_a_network_the_line_and_the_table_say_the_same(tmp_path: Path) -> None:
+async def test_summary_and_table_agree_without_a_network(tmp_path: Path) -> None:
     """A pulled cable, an interface that is switched off and has no address left, and a name that is mistyped."""
 
     def eth0(found: Any) -> tuple[bool, str]:

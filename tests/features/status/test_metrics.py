@@ -1,4 +1,4 @@
-"""Metrics: the text that a scraper reads, what two nodes measure of each other, and that a peer cannot bloat it."""
+"""Metrics: the text format, measurements between two nodes, and bounded label values."""
 
 from __future__ import annotations
 
@@ -49,7 +49,7 @@ def parsed(metrics: list[MetricView]) -> dict[tuple[str, tuple[tuple[str, str], 
 @given(
     st.dictionaries(st.tuples(st.text(st.characters(exclude_categories=["Cs"]), max_size=8)), st.floats(), max_size=4)
 )
-def test_any_label_and_number_is_read_back(values: dict[tuple[str, ...], float]) -> None:
+def test_labels_and_numbers_round_trip(values: dict[tuple[str, ...], float]) -> None:
     read = parsed([labelled("m", "gauge", "With \\ and \n in it.", ["x"], values)])
     assert {labels[0][1]: repr(float(value) + 0.0) for (_, labels), value in read.items()} == {
         key[0]: repr(value + 0.0) for key, value in values.items()
@@ -65,7 +65,7 @@ def test_a_histogram_adds_up() -> None:
     assert (read["h_sum", ()], read["h_count", ()]) == (pytest.approx(7.65), 4)
 
 
-def test_what_a_peer_may_choose_ends_in_one_series() -> None:
+def test_peer_chosen_labels_share_one_series() -> None:
     counts = Counts(most=3)
     for number in range(10):
         counts.add("received", f"kind-{number}")
@@ -86,7 +86,7 @@ def test_frames_are_counted_by_kind_without_decoding_them() -> None:
     assert counts.bytes.read()["sent", "open"] == counts.bytes.read()["received", "open"]
 
 
-async def test_a_dial_is_counted_by_how_it_ended() -> None:
+async def test_dials_are_counted_by_outcome() -> None:
     meter = Meter(lambda: 0.0)
     ends: list[MeshError | bytes] = [
         b"site",
@@ -106,7 +106,7 @@ async def test_a_dial_is_counted_by_how_it_ended() -> None:
     assert meter.dials.read() == {("linked",): 1, ("no-answer",): 1, ("retired",): 1}
 
 
-async def test_two_nodes_measure_what_passes_between_them(tmp_path: Path) -> None:
+async def test_two_nodes_measure_their_traffic(tmp_path: Path) -> None:
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     async with (
@@ -165,7 +165,7 @@ def _check_labels(metric: MetricView, members: set[str]) -> None:
                 assert re.fullmatch(r"[a-zA-Z0-9.+-]*", value)
 
 
-async def test_without_a_running_node_the_store_is_told(tmp_path: Path) -> None:
+async def test_stopped_node_reports_stored_metrics(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         home = node.home
     async with open_local(home, writing=False) as alone:
@@ -191,13 +191,13 @@ async def fetch(port: int, host: str, path: str = "/metrics", method: str = "GET
     return int(head.split()[1]), head.lower(), body
 
 
-async def test_a_port_that_is_taken_is_logged_and_stops_nothing(caplog: pytest.LogCaptureFixture) -> None:
+async def test_port_in_use_is_logged_and_not_fatal(caplog: pytest.LogCaptureFixture) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taking:
         async with scraping(taking.getsockname()[1]):
             assert "meshnode config set metrics_port N" in caplog.text
 
 
-async def test_the_port_answers_this_machine_and_no_web_page() -> None:
+async def test_port_refuses_foreign_host_headers() -> None:
     port = free_port()
     async with scraping(port):
         status, head, body = await fetch(port, f"localhost:{port}")
