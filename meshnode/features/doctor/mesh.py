@@ -67,7 +67,7 @@ def _own_clock(facts: ClockFacts, reported: Sequence[PeerView]) -> Iterator[Find
             yield warned("clock", found, todo)
     elif ahead >= CLOCK_OFFSET_NOTICE_MS:
         found = f"this device's clock is {ahead / 1000:.0f} s behind the latest write"
-        todo = "correct the clock, which went backwards; if it is right now, connect to a member to confirm that"
+        todo = "correct the clock, which went backwards; if it is already correct, connect to a peer to confirm it"
         yield failed("clock", found, todo) if ahead > SKEW_MS else warned("clock", found, todo)
 
 
