@@ -169,7 +169,7 @@ async def test_errors_keep_class_message_and_code(home: Home, node: MemoryNode, 
 async def test_server_survives_an_unexpected_error_and_reports_one_line(home: Home, node: MemoryNode) -> None:
     node.failure = ZeroDivisionError("secret detail")
     client = await client_of(home)
-    with pytest.raises(MeshError, match="its log says more"):
+    with pytest.raises(MeshError, match="internal error"):
         await client.status()
     assert await client.peers() == [PEER]
 
@@ -238,7 +238,7 @@ async def test_second_server_is_refused_and_the_first_keeps_running(
 ) -> None:
     monkeypatch.setattr(control_address_module, "_UNIX_PATH_BYTES", longest)
     async with ControlServer(MemoryNode(), home):
-        with pytest.raises(BusyError, match="served already"):
+        with pytest.raises(BusyError, match="already running"):
             await ControlServer(MemoryNode(), home).__aenter__()
         assert await (await client_of(home)).peers() == [PEER]
     home.path.rmdir()
@@ -267,7 +267,7 @@ async def test_loopback_and_token_replace_an_unavailable_unix_socket(
 @pytest.mark.parametrize(
     ("operation", "body", "status", "says"),
     [
-        ("put", b"{", 400, "not JSON"),
+        ("put", b"{", 400, "invalid JSON"),
         ("put", b'{"table": "t", "key": {}, "columns": {}, "more": 1}', 400, "more"),
         ("put", b'{"table": 7}', 400, "table"),
         ("put", b'{"table": "t", "key": {"id": NaN}, "columns": {}}', 400, "NaN"),
@@ -275,8 +275,8 @@ async def test_loopback_and_token_replace_an_unavailable_unix_socket(
         ("set-config", b'{"values": {"peers": ' + b"[" * 900 + b"]" * 900 + b"}}", 400, "nested"),
         ("events", b'{"after": 9223372036854775808}', 400, "`$.after`"),
         ("acknowledge", b'{"ids": [-9223372036854775809]}', 400, "`$.ids[0]`"),
-        ("conflicts", b'{"table": "\\ud800"}', 400, "not Unicode"),
-        ("events", b'{"query": {"\\ud800": 1}}', 400, "not Unicode"),
+        ("conflicts", b'{"table": "\\ud800"}', 400, "not valid Unicode"),
+        ("events", b'{"query": {"\\ud800": 1}}', 400, "not valid Unicode"),
         ("nothing", b"", 404, "no such operation"),
     ],
 )
@@ -318,6 +318,6 @@ async def test_shutdown_releases_waiting_clients(
         named = {"seconds": 20} if operation == "discover" else {"timeout_s": 20}
         asked = asyncio.ensure_future(getattr(client, operation)(*arguments, **named))
         await waiting.wait()
-    with pytest.raises(TransportError, match="stopped while it was asked"):
+    with pytest.raises(TransportError, match="stopped during the request"):
         await asked
     assert [each for each in caplog.records if each.levelno >= logging.INFO] == []

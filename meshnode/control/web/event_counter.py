@@ -1,25 +1,25 @@
-"""How many events came in between two looks at the log: a page shows the newest alone (time is an argument)."""
+"""Counts events that arrive between refreshes of the Events page, which shows only the newest."""
 
 from __future__ import annotations
 
 from typing import Final
 
-LOOK_S: Final = 0.4  # seconds at least between two looks that are compared
-LATELY_S: Final = 3.0  # a look that is older tells nothing of what comes in now
+SAMPLE_S: Final = 0.4  # minimum time between compared samples
+STALE_S: Final = 3.0  # older samples are stale
 
 
 class EventCounter:
-    """Keeps two numbers; shared by all open pages."""
+    """Samples the newest log position. Shared by all open pages."""
 
     def __init__(self) -> None:
-        self._looked_s = float("-inf")
+        self._sampled_s = float("-inf")
         self._newest = 0
-        self._came = 0
+        self._arrived = 0
 
     def look(self, newest: int, now_s: float) -> int:
-        """How many came in between the last two looks, the newest position being this."""
-        apart_s = now_s - self._looked_s
-        if apart_s >= LOOK_S:
-            self._came = max(newest - self._newest, 0) if apart_s <= LATELY_S else 0
-            self._looked_s, self._newest = now_s, newest
-        return self._came
+        """Record the newest position and return how many events arrived between the last two samples."""
+        apart_s = now_s - self._sampled_s
+        if apart_s >= SAMPLE_S:
+            self._arrived = max(newest - self._newest, 0) if apart_s <= STALE_S else 0
+            self._sampled_s, self._newest = now_s, newest
+        return self._arrived

@@ -1,7 +1,7 @@
-"""Pages that stay true: one stream of server-sent events a page, with fragments of HTML as they come to differ.
+"""Live updates: one server-sent event stream per page, carrying the HTML fragments that changed.
 
-Nothing is queued. A stream looks at the node when it may send again, so a page that reads slowly, or sleeps, gets the
-latest and costs what one fragment takes; sources that change fast are looked at twice a second.
+Nothing is queued. A stream renders only when it can send, so a slow or sleeping page gets the latest state and costs
+one fragment of memory. Busy sources are sampled twice a second.
 """
 
 from __future__ import annotations
@@ -25,71 +25,73 @@ from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
 
 LOG = logging.getLogger("meshnode.dashboard")
-COARSE_TICKS: Final = 30  # ticks after which how long ago something was is told anew
-TICK_S: Final = 1.0  # seconds between two looks at what tells nobody that it changed: links, and how far all are
-APART_S: Final = 0.5  # seconds at least between two times that a fragment is sent, and a source is asked again
-AGAIN_S: Final = 5.0  # seconds after which a source that failed, since the node was busy, is followed again
-HEARTBEAT_S: Final = 15.0  # seconds after which a stream without news says that it lives
-ALIVE_S: Final = 60.0  # seconds between two times that an open page lets its session live on
-ENDED: Final = "ended"  # the event by which a page learns that its session is over
-SEND_S: Final = 30.0  # seconds that a page may take to read what it was sent; then its stream ends
-STREAMS: Final = 16  # open pages at once; against a page that opens one after another
-RETRY_MS: Final = 2000  # what a browser waits before it connects again
+COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
+TICK_S: Final = 1.0  # polling interval for state without change notifications, such as connections and lag
+MIN_INTERVAL_S: Final = 0.5  # minimum time between updates of a fragment or wake-ups from a source
+RESUBSCRIBE_S: Final = 5.0  # delay before resubscribing to a failed source
+HEARTBEAT_S: Final = 15.0  # keepalive interval of an idle stream
+ALIVE_S: Final = 60.0  # how often an open page renews its session
+ENDED: Final = "ended"  # the event sent when the session expires
+SEND_S: Final = 30.0  # a stream is closed if the page does not read for this long
+STREAMS: Final = 16  # most open pages
+RETRY_MS: Final = 2000  # the browser's reconnect delay
 
 
 class RefreshTrigger(StrEnum):
-    """What a fragment is looked at again for."""
+    """A reason to render a fragment again."""
 
     TICK = "tick"  # every second
     CHANGES = "changes"  # rows changed
-    NOTICES = "notices"  # one arose
-    CONFLICTS = "conflicts"  # one was recorded, or changed
-    CHECKS = "checks"  # of doctor: one begins, or told something
-    COARSE = "coarse"  # what tells how long ago something was, not to the second
+    NOTICES = "notices"  # a notice was raised
+    CONFLICTS = "conflicts"  # a conflict was recorded or changed
+    CHECKS = "checks"  # a doctor check started or finished
+    COARSE = "coarse"  # every COARSE_TICKS, for relative times
 
 
 @dataclass(frozen=True, slots=True)
 class LiveFragment:
-    """One fragment of an open page: the event's name, what wakes it, and its HTML now."""
+    """A fragment of an open page: its event name, triggers and render function."""
 
     name: str
-    wakes: frozenset[RefreshTrigger]
+    triggers: frozenset[RefreshTrigger]
     html: Callable[[], Awaitable[str]]
-    shown: Hashable = None  # what it shows, of which page: streams of the same share one drawing; None shares with none
+    shown: Hashable = None  # cache key: streams with equal keys share a rendering; None disables sharing
 
 
-class Drawing(NamedTuple):
-    """A fragment as it was drawn, or is being drawn."""
+class Rendering(NamedTuple):
+    """A finished or pending rendering of a fragment."""
 
-    state: tuple[int, ...]  # how often each of what wakes it had
+    state: tuple[int, ...]  # the counts of its triggers when it started
     at_s: float
     html: asyncio.Task[str | None]
 
 
 class Hub:
-    """What all streams share: one follower a source, while any page is open."""
+    """State shared by all streams. Subscribes once to each source while any page is open."""
 
     def __init__(self, operations: Operations, stopping: asyncio.Event) -> None:
         self.stopping = stopping
-        self.bell = ChangeNotifier()
-        self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each source woke
+        self.notifier = ChangeNotifier()
+        self.seen = dict.fromkeys(RefreshTrigger, 0)  # how often each trigger has fired
         self._operations = operations
         self._streams = 0
         self._followers: list[asyncio.Task[None]] = []
-        self._drawn: dict[Hashable, Drawing] = {}
+        self._drawn: dict[Hashable, Rendering] = {}
 
     @property
     def full(self) -> bool:
-        """No further page can be told."""
+        """Whether the stream limit is reached."""
         return self._streams >= STREAMS
 
     @asynccontextmanager
     async def watching(self) -> AsyncIterator[None]:
-        """While a page is open."""
+        """Keep the subscriptions running while a page is open."""
         self._streams += 1
         if self._streams == 1:
             sources = (self._tick, self._follow_changes, self._follow_notices, self._follow_conflicts)
-            self._followers = [asyncio.create_task(self._go_on(each), name="meshnode-dashboard") for each in sources]
+            self._followers = [
+                asyncio.create_task(self._keep_following(each), name="meshnode-dashboard") for each in sources
+            ]
         try:
             yield
         finally:
@@ -103,45 +105,55 @@ class Hub:
                 await asyncio.gather(*work, return_exceptions=True)
 
     async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
-        """The fragment now; streams that show the same are woken at one moment, and it is drawn for all of them once.
+        """Render a fragment, sharing the result among streams that wake together.
 
-        The first of a stream is its own: the page may have been shown after something that woke nobody.
+        A stream's first rendering is always fresh, since its page may reflect a change that fired no trigger.
         """
         now_s = asyncio.get_running_loop().time()
-        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.wakes)
+        state = tuple(self.seen[wake] for wake in RefreshTrigger if wake in fragment.triggers)
         drawn = self._drawn.get(fragment.shown)
-        if first or fragment.shown is None or drawn is None or drawn.state != state or now_s - drawn.at_s >= APART_S:
-            done = [key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= APART_S]
+        if (
+            first
+            or fragment.shown is None
+            or drawn is None
+            or drawn.state != state
+            or now_s - drawn.at_s >= MIN_INTERVAL_S
+        ):
+            done = [
+                key for key, each in self._drawn.items() if each.html.done() and now_s - each.at_s >= MIN_INTERVAL_S
+            ]
             for key in done:
                 del self._drawn[key]
-            drawn = Drawing(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
+            drawn = Rendering(state, now_s, asyncio.create_task(_html(fragment), name="meshnode-dashboard"))
             if fragment.shown is not None:
                 self._drawn[fragment.shown] = drawn
         return await asyncio.shield(drawn.html)
 
     def wake(self, source: RefreshTrigger) -> None:
-        """Something of it is otherwise."""
+        """Fire a trigger."""
         self.seen[source] += 1
-        self.bell.ring()
+        self.notifier.ring()
 
-    async def _go_on(self, work: Callable[[], Awaitable[None]]) -> None:
-        """Follow a source again after it failed: open pages would say that they are connected, and stand still."""
-        told = ""
+    async def _keep_following(self, work: Callable[[], Awaitable[None]]) -> None:
+        """Resubscribe after errors. Otherwise pages would appear connected but stop updating."""
+        last_error = ""
         while True:
             try:
                 return await work()
             except MeshError as error:
-                if str(error) != told:  # once, however long it lasts
-                    told = str(error)
-                    log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work="a source of the dashboard", reason=told)
+                if str(error) != last_error:  # log a repeated error once
+                    last_error = str(error)
+                    log_event(
+                        LOG, logging.WARNING, LogEvent.WORK_WAITS, work="updating the dashboard", reason=last_error
+                    )
             except Exception:
-                return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="a source of the dashboard")
-            await asyncio.sleep(AGAIN_S)
+                return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="updating the dashboard")
+            await asyncio.sleep(RESUBSCRIBE_S)
             for source in (
                 RefreshTrigger.CHANGES,
                 RefreshTrigger.NOTICES,
                 RefreshTrigger.CONFLICTS,
-            ):  # what came meanwhile was not told
+            ):  # changes may have been missed
                 self.wake(source)
 
     async def _tick(self) -> None:
@@ -162,16 +174,16 @@ class Hub:
         await self._follow(RefreshTrigger.CONFLICTS, self._operations.conflict_changes())
 
     async def _follow(self, source: RefreshTrigger, views: AsyncIterator[Any]) -> None:
-        """Take all there is, so that nothing is told late; wake at the first, and once more for what came meanwhile."""
+        """Drain a source continuously, firing its trigger at once and then at most every MIN_INTERVAL_S."""
         loop = asyncio.get_running_loop()
         later: asyncio.TimerHandle | None = None
-        woke_s = -APART_S
+        woke_s = -MIN_INTERVAL_S
         try:
             async with aclosing(views):  # type: ignore[type-var]
                 async for _ in views:
                     if later is not None and later.when() > loop.time():
                         continue
-                    at_s = max(loop.time(), woke_s + APART_S)
+                    at_s = max(loop.time(), woke_s + MIN_INTERVAL_S)
                     later, woke_s = loop.call_at(at_s, self.wake, source), at_s
         finally:
             if later is not None:
@@ -179,9 +191,9 @@ class Hub:
 
 
 class LiveResponse(Response):
-    """The stream of one page, until the page, its session or the node goes away.
+    """The event stream of one page, which lasts until the page closes, its session ends or the node stops.
 
-    `alive` says whether the session is one still, and lets it live on: a page that is open is being looked at.
+    `alive` checks and renews the session, since an open page counts as activity.
     """
 
     def __init__(self, hub: Hub, fragments: Sequence[LiveFragment], alive: Callable[[], bool] = lambda: True) -> None:
@@ -191,7 +203,7 @@ class LiveResponse(Response):
         self._alive = alive
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        """Serve it."""
+        """Serve the stream."""
         hub = self._hub
         if hub.full:
             await Response("too many open pages\n", 503, media_type="text/plain")(scope, receive, send)
@@ -199,86 +211,86 @@ class LiveResponse(Response):
         async with hub.watching():
             gone = asyncio.ensure_future(_gone(receive))
             stop = asyncio.ensure_future(hub.stopping.wait())
-            told = asyncio.ensure_future(self._tell(send))
+            streaming = asyncio.ensure_future(self._stream(send))
             try:
-                await asyncio.wait({gone, stop, told}, return_when=asyncio.FIRST_COMPLETED)
+                await asyncio.wait({gone, stop, streaming}, return_when=asyncio.FIRST_COMPLETED)
             finally:
-                for each in (gone, stop, told):
+                for each in (gone, stop, streaming):
                     each.cancel()
-                left, *_ = await asyncio.gather(gone, stop, told, return_exceptions=True)
-            if left is not None:  # the page is still there
+                left, *_ = await asyncio.gather(gone, stop, streaming, return_exceptions=True)
+            if left is not None:  # the client is still connected
                 with suppress(TimeoutError):
                     await _send(send, "", more=False)
 
-    async def _tell(self, send: Send) -> None:
+    async def _stream(self, send: Send) -> None:
         headers = [(b"content-type", b"text/event-stream; charset=utf-8"), (b"cache-control", b"no-store")]
         await send({"type": "http.response.start", "status": 200, "headers": headers})
         await _send(send, f"retry: {RETRY_MS}\n\n")
         loop = asyncio.get_running_loop()
-        pace, looked = Pace(self._fragments), set[str]()
-        spoke_s = asked_s = loop.time()
+        throttle, rendered = Throttle(self._fragments), set[str]()
+        sent_s = renewed_s = loop.time()
         while not self._hub.stopping.is_set():
-            if loop.time() - asked_s >= ALIVE_S:
-                asked_s = loop.time()
+            if loop.time() - renewed_s >= ALIVE_S:
+                renewed_s = loop.time()
                 if not self._alive():
                     await _send(send, event_text(ENDED, ""))
                     return
-            rung = self._hub.bell.listen()
-            for fragment in pace.due(self._hub.seen, loop.time()):
-                html = await self._hub.html(fragment, first=fragment.name not in looked)
-                looked.add(fragment.name)
-                if html is not None and pace.news(fragment, html, loop.time()):
+            rung = self._hub.notifier.listen()
+            for fragment in throttle.due(self._hub.seen, loop.time()):
+                html = await self._hub.html(fragment, first=fragment.name not in rendered)
+                rendered.add(fragment.name)
+                if html is not None and throttle.has_changed(fragment, html, loop.time()):
                     await _send(send, event_text(fragment.name, html))
-                    spoke_s = loop.time()
+                    sent_s = loop.time()
             now_s = loop.time()
-            if now_s - spoke_s >= HEARTBEAT_S:
+            if now_s - sent_s >= HEARTBEAT_S:
                 await _send(send, ":\n\n")
-                spoke_s = now_s
-            await ChangeNotifier.wait(rung, min(pace.wait_s(self._hub.seen, now_s), spoke_s + HEARTBEAT_S - now_s))
+                sent_s = now_s
+            await ChangeNotifier.wait(rung, min(throttle.wait_s(self._hub.seen, now_s), sent_s + HEARTBEAT_S - now_s))
 
 
-class Pace:
-    """Which fragments of one stream are to be looked at, and whether they are news (time is an argument)."""
+class Throttle:
+    """Rate-limits the fragments of one stream and suppresses unchanged ones."""
 
     def __init__(self, fragments: Sequence[LiveFragment]) -> None:
         self._fragments = fragments
         self._seen: dict[str, dict[RefreshTrigger, int]] = {}
-        self._looked_s: dict[str, float] = {}
+        self._rendered_s: dict[str, float] = {}
         self._sent: dict[str, bytes] = {}
 
     def due(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> list[LiveFragment]:
-        """Those that something woke, and that were not looked at just now; they count as looked at."""
+        """Return the triggered fragments whose interval has passed, and mark them as rendered."""
         found = [each for each in self._fragments if self._woken(each, seen) and self._left_s(each, now_s) <= 0]
         for each in found:
-            self._seen[each.name] = {wake: seen[wake] for wake in each.wakes}
-            self._looked_s[each.name] = now_s
+            self._seen[each.name] = {wake: seen[wake] for wake in each.triggers}
+            self._rendered_s[each.name] = now_s
         return found
 
-    def news(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
-        """Whether the page has something else; then it counts as sent."""
+    def has_changed(self, fragment: LiveFragment, html: str, now_s: float) -> bool:
+        """Return whether the HTML differs from what was last sent, and record it as sent."""
         digest = blake3_256(html.encode("utf-8", "replace"))
-        self._looked_s[fragment.name] = now_s
+        self._rendered_s[fragment.name] = now_s
         if self._sent.get(fragment.name) == digest:
             return False
         self._sent[fragment.name] = digest
         return True
 
     def wait_s(self, seen: Mapping[RefreshTrigger, int], now_s: float) -> float:
-        """Until the next may be looked at that was woken already; long where none was."""
+        """Return the time until the next triggered fragment is due, or HEARTBEAT_S if there is none."""
         left = [self._left_s(each, now_s) for each in self._fragments if self._woken(each, seen)]
         return max(min(left, default=HEARTBEAT_S), 0.0)
 
     def _woken(self, fragment: LiveFragment, seen: Mapping[RefreshTrigger, int]) -> bool:
         before = self._seen.get(fragment.name)
-        return before is None or any(seen[wake] != before[wake] for wake in fragment.wakes)
+        return before is None or any(seen[wake] != before[wake] for wake in fragment.triggers)
 
     def _left_s(self, fragment: LiveFragment, now_s: float) -> float:
-        looked_s = self._looked_s.get(fragment.name)
-        return 0.0 if looked_s is None else looked_s + APART_S - now_s
+        rendered_s = self._rendered_s.get(fragment.name)
+        return 0.0 if rendered_s is None else rendered_s + MIN_INTERVAL_S - now_s
 
 
 def event_text(name: str, html: str) -> str:
-    """One event; a line of HTML is a line of data."""
+    """Encode HTML as one server-sent event."""
     lines = html.replace("\r\n", "\n").replace("\r", "\n").split("\n")
     return f"event: {name}\n" + "".join(f"data: {line}\n" for line in lines) + "\n"
 
@@ -287,7 +299,7 @@ async def _html(fragment: LiveFragment) -> str | None:
     try:
         return await fragment.html()
     except MeshError:
-        return None  # the node stops, or is busy: what the page has stays
+        return None  # the node is stopping or busy; the page keeps its content
     except Exception:
         log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the fragment {fragment.name} of a page")
         return None

@@ -1,4 +1,4 @@
-"""All checks by name, in the order in which they are told, and running them: each apart, whatever the others meet."""
+"""The list of checks, in report order, and a runner that isolates their failures."""
 
 from __future__ import annotations
 
@@ -34,21 +34,21 @@ from meshnode.util.log_events import LogEvent, log_event
 
 F = TypeVar("F")
 LOG = logging.getLogger("meshnode.doctor")
-ProgressCallback = Callable[[str], None]  # told the name of each check before it looks
+ProgressCallback = Callable[[str], None]  # receives each check's name before it runs
 
 
 @dataclass(frozen=True, slots=True)
 class Check(Generic[F]):
-    """One check: how its facts are gathered, and what they mean. `alone` says that it needs no node in the home."""
+    """A probe and its evaluation. `standalone` marks checks that also run in a home without a node."""
 
     name: str
     gather: Callable[[DiagnosticContext], Awaitable[F]]
-    judge: Callable[[F], list[FindingView]]
-    alone: bool = False
+    evaluate: Callable[[F], list[FindingView]]
+    standalone: bool = False
 
 
 CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check("home", probe_home, home.evaluate_home, alone=True),
+    Check("home", probe_home, home.evaluate_home, standalone=True),
     Check("config", probe_config, home.evaluate_config),
     Check("key", probe_key, keys.evaluate_key),
     Check("recovery", probe_recovery, keys.evaluate_recovery),
@@ -56,11 +56,11 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
     Check("database", probe_database, database.evaluate_database),
     Check("disk", probe_disk, database.evaluate_disk),
     Check("wal", probe_wal, database.evaluate_wal),
-    Check("versions", probe_versions, software.evaluate_versions, alone=True),
+    Check("versions", probe_versions, software.evaluate_versions, standalone=True),
     Check("node", probe_node, network.evaluate_node),
-    Check("interfaces", probe_interfaces, network.evaluate_interfaces, alone=True),
+    Check("interfaces", probe_interfaces, network.evaluate_interfaces, standalone=True),
     Check("port", probe_port, network.evaluate_port),
-    Check("mdns", probe_mdns, network.evaluate_mdns, alone=True),
+    Check("mdns", probe_mdns, network.evaluate_mdns, standalone=True),
     Check("clock", probe_clock, mesh.evaluate_clock),
     Check("links", probe_links, mesh.evaluate_links),
     Check("membership", probe_membership, mesh.evaluate_membership),
@@ -75,62 +75,62 @@ CHECKS: Final[tuple[Check[Any], ...]] = (
 
 
 def select_checks(names: Sequence[str]) -> list[Check[Any]]:
-    """The checks of these names, all of them where none is named; UsageError for a name that is none."""
+    """Return the named checks, or all if `names` is empty. Raises UsageError for an unknown name."""
     known = [check.name for check in CHECKS]
     for name in names:
         if name not in known:
             near = difflib.get_close_matches(name, known, n=1)
-            hint = f", did you mean {near[0]!r}?" if near else f": there are {', '.join(known)}"
-            raise UsageError(f"there is no check {quoted(name)}{hint}")
+            hint = f", did you mean {near[0]!r}?" if near else f"; choose from {', '.join(known)}"
+            raise UsageError(f"unknown check {quoted(name)}{hint}")
     return [check for check in CHECKS if not names or check.name in names]
 
 
 async def diagnose(
-    patient: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
+    context: DiagnosticContext, names: Sequence[str] = (), tell: ProgressCallback = lambda _name: None
 ) -> DoctorView:
-    """Run the checks of these names, or all. Nothing that one meets is raised, or keeps another from running."""
+    """Run the named checks, or all. An error in one check becomes a finding and does not stop the others."""
     wanted = select_checks(names)
-    if patient.node is not None:
-        patient = replace(patient, node=CachedQueries(patient.node))
-    if not patient.founded:  # there is nothing else to look at; the check `home` says how to begin
-        wanted = [check for check in CHECKS if check.alone and (check in wanted or check.name == "home")]
+    if context.node is not None:
+        context = replace(context, node=CachedQueries(context.node))
+    if not context.founded:  # the `home` check explains how to create a node
+        wanted = [check for check in CHECKS if check.standalone and (check in wanted or check.name == "home")]
     findings: list[FindingView] = []
     damage: list[DamagedError] = []
     for check in wanted:
         tell(check.name)
-        findings += await _run(check, patient, damage)
+        findings += await _run(check, context, damage)
     if damage:
         findings = _with_damage(findings, damage[0])
     return DoctorView(
-        home=str(patient.home.path),
-        running=patient.running,
+        home=str(context.home.path),
+        running=context.running,
         software=SOFTWARE,
         verdict=worst(findings),
         findings=tuple(findings),
     )
 
 
-def _with_damage(findings: list[FindingView], met: DamagedError) -> list[FindingView]:
-    """`quick_check` does not see all: where another check could not read a page, the file is not whole either."""
+def _with_damage(findings: list[FindingView], error: DamagedError) -> list[FindingView]:
+    """Fail the `database` check for damage that another check found and `quick_check` missed."""
     if any(each.check == "database" and each.verdict == FAIL for each in findings):
         return findings
     at = next((at for at, each in enumerate(findings) if each.check == "database"), 0)
-    return [*findings[:at], database.evaluate_damage(str(met)), *(e for e in findings[at:] if e.check != "database")]
+    return [*findings[:at], database.evaluate_damage(str(error)), *(e for e in findings[at:] if e.check != "database")]
 
 
-async def _run(check: Check[Any], patient: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
-    """`damage` takes what a check met of it, which is for the check `database` to tell."""
+async def _run(check: Check[Any], context: DiagnosticContext, damage: list[DamagedError]) -> list[FindingView]:
+    """Run one check, collecting corruption errors in `damage` for the `database` check to report."""
     try:
-        return check.judge(await check.gather(patient))
+        return check.evaluate(await check.gather(context))
     except DamagedError as error:
         damage.append(error)
-        found = "not looked at, since the database cannot be read where this looks"
-        return [warned(check.name, found, "the check `database` says what to do; then run this again")]
+        found = "skipped because part of the database cannot be read"
+        return [warned(check.name, found, "follow the advice of the `database` check, then run doctor again")]
     except CheckSkippedError as error:
-        return [warned(check.name, f"not looked at, since {error}", "see to that first, and run this again")]
+        return [warned(check.name, f"skipped because {error}", "fix that first, then run doctor again")]
     except (MeshError, OSError) as error:
-        return [failed(check.name, f"this could not be looked at: {error}", "see to that, and run this again")]
+        return [failed(check.name, f"the check could not run: {error}", "fix that error, then run doctor again")]
     except Exception as error:
         log_event(LOG, logging.DEBUG, LogEvent.FAULT, trace=True, work=f"the check {check.name}")
-        found = f"this check failed itself: {type(error).__name__}: {error}"
-        return [failed(check.name, found, "this is a fault of meshnode: the other checks are not touched by it")]
+        found = f"internal error in this check: {type(error).__name__}: {error}"
+        return [failed(check.name, found, "this is a bug in meshnode; the other checks are not affected")]

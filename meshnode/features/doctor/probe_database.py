@@ -1,4 +1,4 @@
-"""Reads the database file through, for a bounded time, and measures what is around it."""
+"""Probes of the database file, its disk and its WAL."""
 
 from __future__ import annotations
 
@@ -17,28 +17,28 @@ from meshnode.home.database_file import is_encrypted
 from meshnode.store.log import event_counts
 from meshnode.store.sqlite import migrations
 
-QUICK_CHECK_S = 5.0  # seconds that the database is read for at most
-PROBLEMS = 5  # that are named of a damaged database
+QUICK_CHECK_S = 5.0  # time limit of the integrity scan
+PROBLEMS = 5  # most integrity errors to report
 
 
-async def probe_database(patient: DiagnosticContext) -> DatabaseFacts:
-    """All of it, on a connection of its own."""
-    return await asyncio.to_thread(read_through, patient, QUICK_CHECK_S)
+async def probe_database(context: DiagnosticContext) -> DatabaseFacts:
+    """Scan the database on a separate connection."""
+    return await asyncio.to_thread(scan_database, context, QUICK_CHECK_S)
 
 
-def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
-    """For so many seconds at most."""
-    path = patient.home.database_path
-    if not path.exists() and not patient.settings_readable:
-        raise CheckSkippedError("the settings cannot be read, and may name another place for it: see `config`")
+def scan_database(context: DiagnosticContext, seconds: float) -> DatabaseFacts:
+    """Scan the database for at most `seconds`."""
+    path = context.home.database_path
+    if not path.exists() and not context.settings_readable:
+        raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
     if not path.exists():
         return DatabaseFacts(str(path), there=False)
     size, encrypted = path.stat().st_size, False
     started = time.monotonic()
     try:
         encrypted = is_encrypted(path)
-        file = patient.database()
-        with closing(file.reader(immutable=not patient.running and file.stands_alone)) as reader:
+        file = context.database()
+        with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
             with reader.snapshot() as tx:
                 found = migrations.format_of(tx)
                 lost = event_counts.lost(tx) if found == migrations.FORMAT else 0
@@ -46,7 +46,7 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     except LockedError:
         return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
     except MeshError as error:
-        begins = "it does not begin as a database that can be read without a key: " if encrypted else ""
+        begins = "the file is encrypted or is not a SQLite database: " if encrypted else ""
         return DatabaseFacts(
             str(path),
             encrypted=encrypted,
@@ -69,13 +69,13 @@ def read_through(patient: DiagnosticContext, seconds: float) -> DatabaseFacts:
     )
 
 
-async def probe_disk(patient: DiagnosticContext) -> DiskFacts:
-    """Room and right to write."""
-    return await asyncio.to_thread(_disk, patient)
+async def probe_disk(context: DiagnosticContext) -> DiskFacts:
+    """Measure free space and test write access."""
+    return await asyncio.to_thread(_disk, context)
 
 
-def _disk(patient: DiagnosticContext) -> DiskFacts:
-    home, database = patient.home.path, patient.home.database_path
+def _disk(context: DiagnosticContext) -> DiskFacts:
+    home, database = context.home.path, context.home.database_path
     folders = [home] if database.parent == home else [home, database.parent]
     return DiskFacts(tuple(_place(folder) for folder in folders), _bytes(database))
 
@@ -87,11 +87,11 @@ def _place(folder: Path) -> PlaceFacts:
         return PlaceFacts(str(folder), error=str(error.strerror or error))
 
 
-async def probe_wal(patient: DiagnosticContext) -> WalFacts:
-    """Its length."""
-    path = patient.home.database_path
+async def probe_wal(context: DiagnosticContext) -> WalFacts:
+    """Measure the WAL file."""
+    path = context.home.database_path
     wal = path.with_name(path.name + "-wal")
-    return WalFacts(str(wal), _bytes(wal), patient.running)
+    return WalFacts(str(wal), _bytes(wal), context.running)
 
 
 def _bytes(path: Path) -> int:

@@ -1,4 +1,4 @@
-"""Looks at the folder of a node and its files; reads no key."""
+"""Probes of the home folder and its files. No key is read."""
 
 from __future__ import annotations
 
@@ -14,9 +14,9 @@ from meshnode.home.config_file import load_config
 from meshnode.home.directory import IMPORT, JOINING, Home
 
 
-async def probe_home(patient: DiagnosticContext) -> HomeFacts:
-    """Modes and owners."""
-    return await asyncio.to_thread(_home, patient.home)
+async def probe_home(context: DiagnosticContext) -> HomeFacts:
+    """Read the modes and owners of the home's files."""
+    return await asyncio.to_thread(_home, context.home)
 
 
 def _home(home: Home) -> HomeFacts:
@@ -33,7 +33,7 @@ def _home(home: Home) -> HomeFacts:
     if not home.path.is_dir():
         return HomeFacts(path, folder, is_folder=False)
     keys = (home.site_key_path, home.recovery_key_path, home.renewed_key_path)
-    others = (home.config_path, home.incarnation_path, home.token_path, *_of_the_database(home))
+    others = (home.config_path, home.incarnation_path, home.token_path, *_database_files(home))
     files = [_file(each, key=True) for each in keys] + [_file(each) for each in others]
     return HomeFacts(
         path,
@@ -46,8 +46,8 @@ def _home(home: Home) -> HomeFacts:
     )
 
 
-def _of_the_database(home: Home) -> tuple[Path, ...]:
-    """One that is the application's own has the mode that the application chose."""
+def _database_files(home: Home) -> tuple[Path, ...]:
+    """Return the database's files, unless an application owns them and chooses their mode."""
     if home.config.database:
         return ()
     path = home.database_path
@@ -71,15 +71,15 @@ def _file(path: Path, *, key: bool = False) -> FileFacts | None:
 
 
 def is_unreadable(path: Path) -> bool:
-    """Whether a file is there, and this user may not read it."""
+    """Return whether the file exists but this user may not read it."""
     return path.exists() and not os.access(path, os.R_OK)
 
 
-async def probe_config(patient: DiagnosticContext) -> ConfigFacts:
-    """The file as it is now, whatever a running node was started with."""
-    path = patient.home.config_path
+async def probe_config(context: DiagnosticContext) -> ConfigFacts:
+    """Validate the file on disk, which may differ from what a running node loaded."""
+    path = context.home.config_path
     try:
         await asyncio.to_thread(load_config, path)
     except ConfigError as error:
         return ConfigFacts(str(path), error=str(error), closed=is_unreadable(path))
-    return ConfigFacts(str(path), there=path.exists(), running=patient.running)
+    return ConfigFacts(str(path), there=path.exists(), running=context.running)

@@ -1,4 +1,4 @@
-"""Conflicts, notices and doctor in a real browser: what is decided, acknowledged and looked at, and by keys alone."""
+"""The Conflicts, Notices and Doctor pages in a real browser."""
 
 from __future__ import annotations
 
@@ -22,9 +22,9 @@ LONG = HOSTILE + "x" * 1_000_000
 
 @pytest.fixture(autouse=True)
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.05)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.05)
 
 
 def side(site: str, name: str, value: Any) -> SideView:
@@ -33,7 +33,7 @@ def side(site: str, name: str, value: Any) -> SideView:
 
 @pytest.fixture
 def crowded() -> CasesInMemory:
-    """Everything that may be shown, as hostile as it may be."""
+    """Return a node with hostile content in every displayed field."""
     ours, theirs = side(SITE, "desk", LONG), side(LAP.site, HOSTILE, {HOSTILE: LONG, "b": b"\x00" * 9, "n": None})
     text = side(LAP.site, HOSTILE, HOSTILE)
     ledger = [conflict(1), conflict(2, table=HOSTILE, key={"a": HOSTILE, "b": 1}, ours=ours, theirs=text)]
@@ -49,7 +49,7 @@ def crowded() -> CasesInMemory:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1600, "light")])
-def test_hostile_content_is_shown_at_every_width_and_the_pages_pass_the_audit(
+def test_hostile_content_is_escaped_and_pages_pass_the_audit(
     browser: Browser, crowded: CasesInMemory, width: int, scheme: str
 ) -> None:
     options: dict[str, Any] = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
@@ -65,14 +65,14 @@ def test_hostile_content_is_shown_at_every_width_and_the_pages_pass_the_audit(
             assert violations(page) == []
 
 
-def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(browser: Browser) -> None:
+def test_conflicts_are_resolved_by_keyboard_and_focus_advances(browser: Browser) -> None:
     node = CasesInMemory([conflict(number) for number in range(1, 4)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(page.url + "conflicts")
         number = page.locator("nav.places [aria-current] .number")
         expect(number).to_have_text("3")
         page.get_by_role("button", name="Prefer desk: notes, row n2, column title").press("Enter")
-        expect(page.locator("#said")).to_contain_text("what desk wrote was written again, as event efefefef, and shows")
+        expect(page.locator("#said")).to_contain_text("desk was written again as event efefefef")
         expect(page.locator(".case")).to_have_count(2)
         expect(page.locator(f"#conflict-{3:032x}")).to_be_focused()
         expect(number).to_have_text("2")
@@ -81,18 +81,18 @@ def test_conflicts_are_decided_by_keys_alone_and_focus_goes_on_to_the_next(brows
         page.keyboard.press("Tab")
         expect(page.get_by_role("button", name="Prefer lap: notes, row n3, column title")).to_be_focused()
         page.keyboard.press("Enter")
-        expect(page.locator("#said")).to_contain_text("what lap wrote showed already")
+        expect(page.locator("#said")).to_contain_text("lap was already current")
         expect(page.locator(f"#conflict-{1:032x}")).to_be_focused()
-        page.get_by_role("button", name="Leave as it is: notes, row n1").press("Enter")
-        expect(page.get_by_text("No conflict is open", exact=True)).to_be_visible()
+        page.get_by_role("button", name="Dismiss: notes, row n1").press("Enter")
+        expect(page.get_by_text("No unresolved conflicts", exact=True)).to_be_visible()
         expect(page.locator("#main")).to_be_focused()
         expect(number).to_have_count(0)
-        page.get_by_role("link", name="With those that are over").press("Enter")
+        page.get_by_role("link", name="Include resolved").press("Enter")
         expect(page.locator(".case")).to_have_count(3)
         assert [each.status for each in node.ledger] == ["acknowledged", "resolved", "resolved"]
 
 
-def test_notices_arise_on_an_open_page_which_does_not_grow_and_are_acknowledged(browser: Browser) -> None:
+def test_notices_appear_live_and_can_be_acknowledged(browser: Browser) -> None:
     node = CasesInMemory(notices=[*(notice(number, "joined") for number in range(50, 80)), notice(90)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(page.url + "notices")
@@ -100,32 +100,32 @@ def test_notices_arise_on_an_open_page_which_does_not_grow_and_are_acknowledged(
         node.book.insert(0, notice(7, "bad-signature", sample="an event at 1-0"))
         served.do(ring(node))
         first = page.locator(".notice").first
-        expect(first).to_contain_text("Events whose signature is wrong")
+        expect(first).to_contain_text("Events with an invalid signature")
         expect(first).to_contain_text("7 times")
         expect(page.locator(".notice")).to_have_count(20)
-        page.get_by_role("button", name="Acknowledge notice 7: Events whose signature is wrong, lap").press("Enter")
-        expect(page.locator("#said")).to_contain_text("Notice 7 was seen")
+        page.get_by_role("button", name="Acknowledge notice 7: Events with an invalid signature, lap").press("Enter")
+        expect(page.locator("#said")).to_contain_text("Notice 7 acknowledged")
         expect(page.locator("#notice-50")).to_be_focused()
         page.get_by_role("link", name="A device joined").click()
         page.get_by_role("button", name="Acknowledge this kind").click()
-        expect(page.locator("#said")).to_contain_text("30 notices seen.")
-        expect(page.get_by_text("Nothing that you have not seen", exact=True)).to_be_visible()
+        expect(page.locator("#said")).to_contain_text("30 notices acknowledged.")
+        expect(page.get_by_text("No new notices", exact=True)).to_be_visible()
 
 
 async def ring(node: CasesInMemory) -> None:
     node.rang.set()
 
 
-def test_doctor_runs_once_for_all_pages_and_shows_how_far_it_is(browser: Browser) -> None:
+def test_doctor_runs_once_for_all_pages_and_shows_progress(browser: Browser) -> None:
     node = CasesInMemory()
-    node.told = {"mdns": ("warn", "nobody is heard"), "links": ("fail", "none of 1 linked")}
+    node.told = {"mdns": ("warn", "nobody is heard"), "links": ("fail", "0 of 1 connected")}
     node.hold = asyncio.Event()
     with Served(node) as served, visiting(browser, served) as (page, _):
         for _each in range(5):
             page.goto(served.origin + "/doctor")
-        expect(page.locator(".progress")).to_contain_text(f"0 of {len(NAMES)}, looking at home")
+        expect(page.locator(".progress")).to_contain_text(f"0 of {len(NAMES)}, checking home")
         page.get_by_role("button", name="Run all checks again").click()
-        expect(page.locator("#said")).to_contain_text("Checks are being made already")
+        expect(page.locator("#said")).to_contain_text("already running")
         assert node.looked_at == [["home"]]
         served.do(release(node))
         expect(page.locator(".summary")).to_have_text(f"{len(NAMES)} checks: 1 fail, 1 warn, {len(NAMES) - 2} pass.")
@@ -146,13 +146,11 @@ async def release(node: CasesInMemory) -> None:
     node.hold.set()
 
 
-def test_a_page_whose_session_is_over_says_so_and_connects_no_more(
-    browser: Browser, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_expired_session_is_reported_on_an_open_page(browser: Browser, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(live, "ALIVE_S", 0.1)
     clock = [0.0]
     with Served(CasesInMemory(), clock=lambda: clock[0]) as served, visiting(browser, served) as (page, watch):
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         watch.expects_loss = True
         clock[0] += SESSION_IDLE_S
         expect(page.get_by_role("alert")).to_contain_text(

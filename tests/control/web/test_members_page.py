@@ -1,4 +1,4 @@
-"""The members page in a real browser: who is in, letting devices in by an invite and by six digits, and retiring."""
+"""The Members page in a real browser: invites, nearby pairing, roles and retirement."""
 
 from __future__ import annotations
 
@@ -26,13 +26,13 @@ HOSTILE = "</bdi><script>document.title='owned'</script>\u202e{{ 7*7 }}'\"><img 
 
 @pytest.fixture(autouse=True)
 def _quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.1)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 def told(page: Page) -> list[str]:
-    """What the streams of a page are sent from now on."""
+    """Record the page's server-sent events."""
     heard: list[str] = []
     session = page.context.new_cdp_session(page)
     session.on("Network.eventSourceMessageReceived", lambda message: heard.append(message["data"]))
@@ -41,7 +41,7 @@ def told(page: Page) -> list[str]:
 
 
 def asks(node: Crowd, name: str = "phone") -> None:
-    """Somebody holds an invite, and somebody else is nearby."""
+    """Add a join request and a nearby pairing request."""
     who = candidate(name)
     node.said["asking"] = [who]
     node.becomes = [InvitedView(state="asks", who=who)]
@@ -55,11 +55,11 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser
     with Served(node) as served, visiting(browser, served, **options) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[1].site}")
         page.get_by_text("Retire…").click()
-        page.get_by_role("button", name="Make an invite").click()
+        page.get_by_role("button", name="Create invite").click()
         expect(page.get_by_role("img", name="QR code of the invite")).to_be_visible()
         asks(node)
         node.becomes.clear()  # that one holds another invite
-        expect(page.get_by_role("heading", name="Let phone in?")).to_be_visible()
+        expect(page.get_by_role("heading", name="Allow phone to join?")).to_be_visible()
         expect(page.locator(".digits")).to_have_text("034 917")
         expect(page.locator("#invite-text")).to_be_visible()
         expect(page.locator("tbody tr")).to_have_count(7)
@@ -69,7 +69,7 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser
         expect(page.locator("#invite-text")).to_have_count(0)
 
 
-def test_a_device_joins_by_the_invite_of_the_page_which_nothing_else_has(
+def test_device_joins_by_invite_and_the_secret_does_not_leak(
     browser: Browser, tmp_path: Path, caplog: pytest.LogCaptureFixture
 ) -> None:
     caplog.set_level(logging.DEBUG)
@@ -82,24 +82,24 @@ def test_a_device_joins_by_the_invite_of_the_page_which_nothing_else_has(
         heard = told(page), told(other)
         other.goto(f"{served.origin}/members")
         page.goto(f"{served.origin}/members")
-        page.get_by_label("Ask me before it lets anybody in").check()
+        page.get_by_label("Require my approval").check()
         expect(page.locator(".countdown")).to_have_count(0)
-        page.get_by_role("button", name="Make an invite").press("Enter")
+        page.get_by_role("button", name="Create invite").press("Enter")
         text = page.locator("#invite-text").inner_text()
         page.get_by_role("button", name="Copy").click()
         expect(page.get_by_role("button", name="Copied")).to_be_visible()
         assert page.evaluate("navigator.clipboard.readText()") == text
-        expect(other.locator("#invites")).to_contain_text("asks you first, expires in 15 min")
+        expect(other.locator("#invites")).to_contain_text("requires approval, expires in 15 min")
 
         joining = served.begin(join(tmp_path / "lap", text, name="lap"))
-        expect(page.get_by_role("heading", name="Let lap in?")).to_be_visible()
+        expect(page.get_by_role("heading", name="Allow lap to join?")).to_be_visible()
         expect(page.locator("nav .number-urgent")).to_have_text("1")
         expect(page.locator("#invite-text")).to_have_count(0)  # of no use to anybody else any more
         page.reload()
-        page.get_by_role("button", name="Let in lap").click()
+        page.get_by_role("button", name="Approve lap").click()
         joined = joining.result(20)
-        expect(page.locator("#invites")).to_contain_text(f"lap {joined.short} joined by it")
-        expect(page.locator("tbody tr", has_text=joined.short)).to_contain_text("let in, not seen yet")
+        expect(page.locator("#invites")).to_contain_text(f"lap {joined.short} joined")
+        expect(page.locator("tbody tr", has_text=joined.short)).to_contain_text("never connected")
 
         assert [each for told_of in heard for each in told_of if text in each] == []
         assert any(joined.short in each for each in heard[1])
@@ -115,20 +115,20 @@ def test_a_nearby_device_pairs_by_six_digits(browser: Browser, tmp_path: Path) -
 
     with Served(desk) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
-        page.get_by_role("button", name="Open to one nearby device").press("Enter")
+        page.get_by_role("button", name="Start pairing").press("Enter")
         where = page.locator(".command").inner_text().removeprefix("meshnode pair ").strip()
         pairing = served.begin(pair_nearby(tmp_path / "lap", where, ask=look, name="lap"))
         expect(page.locator(".digits")).to_be_visible()
         page.reload()
         digits = page.locator(".digits").inner_text().replace(" ", "")
-        page.get_by_role("button", name="Same digits: yes").press("Enter")
+        page.get_by_role("button", name="Yes, they match").press("Enter")
         joined = pairing.result(20)
         assert seen == [digits]
         expect(page.locator(".note-good", has_text=f"{joined.short} joined")).to_be_visible()
         expect(page.locator("tbody tr", has_text=joined.short)).to_be_visible()
 
 
-def test_a_member_is_retired_by_keys_alone_and_whom_it_let_in_only_by_a_further_step(browser: Browser) -> None:
+def test_cascading_retirement_by_keyboard_needs_a_second_confirmation(browser: Browser) -> None:
     node = crowd(3)
     node.company = ("phone (3c6f239b)",)
     lap = node.members_now[1]
@@ -139,17 +139,17 @@ def test_a_member_is_retired_by_keys_alone_and_whom_it_let_in_only_by_a_further_
         expect(page.get_by_role("heading", name="lap")).to_be_visible()
         tab_to(page, "Retire…")
         page.keyboard.press("Enter")
-        expect(page.get_by_text("lap will be out for good.")).to_be_visible()
+        expect(page.get_by_text("lap will be removed permanently.")).to_be_visible()
         expect(page.get_by_text("History on this device is incomplete:")).to_be_visible()
         tab_to(page, "Retire lap")
         page.keyboard.press("Enter")
         expect(page.locator("#said")).to_contain_text("phone (3c6f239b) would be out")
         assert (node.signed, violations(page)) == ([], [])
-        page.get_by_role("button", name="Retire it and whom it let in").focus()
+        page.get_by_role("button", name="Retire it and the devices it added").focus()
         page.keyboard.press("Enter")
-        expect(page.locator("#said")).to_have_text("lap (00003039) is retired. With it went phone (3c6f239b).")
+        expect(page.locator("#said")).to_have_text("lap (00003039) is retired. Also removed: phone (3c6f239b).")
         expect(page.locator(f"#member-{lap.site}")).to_contain_text("retired")
-        expect(page.locator(".device")).to_contain_text("A retired device stays retired")
+        expect(page.locator(".device")).to_contain_text("Retirement is permanent")
         assert node.signed == [("retirement", lap.site)]
 
 
@@ -168,7 +168,7 @@ def test_acknowledgements_of_a_retirement_and_relays_are_shown(browser: Browser)
 
 
 def tab_to(page: Page, name: str) -> None:
-    """As somebody without a mouse gets there."""
+    """Press Tab until the named element has focus."""
     said = "document.activeElement.getAttribute('aria-label') || document.activeElement.textContent.trim()"
     for _ in range(60):
         if page.evaluate(said) == name:
@@ -177,44 +177,44 @@ def tab_to(page: Page, name: str) -> None:
     raise AssertionError(f"no key leads to {name}")
 
 
-def test_roles_words_and_answers_are_given(browser: Browser) -> None:
+def test_role_vouch_and_deny_actions_reach_the_node(browser: Browser) -> None:
     node = crowd(3)
     nas = node.members_now[2]
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members?device={nas.site}")
         page.get_by_label("reader").check()
         page.get_by_role("button", name="Set role").click()
-        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is a reader from now on.")
+        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is now a reader.")
         page.get_by_role("button", name="Vouch again").click()
-        expect(page.locator("#said")).to_have_text("nas (9e37a9ea) is in by the word of this device.")
-        page.get_by_text("Let one in again").click()
+        expect(page.locator("#said")).to_have_text("This device vouched for nas (9e37a9ea).")
+        page.get_by_text("Restore a member").click()
         page.get_by_role("textbox", name="Device").fill("ab" * 32)
         page.get_by_role("textbox", name="Name").fill("attic")
         asks(node)
         expect(page.locator(".digits")).to_be_visible()
         expect(page.get_by_role("textbox", name="Name")).to_have_value("attic")
         page.get_by_role("button", name="Vouch", exact=True).click()
-        expect(page.locator("#said")).to_contain_text("is in by the word of this device.")
-        page.get_by_role("button", name="Same digits: no").click()
-        expect(page.get_by_text("Nobody joined: declined here")).to_be_visible()
-        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
-        page.get_by_role("button", name="Open again").press("Enter")
+        expect(page.locator("#said")).to_contain_text("This device vouched for")
+        page.get_by_role("button", name="No, cancel pairing").click()
+        expect(page.get_by_text("No device joined: declined here")).to_be_visible()
+        expect(page.get_by_role("button", name="Pair again")).to_be_enabled()
+        page.get_by_role("button", name="Pair again").press("Enter")
         expect(page.get_by_role("button", name="Close", exact=True)).to_be_focused()
         page.get_by_role("button", name="Close", exact=True).press("Enter")
-        expect(page.locator("#said")).to_have_text("This device is not open to nearby ones any more.")
+        expect(page.locator("#said")).to_have_text("Nearby pairing is closed.")
         page.get_by_role("button", name="Deny phone").click()
-        expect(page.get_by_role("heading", name="Let phone in?")).to_have_count(0)
+        expect(page.get_by_role("heading", name="Allow phone to join?")).to_have_count(0)
         assert node.signed == [("role", nas.site, "reader"), ("vouch", nas.site, ""), ("vouch", "ab" * 32, "attic")]
         assert node.becomes[0].state == "denied"
 
 
-def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_answer(browser: Browser) -> None:
+def test_nearby_button_keeps_focus_if_an_update_precedes_the_response(browser: Browser) -> None:
     node = crowd(3)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
         asks(node)
-        page.get_by_role("button", name="Same digits: no").click()
-        expect(page.get_by_role("button", name="Open again")).to_be_enabled()
+        page.get_by_role("button", name="No, cancel pairing").click()
+        expect(page.get_by_role("button", name="Pair again")).to_be_enabled()
         close = page.get_by_role("button", name="Close", exact=True)
 
         def answer_late(route: Route) -> None:
@@ -225,39 +225,41 @@ def test_the_keys_stay_at_the_nearby_button_where_the_page_changes_before_the_an
 
         page.route("**/nearby-open", answer_late)
         with page.expect_response("**/nearby-open"):
-            page.get_by_role("button", name="Open again").press("Enter")
+            page.get_by_role("button", name="Pair again").press("Enter")
         expect(close).to_be_focused()
         close.press("Enter")
-        expect(page.locator("#said")).to_have_text("This device is not open to nearby ones any more.")
+        expect(page.locator("#said")).to_have_text("Nearby pairing is closed.")
 
 
-def test_who_is_no_authority_is_told_why_and_where(browser: Browser) -> None:
+def test_non_authority_sees_an_explanation_instead_of_forms(browser: Browser) -> None:
     node = Crowd([peer(0), peer(1)], own={"role": "reader", "seniority": None})
     node.members_now[1] = msgspec.structs.replace(node.members_now[1], role="authority", seniority=1)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[2].site}")
-        why = "This device is a reader: letting others in, roles and retiring are for authorities. Do it on lap."
+        why = (
+            "This device is a reader. Only authorities can add or retire devices and set roles. Manage members on lap."
+        )
         expect(page.get_by_text(why)).to_have_count(2)
         assert page.locator("main form").count() == 0
 
 
-def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
+def test_hostile_names_are_escaped(browser: Browser) -> None:
     node = Crowd([peer(0, name=HOSTILE), peer(1, name=HOSTILE)])
     asks(node, HOSTILE)
     node.members_now = [msgspec.structs.replace(each, by=HOSTILE, since_ms=2**63) for each in node.members_now]
     with Served(node) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
         page.goto(f"{served.origin}/members?device={node.members_now[1].site}")
-        expect(page.get_by_role("heading", name="Let </bdi><script>")).to_be_visible()
-        page.get_by_role("button", name="Let in </bdi>").click()
+        expect(page.get_by_role("heading", name="Allow </bdi><script>")).to_be_visible()
+        page.get_by_role("button", name="Approve </bdi>").click()
         expect(page.locator("#said")).to_contain_text("</bdi><script>document.title=")
-        expect(page.locator("#said")).to_contain_text("is a member now.")
+        expect(page.locator("#said")).to_contain_text("is now a member.")
         assert page.title() == "Members · desk · meshnode"
         assert page.locator("main script, main img, main [onerror]").count() == 0
         assert not overflows(page)
 
 
 @pytest.mark.parametrize("scripts", [True, False], ids=["scripts", "none"])
-def test_an_invite_is_taken_back_and_of_two_pages_the_second_is_told(browser: Browser, scripts: bool) -> None:
+def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, scripts: bool) -> None:
     node = crowd(1)
     elsewhere = OpenInviteView(id="ee" * 8, expires_ms=wall_ms() + 3_600_000, who=candidate("phone"))
     node.open_invites.append(elsewhere)
@@ -268,28 +270,28 @@ def test_an_invite_is_taken_back_and_of_two_pages_the_second_is_told(browser: Br
         visiting(browser, served, java_script_enabled=False) as (other, late),
     ):
         page.goto(f"{served.origin}/members")
-        page.get_by_role("button", name="Make an invite").click()
+        page.get_by_role("button", name="Create invite").click()
         expect(page.locator("#invite-text")).to_be_visible()
         if not scripts:
             page.get_by_role("link", name="Back").click()
         other.goto(f"{served.origin}/members")
-        expect(page.locator(f"#invite-{elsewhere.id}")).to_contain_text("waits for your answer")
+        expect(page.locator(f"#invite-{elsewhere.id}")).to_contain_text("waiting for approval")
         for tab in (page, other):
             tab.locator(f"#invite-{'01' * 8} summary").click()
         assert not scripts or violations(page) == []
-        page.get_by_role("button", name="Withdraw it").locator("visible=true").click()
-        expect(page.get_by_text("The invite 01010101 is withdrawn: nobody comes in by it.")).to_be_visible()
+        page.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
+        expect(page.get_by_text("Invite 01010101 was withdrawn.")).to_be_visible()
         if not scripts:
             page.get_by_role("link", name="Back").click()
         expect(page.locator(f"#invite-{'01' * 8}")).to_contain_text("withdrawn")
         expect(page.locator("#invite-text")).to_have_count(0)
-        other.get_by_role("button", name="Withdraw it").locator("visible=true").click()
+        other.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
         expect(other.get_by_text(f"no invite {'01' * 8} is open here")).to_be_visible()
         late.wrong = [text for text in late.wrong if "404" not in text]  # the answer to what is over
         page.goto(f"{served.origin}/members")
         page.locator(f"#invite-{elsewhere.id} summary").click()
-        page.get_by_role("button", name="Withdraw it").locator("visible=true").click()
-        expect(page.get_by_text("phone (")).to_contain_text("who asked, was not let in")
+        page.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
+        expect(page.get_by_text("phone (")).to_contain_text("was denied")
         assert node.open_invites == []
 
 
@@ -304,7 +306,7 @@ def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> 
         expect(page.locator(".command")).to_have_text("meshnode pair 192.0.2.1:9")
         page.get_by_label("Valid for").select_option("1 hour")
         with page.expect_response("**/members/invite") as answer:
-            page.get_by_role("button", name="Make an invite").click()
+            page.get_by_role("button", name="Create invite").click()
         assert answer.value.headers["cache-control"] == "no-store"
         expect(page.locator("#invite-text")).to_contain_text("meshnode-invite:1abc")
         expect(page.get_by_role("button", name="Copy")).to_have_count(0)
@@ -315,13 +317,13 @@ def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> 
         page.get_by_role("link", name="Manage lap").click()
         page.get_by_text("Retire…").click()
         page.get_by_role("button", name="Retire lap").click()
-        expect(page.get_by_role("heading", name="Others would be out too")).to_be_visible()
-        page.get_by_role("button", name="Retire it and whom it let in").click()
+        expect(page.get_by_role("heading", name="Other devices would also be removed")).to_be_visible()
+        page.get_by_role("button", name="Retire it and the devices it added").click()
         page.get_by_role("link", name="Back").click()
-        expect(page.locator(".device")).to_contain_text("A retired device stays retired")
+        expect(page.locator(".device")).to_contain_text("Retirement is permanent")
 
 
-def test_fifty_members_are_one_small_page(browser: Browser) -> None:
+def test_page_with_fifty_members_stays_small_and_keeps_focus(browser: Browser) -> None:
     node = crowd(50)
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.goto(f"{served.origin}/members")
@@ -329,5 +331,5 @@ def test_fifty_members_are_one_small_page(browser: Browser) -> None:
         assert len(page.content()) < 90_000
         page.get_by_role("link", name="Manage attic", exact=True).focus()
         node.members_now[1] = msgspec.structs.replace(node.members_now[1], linked=False)
-        expect(page.locator("tbody tr").nth(1)).to_contain_text("not linked")
+        expect(page.locator("tbody tr").nth(1)).to_contain_text("disconnected")
         expect(page.get_by_role("link", name="Manage attic", exact=True)).to_be_focused()

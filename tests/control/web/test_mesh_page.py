@@ -1,4 +1,4 @@
-"""The mesh page in a real browser: looks, life, keys, and what peers may call themselves."""
+"""The Mesh page in a real browser: layout, live updates, keyboard use and hostile names."""
 
 from __future__ import annotations
 
@@ -23,9 +23,9 @@ HOSTILE = (
 
 @pytest.fixture
 def quick(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Looks follow each other sooner than people need them."""
+    """Shorten the refresh intervals."""
     monkeypatch.setattr(live, "TICK_S", 0.1)
-    monkeypatch.setattr(live, "APART_S", 0.1)
+    monkeypatch.setattr(live, "MIN_INTERVAL_S", 0.1)
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_real_node_is_seen_to_change_without_a_reload(browser: Browser, tmp_path: Path) -> None:
+def test_real_node_changes_appear_without_a_reload(browser: Browser, tmp_path: Path) -> None:
     node = Node(tmp_path / "n", config=loopback(name="desk"))
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".node-name")).to_have_text("desk")
@@ -56,20 +56,20 @@ def test_a_real_node_is_seen_to_change_without_a_reload(browser: Browser, tmp_pa
 
 
 @pytest.mark.usefixtures("quick")
-def test_links_come_and_go_before_ones_eyes_and_focus_stays(browser: Browser) -> None:
+def test_connection_changes_appear_live_and_keep_focus(browser: Browser) -> None:
     node = MeshInMemory([peer(0), peer(1)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         state = page.locator(".state")
-        expect(state).to_have_text("2 of 2 linked, level")
+        expect(state).to_have_text("2 of 2 connected, up to date")
         button = page.get_by_role("button", name="Request sync from lap")
         button.focus()
         node.changed(1, linked=False, opened_by_us=None)
-        expect(state).to_have_text("1 of 2 linked")
-        expect(page.get_by_role("row", name="nas")).to_contain_text("not linked")
+        expect(state).to_have_text("1 of 2 connected")
+        expect(page.get_by_role("row", name="nas")).to_contain_text("disconnected")
         expect(button).to_be_focused()
 
 
-def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -> None:
+def test_sync_is_requested_by_keyboard(browser: Browser) -> None:
     node = MeshInMemory([peer(0), peer(1, linked=False)])
     with Served(node) as served, visiting(browser, served) as (page, _):
         page.keyboard.press("Tab")
@@ -79,7 +79,7 @@ def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -
         expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
         page.keyboard.press("Enter")
         expect(page.locator("#said")).to_have_text(
-            "Asked 2 members for everything: 1 of them hears of it at the next link."
+            "Asked 2 members for everything; 1 of them will get the request after reconnecting."
         )
         expect(page.get_by_role("button", name="Request sync from every member")).to_be_focused()
         page.get_by_role("button", name="Request sync from lap").press("Enter")
@@ -87,7 +87,7 @@ def test_a_sync_is_requested_of_one_and_of_all_by_keys_alone(browser: Browser) -
         assert node.asked == [None, peer(0).site]
 
 
-def test_what_was_told_of_an_action_goes_after_a_while_and_what_is_needed_later_stays(browser: Browser) -> None:
+def test_success_message_disappears_after_twenty_seconds(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
         page.clock.install()
         page.reload()
@@ -100,23 +100,23 @@ def test_what_was_told_of_an_action_goes_after_a_while_and_what_is_needed_later_
         expect(page.locator("#said")).to_have_text("")
 
 
-def test_a_retired_device_offers_no_sync_and_says_what_it_is(browser: Browser) -> None:
+def test_retired_device_shows_a_warning_and_no_sync_button(browser: Browser) -> None:
     node = MeshInMemory([peer(0, behind=7)], retired=True)
     with Served(node) as served, visiting(browser, served) as (page, _):
         expect(page.locator(".attention-bad")).to_contain_text("This device is retired")
-        expect(page.get_by_role("row", name="lap")).to_contain_text("nothing")
+        expect(page.get_by_role("row", name="lap")).to_contain_text("none")
         expect(page.get_by_text("7 events to send")).to_have_count(0)
         expect(page.get_by_role("button", name="Request sync")).to_have_count(0)
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "dark"), (1600, "light")])
-def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, scheme: str) -> None:
+def test_access_denied_page_is_styled_and_accessible(browser: Browser, width: int, scheme: str) -> None:
     with Served(MeshInMemory()) as served:
         context = browser.new_context(viewport={"width": width, "height": 600}, color_scheme=scheme)  # type: ignore[arg-type]
         page = context.new_page()
         for path in ("/", "/enter?token=x"):
             page.goto(served.origin + path)
-            expect(page.locator("main")).to_contain_text("Open it with meshnode dashboard.")
+            expect(page.locator("main")).to_contain_text("run meshnode dashboard")
             ground = page.evaluate("getComputedStyle(document.documentElement).backgroundColor")
             assert ground == ("rgb(14, 17, 22)" if scheme == "dark" else "rgb(245, 246, 248)")
             assert violations(page) == []
@@ -124,18 +124,18 @@ def test_a_refusal_is_a_page_like_the_others(browser: Browser, width: int, schem
         context.close()
 
 
-def test_the_page_says_when_the_node_is_gone(browser: Browser) -> None:
+def test_page_reports_a_lost_connection(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, watch):
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         expect(page.get_by_role("alert")).to_be_hidden()
         watch.expects_loss = True
         served.stop()
         expect(page.get_by_role("alert")).to_contain_text("Not connected to the node.")
-        expect(page.get_by_role("alert")).to_contain_text(re.compile(r"What you see is from \d\d:\d\d:\d\d UTC\S*\."))
+        expect(page.get_by_role("alert")).to_contain_text(re.compile(r"Last updated at \d\d:\d\d:\d\d UTC\S*\."))
         assert violations(page) == []
 
 
-def test_an_open_page_is_good_again_once_the_restarted_node_let_its_browser_in(browser: Browser) -> None:
+def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
     """The cookie from before opens nothing: whoever got the port meanwhile may have been sent it."""
     with Served(MeshInMemory([peer(0)])) as before, visiting(browser, before) as (page, watch):
         page.evaluate("window.stayed = true")
@@ -148,19 +148,19 @@ def test_an_open_page_is_good_again_once_the_restarted_node_let_its_browser_in(b
             )
             page.context.new_page().goto(served.way_in())
             page.evaluate("dispatchEvent(new Event('focus'))")
-            expect(page.locator(".state")).to_have_text("2 of 2 linked, level")
+            expect(page.locator(".state")).to_have_text("2 of 2 connected, up to date")
             expect(page.get_by_role("alert")).to_be_hidden()
             assert not page.evaluate("window.stayed")
 
 
 @pytest.mark.usefixtures("quick")
-def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(browser: Browser) -> None:
+def test_hidden_tab_closes_its_stream_and_reopens_it(browser: Browser) -> None:
     """A browser has six connections to one host: a seventh page would wait for ever."""
     node = MeshInMemory([peer(0)])
     with Served(node) as served, visiting(browser, served) as (page, watch):
         page.clock.install()
         page.reload()
-        expect(page.locator(".state")).to_have_text("1 of 1 linked, level")
+        expect(page.locator(".state")).to_have_text("1 of 1 connected, up to date")
         look = "hidden => { Object.defineProperty(document, 'hidden', {value: hidden, configurable: true});"
         look += " document.dispatchEvent(new Event('visibilitychange')); }"
         with page.expect_event("requestfailed", lambda request: "/live" in request.url):
@@ -169,13 +169,13 @@ def test_a_page_that_nobody_looks_at_lets_its_stream_go_and_takes_it_up_again(br
         expect(page.get_by_role("alert")).to_be_hidden()
         node.changed(0, linked=False)
         page.evaluate(look, False)
-        expect(page.locator(".state")).to_have_text("none of 1 linked")
+        expect(page.locator(".state")).to_have_text("0 of 1 connected")
         expect(page.get_by_role("alert")).to_be_hidden()
         watch.wrong = [text for text in watch.wrong if "[object Event]" not in text]  # htmx tells of the end
 
 
 @pytest.mark.usefixtures("quick")
-def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
+def test_hostile_names_are_escaped(browser: Browser) -> None:
     node = MeshInMemory([peer(at, name=name) for at, name in enumerate(HOSTILE)])
     with Served(node) as served, visiting(browser, served, viewport={"width": 360, "height": 900}) as (page, _):
         rows = page.locator("tbody tr")
@@ -191,7 +191,7 @@ def test_hostile_names_are_shown_and_nothing_else(browser: Browser) -> None:
         assert violations(page) == []
 
 
-def test_every_page_is_reached_by_keys(browser: Browser) -> None:
+def test_every_page_has_a_keyboard_shortcut(browser: Browser) -> None:
     with Served(MeshInMemory([peer(0)])) as served, visiting(browser, served) as (page, _):
         for each in PAGES:
             page.keyboard.press("g")
@@ -201,14 +201,14 @@ def test_every_page_is_reached_by_keys(browser: Browser) -> None:
         page.keyboard.press("?")
         expect(page.get_by_role("dialog")).to_be_visible()
         assert violations(page) == []
-        page.get_by_label("Leave letter keys alone").check()
+        page.get_by_label("Disable shortcuts").check()
         page.keyboard.press("Escape")
         page.keyboard.press("g")
         page.keyboard.press("m")
         expect(page.locator("h1")).to_have_text(PAGES[-1].title)
 
 
-def test_the_theme_that_was_chosen_stays(browser: Browser) -> None:
+def test_chosen_theme_persists(browser: Browser) -> None:
     with Served(MeshInMemory()) as served, visiting(browser, served, color_scheme="light") as (page, _):
         theme = page.get_by_role("button", name="Theme")
         ground = "getComputedStyle(document.documentElement).backgroundColor"

@@ -1,4 +1,4 @@
-"""`doctor` on real homes, whole and damaged: what is wrong is named, everything else is still looked at, all stays."""
+"""`doctor` on real healthy and damaged homes: it reports problems, runs all checks and changes nothing."""
 
 from __future__ import annotations
 
@@ -27,7 +27,7 @@ from meshnode.features.doctor import probe_database, probe_network
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.database import evaluate_database
-from meshnode.features.doctor.probe_database import read_through
+from meshnode.features.doctor.probe_database import scan_database
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.move_marker import MoveMarker, mark_moved
@@ -78,7 +78,7 @@ def of(view: DoctorView, check: str) -> tuple[str, str]:
     return worst(found), " | ".join(f"{each.found}: {each.todo}" for each in found)
 
 
-async def test_a_node_that_does_not_run_and_is_well(path: Path) -> None:
+async def test_healthy_stopped_node_is_checked_without_changes(path: Path) -> None:
     before = contents(path)
     told: list[str] = []
     started = time.process_time()
@@ -146,17 +146,17 @@ def without(name: str) -> Callable[[Path], None]:
 
 
 DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, the check that fails, what it names
-    "open to others": (open_to_all, "home", "/recovery.key`, and think"),
+    "open to others": (open_to_all, "home", "/recovery.key`; if the key"),
     "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "invalid TOML"),
     "settings with a wrong name": (put("config.toml", b"prot = 4747\n"), "config", "did you mean 'port'?"),
     "settings that are a folder": (folder_for_config, "config", "cannot read"),
     "a key of another kind": (put("site.key", b"\xa1 no key"), "key", "is not a site key"),
     "a key gone": (without("site.key"), "key", "restore it"),
-    "the key of another": (foreign_key, "key", "put the key and the database of one device together"),
-    "an incarnation gone": (without("incarnation"), "identity", "missing beside the key"),
+    "the key of another": (foreign_key, "key", "matching key and database"),
+    "an incarnation gone": (without("incarnation"), "identity", "incarnation file is missing"),
     "an incarnation damaged": (put("incarnation", b"zz"), "identity", "cannot read"),
     "a database truncated": (truncated, "database", "backup"),
-    "a database overwritten": (overwritten, "database", "does not begin as a database"),
+    "a database overwritten": (overwritten, "database", "encrypted or is not a SQLite database"),
     "a database of another kind": (put("meshnode.db", b"hello"), "database", "is not a database"),
     "a database emptied": (emptied, "database", "is empty"),
     "a database scribbled over": (scribbled, "database", "damaged"),
@@ -167,7 +167,7 @@ DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, 
 
 
 @pytest.mark.parametrize("damage", DAMAGE)
-async def test_damage_is_named_and_hides_nothing_else(path: Path, damage: str) -> None:
+async def test_damage_is_reported_and_other_checks_still_run(path: Path, damage: str) -> None:
     do, check, named = DAMAGE[damage]
     do(path)
     view = await diagnose_offline(path)
@@ -176,11 +176,11 @@ async def test_damage_is_named_and_hides_nothing_else(path: Path, damage: str) -
     assert named in said
     assert list(dict.fromkeys(each.check for each in view.findings)) == NAMES
     assert of(view, "disk")[0] == "pass"
-    assert not any("failed itself" in each.found for each in view.findings), view.findings
+    assert not any("internal error" in each.found for each in view.findings), view.findings
 
 
 SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the check, its verdict, and what it names
-    "a twin": ("INSERT INTO meshnode_meta VALUES ('twin', 1)", "identity", "fail", "live twice"),
+    "a twin": ("INSERT INTO meshnode_meta VALUES ('twin', 1)", "identity", "fail", "two copies"),
     "an invite that expired": (
         "INSERT INTO meshnode_invites (invite_id, secret, expires_ms) VALUES (x'01', x'5ec7e7', 5)",
         "membership",
@@ -204,13 +204,13 @@ SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the 
         f"UPDATE meshnode_meta SET value = x'{2**45:016x}{0:016x}' WHERE name = 'clock'",
         "clock",
         "fail",
-        "it went back",
+        "went back",
     ),
 }
 
 
 @pytest.mark.parametrize("sign", SIGNS)
-async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str) -> None:
+async def test_problems_recorded_in_the_database_are_reported(path: Path, sign: str) -> None:
     statement, check, verdict, named = SIGNS[sign]
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute(statement)
@@ -220,15 +220,15 @@ async def test_what_the_database_says_of_the_node_is_told(path: Path, sign: str)
     assert "5ec7e7" not in repr(view)
 
 
-async def test_what_needs_the_store_says_so_where_that_does_not_open(path: Path) -> None:
+async def test_checks_are_skipped_if_the_store_cannot_be_opened(path: Path) -> None:
     truncated(path)
     view = await diagnose_offline(path, ["links", "notices"])
     assert [(each.check, each.verdict) for each in view.findings] == [("links", "warn"), ("notices", "warn")]
-    assert all("not looked at" in each.found for each in view.findings)
+    assert all("skipped" in each.found for each in view.findings)
 
 
-async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> None:
-    """`quick_check` says of it that it is whole."""
+async def test_corruption_found_by_another_check_fails_the_database_check(path: Path) -> None:
+    """`quick_check` misses this damage."""
 
     class Reading(LocalNode):
         async def status(self) -> Status:
@@ -248,7 +248,7 @@ async def test_damage_that_another_check_meets_is_the_database_s(path: Path) -> 
 
 @contextmanager
 def unwritable(pristine: Path) -> Iterator[Path]:
-    """A home of mode 500, and this process as a user to whom that says something."""
+    """Yield a home of mode 500, dropping root privileges so that the mode applies."""
     user = os.geteuid()
     codecs.lookup("ascii")  # as in `shut`
     with tempfile.TemporaryDirectory() as folder:  # pytest's own is closed to others above it
@@ -268,16 +268,16 @@ def unwritable(pristine: Path) -> Iterator[Path]:
             path.chmod(0o700)
 
 
-async def test_a_home_that_cannot_be_written_is_read_as_it_stands(pristine: Path) -> None:
+async def test_read_only_home_is_checked(pristine: Path) -> None:
     with unwritable(pristine) as path:
         view = await diagnose_offline(path, ["database", "key", "disk"])
         with pytest.raises(NotAllowedError, match="meshnode doctor home disk"):
             database_of(Home(path)).writer()
     assert [each.verdict for each in view.findings] == ["pass", "pass", "fail"], view.findings
-    assert "cannot be written" in of(view, "disk")[1]
+    assert "not writable" in of(view, "disk")[1]
 
 
-async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
+async def test_missing_unfinished_or_non_folder_home_is_reported(tmp_path: Path) -> None:
     nothing = await diagnose_offline(tmp_path / "none")
     assert "meshnode init" in of(nothing, "home")[1]
     assert {each.check for each in nothing.findings} == {"home", "versions", "interfaces", "mdns"}
@@ -285,13 +285,13 @@ async def test_no_home_and_a_file_for_one(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     (tmp_path / "begun").mkdir(mode=0o700)
     (tmp_path / "begun" / "unfinished").write_text("joining\n")
-    assert "go on with `meshnode join INVITE`" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
-    assert "no folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
+    assert "`meshnode join INVITE` again" in of(await diagnose_offline(tmp_path / "begun"), "home")[1]
+    assert "not a folder" in of(await diagnose_offline(tmp_path / "file"), "home")[1]
 
 
 @contextmanager
 def shut(path: Path) -> Iterator[None]:
-    """Whoever runs this cannot look into the folder meanwhile."""
+    """Make the folder inaccessible to this process."""
     user = os.geteuid()
     codecs.lookup("ascii")  # looked up first by who may not read Python's own files, it is unknown from then on
     path.chmod(0)
@@ -304,22 +304,22 @@ def shut(path: Path) -> Iterator[None]:
         path.chmod(0o700)
 
 
-async def test_a_home_that_this_user_cannot_look_into(path: Path) -> None:
+async def test_inaccessible_home_is_reported(path: Path) -> None:
     with shut(path):
         view = await diagnose_offline(path)
         with pytest.raises(ConfigError, match="as the user who owns it"):
             Home(path, Config()).refuse_empty()
-    assert "cannot be looked into: Permission denied" in of(view, "home")[1]
+    assert f"cannot list {path}: Permission denied" in of(view, "home")[1]
 
 
-async def test_networks_that_are_not_trusted_are_not_used_while_no_node_runs_either(path: Path) -> None:
+async def test_untrusted_networks_are_reported_for_a_stopped_node(path: Path) -> None:
     home = Home(path, Config())
     config = Config(announce_on_untrusted_wifi=False, announce_on_wired_networks=False)
     view = await diagnose(DiagnosticContext(home, 0, config), ["interfaces", "mdns"])
     assert [of(view, check)[0] for check in ("interfaces", "mdns")] == ["warn", "warn"]
 
 
-async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) -> None:
+async def test_moved_device_and_interrupted_renewal_are_reported(path: Path) -> None:
     home = Home(path)
     mark_moved(home, MoveMarker(file="/usb/desk", draft="", day="1 May"))
     home.write_renewed_key(bytes(32))
@@ -328,26 +328,26 @@ async def test_a_moved_device_and_one_whose_renewal_was_cut_short(path: Path) ->
     assert "/usb/desk" in of(view, "identity")[1]
 
 
-async def test_a_full_disk(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_full_disk_fails(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(probe_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
     view = await diagnose_offline(path, ["disk"])
     assert of(view, "disk")[0] == "fail"
 
 
-async def test_a_database_too_large_for_the_time_is_said_to_be(path: Path) -> None:
+async def test_scan_timeout_warns(path: Path) -> None:
     home = Home(path)
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         connection.execute("CREATE TABLE big AS WITH RECURSIVE n(i) AS (SELECT 1 UNION ALL SELECT i + 1 FROM n"
                            " LIMIT 20000) SELECT i, hex(randomblob(8)) AS text FROM n")  # fmt: skip
-    facts = read_through(DiagnosticContext(home, 0, home.config), 0.0)
+    facts = scan_database(DiagnosticContext(home, 0, home.config), 0.0)
     assert (facts.finished, facts.problems) == (False, ())
     (finding,) = evaluate_database(facts)
-    assert (finding.verdict, "not to its end" in finding.found) == ("warn", True)
-    assert read_through(DiagnosticContext(home, 0, home.config), 60.0).finished
+    assert (finding.verdict, "timed out" in finding.found) == ("warn", True)
+    assert scan_database(DiagnosticContext(home, 0, home.config), 60.0).finished
 
 
 @pytest.mark.usefixtures("cheap_passphrases")
-async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
+async def test_missing_passphrase_warns_and_a_wrong_one_fails(tmp_path: Path) -> None:
     pytest.importorskip("sqlcipher3")
     home = Home(tmp_path / "n", loopback(), passphrase="correct horse", encrypt=True)
     home.prepare()
@@ -370,7 +370,7 @@ async def test_keys_under_a_passphrase_that_nobody_says(tmp_path: Path) -> None:
     assert "horse" not in repr(view) + repr(wrong)
 
 
-async def test_a_port_that_another_program_has(path: Path) -> None:
+async def test_udp_port_in_use_warns(path: Path) -> None:
     with closing(socket.socket(socket.AF_INET, socket.SOCK_DGRAM)) as taking:
         taking.bind(("127.0.0.1", Home(path).config.port))
         verdict, said = of(await diagnose_offline(path, ["port"]), "port")
@@ -380,17 +380,17 @@ async def test_a_port_that_another_program_has(path: Path) -> None:
     assert of(await diagnose_offline(path, ["port"]), "port")[0] == "pass"
 
 
-async def test_a_port_of_metrics_that_another_program_has(path: Path) -> None:
+async def test_metrics_port_in_use_is_reported(path: Path) -> None:
     with closing(socket.create_server(("127.0.0.1", 0))) as taking:
         config = Config(metrics_port=taking.getsockname()[1], dashboard_port=free_port())
-        patient = DiagnosticContext(Home(path), 0, config)
-        said = of(await diagnose(patient, ["port"]), "port")[1]
+        context = DiagnosticContext(Home(path), 0, config)
+        said = of(await diagnose(context, ["port"]), "port")[1]
     assert f"(`metrics_port`) is taken by {'process' if sys.platform.startswith('linux') else ''}" in said
     assert "dashboard_port" not in said
-    assert "metrics_port" not in of(await diagnose(patient, ["port"]), "port")[1]
+    assert "metrics_port" not in of(await diagnose(context, ["port"]), "port")[1]
 
 
-async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_crashing_check_does_not_stop_the_others(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     async def broken(_patient: DiagnosticContext) -> None:
         raise ZeroDivisionError("oh")
 
@@ -405,12 +405,12 @@ async def test_a_check_that_fails_itself_hides_no_other(path: Path, monkeypatch:
     assert "ZeroDivisionError" in view.findings[0].found
 
 
-async def test_a_check_that_is_none_is_refused_with_the_nearest(path: Path) -> None:
+async def test_unknown_check_name_gets_a_suggestion(path: Path) -> None:
     with pytest.raises(UsageError, match="did you mean 'disk'"):
         await diagnose_offline(path, ["disc"])
 
 
-async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
+async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Path) -> None:
     """Linked and well; then one of them goes, and its clock is off."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
@@ -425,9 +425,9 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             assert str(ports[1]) in of(view, "port")[1]
             b.home.config_path.write_text("port = what")
             assert of(await b.doctor(["config"]), "config")[0] == "fail"
-            beside = await diagnose_offline(homes[0], ["node", "port"])
-            assert of(beside, "node")[0] == "pass"
-            assert "an embedded Node" in of(beside, "node")[1]
+            in_home = await diagnose_offline(homes[0], ["node", "port"])
+            assert of(in_home, "node")[0] == "pass"
+            assert "an embedded Node" in of(in_home, "node")[1]
             await b.add_table("plans", KEY, COLUMNS)
             await b.put("plans", {"id": "p1"}, {"done": 1})
 
@@ -448,10 +448,10 @@ async def test_running_nodes_say_what_only_they_know(tmp_path: Path) -> None:
             connection.execute("UPDATE meshnode_outbound SET epoch = 'no epoch'")
         amiss = await a.doctor(["clock", "streams"])
         assert (of(amiss, "clock")[0], of(amiss, "streams")[0]) == ("fail", "fail"), amiss.findings
-        assert "stands still" in of(amiss, "streams")[1]
+        assert "stalled" in of(amiss, "streams")[1]
         await a.set_online(False)
         cut = await a.doctor(["links", "port"])
-        assert ("on purpose" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
+        assert ("offline" in of(cut, "links")[1], of(cut, "port")[0]) == (True, "pass")
 
 
 def test_a_process_is_found_by_its_port() -> None:
@@ -463,7 +463,7 @@ def test_a_process_is_found_by_its_port() -> None:
     assert probe_network.process_at(port) is None
 
 
-def test_who_holds_a_lock_is_read_of_the_kernel_s_list() -> None:
+def test_lock_holder_is_parsed_from_proc_locks() -> None:
     lines = ["1: FLOCK  ADVISORY  WRITE 3817 08:01:4711 0 EOF", "2: POSIX", ""]
     assert probe_network.locks_file(lines, 3817, 4711)
     assert not probe_network.locks_file(lines, 3817, 711)

@@ -132,7 +132,7 @@ async def test_unsupported_field_and_row_types_are_rejected(node: LocalNode) -> 
             node.table("days", python)
     with pytest.raises(UsageError, match=r"a dataclass, a msgspec.Struct or dict, not int"):
         node.table("days", int)
-    with pytest.raises(UsageError, match="names no table"):
+    with pytest.raises(UsageError, match="invalid table name"):
         node.table("a.b.c")
     with pytest.raises(RowError, match="Note, got Tag"):
         await node.table("notes", Note).upsert(Tag("a", 1))  # type: ignore[arg-type]

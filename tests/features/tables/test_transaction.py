@@ -81,7 +81,7 @@ async def test_an_invalid_write_aborts_the_transaction(node: LocalNode) -> None:
         await write(node, ("a", "x", {"n": 1}), ("s.b", "none", None))
     with pytest.raises(UsageError, match="no column"):
         await write(node, ("s.b", "y", {"n": 1}), ("a", "x", {"unknown": 1}))
-    with pytest.raises(UsageError, match="names no table"):
+    with pytest.raises(UsageError, match="invalid table name"):
         await write(node, ("s.b", "y", {"n": 1}), ("a.b.c", "x", {}))
     assert await events(node) == 0
 

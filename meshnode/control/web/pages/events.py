@@ -1,4 +1,4 @@
-"""The retained log as it grows, the newest first, and one event of it (SSP/1 §2)."""
+"""The Events page, a live view of the log, and the detail page of one event (SSP/1 §2)."""
 
 from __future__ import annotations
 
@@ -19,9 +19,9 @@ from meshnode.control.web.pages.row import download
 from meshnode.errors import MeshError, NotFoundError, UsageError
 from meshnode.model.event import parse_event_untrusted, split_event_untrusted
 
-EVENTS: Final = 100  # on one page, and never more nodes of it
-INSIDE: Final = 24_000  # characters of the bytes and of each value of one event; a link has all of it
-LOOKS: Final = 64  # reads of the log for an event that its id alone names
+EVENTS: Final = 100  # per page, which also bounds the size of the DOM
+INSIDE: Final = 24_000  # characters shown of an event's bytes and of each value; the download is complete
+SEARCH_PAGES: Final = 64  # most log pages to search for an event id
 CHOICES: Final = 200  # tables and sites to choose from
 _BEYOND: Final = 2**63 - 1  # above every position
 _FILTERS: Final = ("table", "site", "verdict")
@@ -41,12 +41,12 @@ def _position(query: Query, name: str) -> int | None:
     if not text:
         return None
     if not (text.isascii() and text.isdigit() and len(text) < 19):
-        raise UsageError(f"{name} takes a position of the log, not {shown(text, 40)!r}")
+        raise UsageError(f"{name} must be a log position, got {shown(text, 40)!r}")
     return int(text)
 
 
 async def _read(web: Web, query: Query) -> EventPage:
-    """The page that the address names: the newest, those up to a position, or those just above one."""
+    """Read the requested page: the newest events, those up to a position, or those just above one."""
     above, upto = _position(query, "above"), _position(query, "upto")
     if above is not None:
         found = await web.operations.events(_wanted(query), after=above, limit=EVENTS)
@@ -57,12 +57,12 @@ async def _read(web: Web, query: Query) -> EventPage:
 
 async def _events(web: Web, query: Query) -> Context:
     found = await _read(web, query)
-    people, kept = SiteLabels(await web.looks.status()), _filtered(query)
+    labels, kept = SiteLabels(await web.reads.status()), _filtered(query)
     live = _position(query, "above") is None and _position(query, "upto") is None
     newest = found.events[0].position if found.events else 0
-    came = web.looks.came(newest) if live and not kept else 0
+    came = web.reads.came(newest) if live and not kept else 0
     return {
-        "events": [_line(each, people) for each in found.events],
+        "events": [_line(each, labels) for each in found.events],
         "live": live,
         "came": max(came - EVENTS, 0),
         "filtered": bool(kept),
@@ -74,13 +74,13 @@ async def _events(web: Web, query: Query) -> Context:
     }
 
 
-def _line(event: EventView, people: SiteLabels) -> tuple[object, ...]:
+def _line(event: EventView, labels: SiteLabels) -> tuple[object, ...]:
     key = "" if event.key is None else ", ".join(display_value(each, most=32).text for each in event.key.values())
-    return event, people.of(event.site), key, address("/events/one", position=str(event.position))
+    return event, labels.of(event.site), key, address("/events/one", position=str(event.position))
 
 
 async def _newer(web: Web, query: Query) -> Context:
-    """Whether there is something that a page which stands still does not show."""
+    """Estimate how many events have arrived since the page was paused."""
     top = _position(query, "upto")
     if top is None:
         return {"newer_than": 0}
@@ -89,8 +89,8 @@ async def _newer(web: Web, query: Query) -> Context:
 
 
 async def _choices(web: Web, query: Query) -> Context:
-    status = await web.looks.status()
-    named = [each.table for each in await web.looks.tables()] + sorted(status.waiting)
+    status = await web.reads.status()
+    named = [each.table for each in await web.reads.tables()] + sorted(status.waiting)
     sites = [(each.site, shown(each.name or each.short, 40), each.short) for each in SiteLabels(status).all[:CHOICES]]
     return {
         "choices": [(name, shown(name, 40)) for name in named[:CHOICES]],
@@ -109,7 +109,7 @@ async def _one(web: Web, query: Query) -> Context:
         "title": f"Event {event.position:,}",
         "event": event,
         "verified": verify,
-        "by": SiteLabels(await web.looks.status()).of(event.site),
+        "by": SiteLabels(await web.reads.status()).of(event.site),
         "keys": [(shown(name, 40), display_value(value, INSIDE)) for name, value in key.items()],
         "values": written(data),
         "data": display_value(data, INSIDE),
@@ -120,18 +120,18 @@ async def _one(web: Web, query: Query) -> Context:
 
 
 async def event_at(web: Web, query: Query, *, verify: bool = False) -> EventView:
-    """The event of the position that the address names; NotFoundError."""
+    """Return the event at the requested position. Raises NotFoundError."""
     position = _position(query, "position") or 0
     found = await web.operations.events(EventQuery(bytes=True, verify=verify), after=max(position - 1, 0), limit=1)
     if not found.events or found.events[0].position != position:
-        raise NotFoundError(f"position {position:,} has no event: it was taken out, or never was")
+        raise NotFoundError(f"position {position:,} has no event; it was removed or never existed")
     return found.events[0]
 
 
 async def position_of(web: Web, id_: str, ms: int) -> int:
-    """Where in the log the event of this id and clock is, looked for from the newest on; NotFoundError."""
+    """Find an event's log position by id and timestamp, searching from the newest. Raises NotFoundError."""
     before = _BEYOND
-    for _ in range(LOOKS):
+    for _ in range(SEARCH_PAGES):
         page = await web.operations.events(EventQuery(since_ms=ms, until_ms=ms), before=before, limit=EVENTS)
         found = next((each.position for each in page.events if each.id == id_), None)
         if found is not None:
@@ -139,11 +139,11 @@ async def position_of(web: Web, id_: str, ms: int) -> int:
         if not page.more:
             break
         before = page.position
-    raise NotFoundError(f"event {shown(id_, 16)} is not in the log any more, or is far back in it")
+    raise NotFoundError(f"event {shown(id_, 16)} was not found; it was removed from the log or is too far back")
 
 
 def written(data: bytes) -> list[tuple[str, DisplayValue]]:
-    """What the event says of each column; nothing where it cannot be read, or deletes."""
+    """Return the event's column values. Empty for a delete or an unreadable event."""
     try:
         event = parse_event_untrusted(split_event_untrusted(data), data)
     except MeshError:
