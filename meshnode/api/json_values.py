@@ -70,7 +70,7 @@ def validate_value(value: Any) -> Any:
         if math.isnan(value):
             raise UsageError("NaN cannot be stored (SSP/1 §2); use null instead")
         if math.isinf(value):
-            raise UsageError("the number is infinite or too large for a 64-bit float: write it as text")
+            raise UsageError("infinity or a number too large for a 64-bit float cannot be stored: write it as text")
         return value
     if value is None or isinstance(value, bytes):
         return value
