@@ -166,7 +166,8 @@ def verify_admission_untrusted(
         behind_s = (own.vouched_at.physical - now_ms) // 1000
         raise PairingError(
             f"this device's clock is {behind_s} s behind the mesh's, more than the {SKEW_MS // 1000} s that are "
-            "accepted: set it, then do the same again"
+            "accepted: set it and try again. If it is right, correct the inviting device's clock and run "
+            "`meshnode clock --repair` there"
         )
     return membership
 

@@ -500,6 +500,7 @@ async def test_a_joiner_with_a_slow_clock_is_told(inviter: Device, time: TestTim
     _, refused = await asyncio.gather(serve(inviter, theirs), slow, return_exceptions=True)
     assert isinstance(refused, PairingError)
     assert "clock is 301 s behind" in str(refused)
+    assert "clock --repair" in str(refused)
     _, joined, _ = await pair(inviter, invite, PHONE)
     assert isinstance(joined, Joined)
 
