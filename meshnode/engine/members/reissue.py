@@ -7,10 +7,12 @@ only on what preceded it in this database, so a restored backup reissues the sam
 from __future__ import annotations
 
 from collections.abc import Iterator
+from heapq import merge
 
 from meshnode.engine.apply.commit import commit_events
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
+from meshnode.engine.members.evicted_writes import Write, evicted_writes
 from meshnode.errors import StoreError
 from meshnode.limits import BATCH_BYTES
 from meshnode.model.event import Event, author_event
@@ -50,28 +52,40 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
     below_void = Hlc(min(void.first for void in added) - 1, U64_MAX)
     limit = min(below_void, future_limit(context.env.wall_ms()))
     floor, last = _writable_since(membership, site, limit), ZERO
-    previous = future_events.Entry(ZERO, 0, 0)
-    for entry in future_events.of_site(tx, site, below_void):
-        if not membership.is_void(site, entry.hlc) or before.judge(site, entry.hlc) is not None:
+    previous, position = ZERO, 0
+    for write in own_writes(context, tx, below_void):
+        if not membership.is_void(site, write.hlc) or before.judge(site, write.hlc) is not None:
             continue
-        event = event_log.read_row(tx, entry.position)
-        assert event is not None
         floor = max(
             floor,
-            future_events.newest_between(tx, previous.position, entry.position, limit),
-            clock_bounds.highest(tx, previous.hlc, entry.hlc, limit),
-            context.tables.numbered(tx, entry.table_no).horizon,
+            future_events.newest_between(tx, position, write.position, limit),
+            clock_bounds.highest(tx, previous, write.hlc, limit),
+            write.table.horizon,
         )
-        previous, last = entry, membership.skip_voids(site, max(redate(entry.hlc, floor), tick(last, 0)))
+        previous, position = write.hlc, max(position, write.position)
+        last = membership.skip_voids(site, max(redate(write.hlc, floor), tick(last, 0)))
         yield author_event(
             context.key,
             context.mesh_id,
-            schema=event.schema,
-            table=event.table,
-            row_key=event.key or {},
-            columns=event.columns,
+            schema=write.table.schema,
+            table=write.table.name,
+            row_key=write.key,
+            columns=write.columns,
             hlc=last,
         )
+
+
+def own_writes(context: Context, tx: Tx, limit: Hlc) -> Iterator[Write]:
+    """Yield this device's writes above `limit` in clock order, including evicted ones."""
+    yield from merge(_logged(context, tx, limit), evicted_writes(context, tx, limit), key=lambda write: write.hlc)
+
+
+def _logged(context: Context, tx: Tx, limit: Hlc) -> Iterator[Write]:
+    for entry in future_events.of_site(tx, context.site, limit):
+        event = event_log.read_row(tx, entry.position)
+        assert event is not None
+        table = context.tables.entry(tx, event.schema, event.table)
+        yield Write(entry.hlc, table, event.key or {}, event.columns, entry.position)
 
 
 def _writable_since(membership: Membership, site: bytes, limit: Hlc) -> Hlc:

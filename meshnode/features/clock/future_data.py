@@ -7,6 +7,7 @@ from functools import cached_property
 
 from meshnode.engine.delivery.peer_filter import PeerFilter, TableFilter
 from meshnode.engine.members.membership import stored_records
+from meshnode.limits import EARLIEST_PLAUSIBLE_MS
 from meshnode.model.authorization import site_label
 from meshnode.model.hlc import Hlc, future_limit
 from meshnode.model.membership import Membership
@@ -18,6 +19,14 @@ from meshnode.store.log import records as record_rows
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableNumbers
+
+
+def doubtful_above(tx: Tx, now_ms: int) -> Hlc:
+    """Return the reading above which events may yet be reissued, by this clock or that of the last peer seen."""
+    seen = (peer for peer in peers.read_all(tx).values() if peer.last_seen_ms <= now_ms)
+    last = max(seen, key=lambda peer: peer.last_seen_ms, default=None)
+    peer_ms = now_ms + (last.clock_offset_ms if last else 0)
+    return future_limit(peer_ms if EARLIEST_PLAUSIBLE_MS <= peer_ms < now_ms else now_ms)
 
 
 class FutureData:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from itertools import chain
 
 from meshnode.codec.digest import blake3_256
 from meshnode.engine.adoption import capture
@@ -14,13 +13,14 @@ from meshnode.engine.core.missed_events import request_table_history
 from meshnode.engine.delivery.outbox import reopen
 from meshnode.engine.members.authority import CLOCK_AHEAD, HOW_TO_REPAIR, own_key
 from meshnode.engine.members.membership import add_records
+from meshnode.engine.members.reissue import own_writes
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.clock.future_data import FutureData
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, EARLIEST_PLAUSIBLE_MS
 from meshnode.model.authorization import site_label
 from meshnode.model.formatting import pluralize, time_text
 from meshnode.model.hlc import ZERO, Hlc, future_limit, tick
-from meshnode.model.record import Record, Retirement, Role, Void, Vouch, seal_record
+from meshnode.model.record import READER, Record, Retirement, Role, Void, Vouch, seal_record
 from meshnode.model.site import SiteKey
 from meshnode.store.delivery import outbound_stream
 from meshnode.store.log import clock_bounds, future_events, notices, watermarks
@@ -58,21 +58,28 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     future = FutureData(tx, context.membership, now_ms)
     keys = {key.site: key for key in (own_key(context), recovery_key) if key is not None}
     _check_recoverable(context, future, recovery_key, now_ms)
+    _check_own_role(context, future, keys)
     while context.adopted and capture.drain(context, tx):
         pass  # these writes must be reissued in order with the others
-    events = sum(1 for _ in future.events(context.site))
+    written = (write.hlc for write in own_writes(context, tx, future.limit))
+    events = [hlc for hlc in written if context.membership.judge(context.site, hlc) is None]
     records = [record for record in future.records if record.signer in keys]
     if not (events or records or is_ahead(context)):
         return 0, 0
     _rewind(context, tx, future.limit, now_ms)
     signed = [*_reissue_records(context, tx, records, keys, now_ms)]
-    voids = [void for key in keys.values() if (void := _sign_void(context, future, key, now_ms))]
-    add_records(context, tx, [*voids, *signed], peer=None)  # reissues the events (engine/members/reissue.py)
+    readings = {site: [record.issued for record in records if record.signer == site] for site in keys}
+    readings[context.site] += events
+    if events:
+        readings[context.site] += clock_bounds.removed_readings(tx, future.limit)
+    voids = [_sign_void(context, keys[site], hlcs, now_ms) for site, hlcs in readings.items() if hlcs]
+    # Voids go last: a peer that got one a frame before the new vouch would purge that member's writes.
+    add_records(context, tx, [*signed, *voids], peer=None)  # reissues the events (engine/members/reissue.py)
     if not context.membership.counted.issuperset(map(blake3_256, voids)):
         raise MembershipError("cannot repair the clock, because this device is no longer a member of the mesh")
     clock_bounds.clear(tx)
-    _report(context, tx, events, records)
-    return events, len(records)
+    _report(context, tx, len(events), records)
+    return len(events), len(records)
 
 
 def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteKey | None, now_ms: int) -> None:
@@ -82,6 +89,20 @@ def _check_recoverable(context: Context, future: FutureData, recovery_key: SiteK
         raise MembershipError("the key in that file is not the recovery key of this mesh")
     if recovery_key is None and any(record.signer == context.membership.founder for record in future.records):
         raise UsageError("the recovery key signed future-dated records; run `meshnode clock --repair --recovery FILE`")
+
+
+def _check_own_role(context: Context, future: FutureData, keys: dict[bytes, SiteKey]) -> None:
+    """Refuse to redate changes to before the role that allows them, where they would have no effect."""
+    membership = context.membership
+    harmless = (READER, membership.role_at(context.site, future.limit))
+    for record in future.records:
+        body = record.body
+        promotes = isinstance(body, Role) and body.site == context.site and body.role not in harmless
+        if promotes and record.signer not in keys and record.record_id in membership.counted:
+            raise MembershipError(
+                f"{site_label(membership, record.signer)} gave this device its role at a future date; run "
+                "`meshnode clock --repair` there first and let the devices sync, or retire that device"
+            )
 
 
 def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
@@ -98,17 +119,11 @@ def _rewind(context: Context, tx: Tx, limit: Hlc, now_ms: int) -> None:
         reopen(context, tx, stream)  # staged frames may carry the originals
 
 
-def _sign_void(context: Context, future: FutureData, key: SiteKey, now_ms: int) -> bytes | None:
-    """Sign the smallest void record that covers a site's future events and records; None if there are none."""
-    first = last = logical = 0
-    issued = (record.issued for record in future.records if record.signer == key.site)
-    for hlc in chain(issued, (entry.hlc for entry in future.events(key.site))):
-        first, last, logical = (
-            min(first or hlc.physical, hlc.physical),
-            max(last, hlc.physical),
-            max(logical, hlc.logical),
-        )
-    return seal_record(key, context.mesh_id, Void(first, last, logical, context.tick(now_ms))) if first else None
+def _sign_void(context: Context, key: SiteKey, readings: Sequence[Hlc], now_ms: int) -> bytes:
+    """Sign the smallest void record that covers these readings."""
+    logical = max(hlc.logical for hlc in readings)
+    void = Void(min(readings).physical, max(readings).physical, logical, context.tick(now_ms))
+    return seal_record(key, context.mesh_id, void)
 
 
 def _reissue_records(
@@ -126,7 +141,9 @@ def _reissue_records(
         wall = clock_bounds.wall_time(tx, body.issued)
         if wall is None or not EARLIEST_PLAUSIBLE_MS <= wall.physical <= now_ms:
             wall = context.clock
-        earliest = max(last, wall, clock_bounds.highest(tx, ZERO, body.issued, limit))
+        signer = context.membership.by_site.get(record.signer)
+        promoted = [start for start in signer.role_starts if start <= limit] if signer else []
+        earliest = max(last, wall, *promoted, clock_bounds.highest(tx, ZERO, body.issued, limit))
         last = context.membership.skip_voids(record.signer, tick(earliest, 0))
         context.clock = max(context.clock, last)
         if isinstance(body, Retirement):

@@ -2,11 +2,16 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable
+from bisect import bisect_left
+from collections.abc import Callable, Sequence
+from typing import Final
 
 from meshnode.limits import SKEW_MS
 from meshnode.model.hlc import ZERO, Hlc, beyond_skew, clock_bytes, hlc_of_rank
+from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
+
+_REMOVED: Final = "removed_readings_"  # a prefix of names in `meshnode_meta`; the preceding leap follows
 
 
 def note_advance(tx: Tx, before: Hlc, after: Hlc, now_ms: int, newest_known: Callable[[Hlc], Hlc]) -> None:
@@ -42,9 +47,35 @@ def wall_time(tx: Tx, reading: Hlc) -> Hlc | None:
     return hlc_of_rank(row[0]) if row and row[1] else None
 
 
+def note_removed(tx: Tx, readings: Sequence[Hlc]) -> None:
+    """Remember own events that leave the log, since a void must also cover the copies in peers and bundles.
+
+    For each leap of the clock, this keeps the lowest physical time and the highest counter that were removed after it.
+    """
+    if not readings:
+        return
+    found = tx.execute("SELECT above FROM meshnode_clock_bounds WHERE NOT from_wall ORDER BY above")
+    leaps = [ZERO, *(hlc_of_rank(above) for (above,) in found)]
+    by_leap: dict[Hlc, list[Hlc]] = {}
+    for hlc in readings:
+        by_leap.setdefault(leaps[bisect_left(leaps, hlc, 1) - 1], []).append(hlc)
+    for leap, removed in by_leap.items():
+        name = f"{_REMOVED}{leap.physical}"
+        if stored := meta.read(tx, name):
+            removed.append(hlc_of_rank(stored))
+        meta.write(tx, name, _packed(Hlc(min(removed).physical, max(hlc.logical for hlc in removed))))
+
+
+def removed_readings(tx: Tx, limit: Hlc) -> list[Hlc]:
+    """Return the readings above `limit` that `note_removed` kept."""
+    found = tx.execute("SELECT value FROM meshnode_meta WHERE name GLOB ?", (f"{_REMOVED}*",))
+    return [hlc for (value,) in found if (hlc := hlc_of_rank(value)) > limit]
+
+
 def clear(tx: Tx) -> None:
     """Delete all bounds; no reading is in doubt any more."""
     tx.execute("DELETE FROM meshnode_clock_bounds")
+    tx.execute("DELETE FROM meshnode_meta WHERE name GLOB ?", (f"{_REMOVED}*",))
 
 
 def _packed(hlc: Hlc) -> bytes:
