@@ -13,12 +13,13 @@ from typing import Final
 
 from meshnode.engine.core.context import Context
 from meshnode.engine.delivery.peer_cache import PeerCaches
+from meshnode.features.clock.future_data import doubtful_above
 from meshnode.limits import BATCH_EVENTS
 from meshnode.merge.covering_set import CoveringSet
 from meshnode.model.event import Event
-from meshnode.model.hlc import Hlc, future_limit
+from meshnode.model.hlc import Hlc
 from meshnode.store.delivery import outbound_stream, resend_queue
-from meshnode.store.log import event_log, removed_ranges, replay_bounds
+from meshnode.store.log import clock_bounds, event_log, removed_ranges, replay_bounds
 from meshnode.store.log.row_index import FIRST, RowIndex
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import row_states
@@ -55,6 +56,7 @@ class Sweep:
         self._scanned: int | None = 0  # None once grouping is complete
         self._place = FIRST
         self._needed: dict[bytes, CoveringSet] = {}  # by key, for the rows at `_place`
+        self._doubtful: bytes | None = None  # the key of the last row that had a future-dated event
         self._generation = context.generation
 
     def step(self) -> bool:
@@ -99,6 +101,7 @@ class Sweep:
         withheld: dict[bytes, bool] = {}
         chosen: dict[int, int] = {}  # position to size
         clocks: dict[int, tuple[bytes, Hlc]] = {}
+        limit = doubtful_above(tx, self._context.env.wall_ms())
         for place in places:
             data = event_log.read_at(tx, place.position)
             if place.row != self._place.row:
@@ -109,9 +112,10 @@ class Sweep:
             event = event_log.parse(data)
             if self._context.membership.judge(event.site, event.hlc) is not None:
                 continue  # it is being purged (profile §9.4), so the events that it supersedes are needed
-            if event.hlc > future_limit(self._context.env.wall_ms()):
-                continue  # it may be reissued with an earlier date (profile §16)
             key = event.key_bytes
+            if event.hlc > limit or key == self._doubtful:
+                self._doubtful = key
+                continue  # it may be reissued, with a date that depends on the events it replaced (profile §16)
             if key not in withheld:
                 withheld = {key: _is_withheld(tx, self._table_no, key)}
             if key not in self._needed:
@@ -123,7 +127,9 @@ class Sweep:
         gone = sorted(chosen.keys() - resend_queue.pending_among(tx, list(chosen)))
         event_log.remove(tx, gone)
         removed_ranges.record(tx, gone, self._why)
-        replay_bounds.record_removed(tx, self._context.site, [clocks[position] for position in gone])
+        removed = [clocks[position] for position in gone]
+        replay_bounds.record_removed(tx, self._context.site, removed)
+        clock_bounds.note_removed(tx, [hlc for site, hlc in removed if site == self._context.site])
         for stream in outbound_stream.streams(tx) if gone else ():
             # If these events are fetched again, a peer that once offered them may have dropped them too.
             self._context.cache(PeerCaches).forget(stream.key)
