@@ -3,6 +3,7 @@
 import shutil
 import time
 from contextlib import contextmanager
+from dataclasses import replace
 
 import pytest
 from support.command import meshnode
@@ -12,6 +13,7 @@ from meshnode import Node, join
 from meshnode.errors import MembershipError, UsageError
 from meshnode.features.clock import monitor
 from meshnode.features.replication import network
+from meshnode.model.site import SiteKey
 from meshnode.wire import frames
 
 DAY_S = 86_400
@@ -232,3 +234,84 @@ async def test_a_mesh_created_in_the_future_warns_and_is_repaired_from_the_comma
             await add_notes(b)
             await converged(b, row="a")
             await assert_healthy(a, b)
+
+
+async def test_compaction_does_not_make_a_reissued_write_lose_to_the_value_it_replaced(device, monkeypatch):
+    driver = network.SessionDriver
+
+    def with_own_clock(link, session, storage, hooks, _wall_ms):
+        return driver(link, session, storage, hooks, storage.engine.context.env.wall_ms)
+
+    monkeypatch.setattr(network, "SessionDriver", with_own_clock)
+    await write_offline(device("b"), YEAR_S, other="b")
+    async with device("a") as a:
+        context = a.storage.engine.context
+        context.env = replace(context.env, wall_ms=lambda: int(time.time() * 1000))  # not shifted
+        await put(a, row="a")
+        with clock_shifted(YEAR_S):
+            async with device("b") as b:
+                await converged(b, row="a", other="b")
+                await put(b, row="b")
+                await b.compact()
+        async with device("b") as b:
+            await converged(a, b, row="b", other="b")
+
+
+async def test_originals_that_only_a_peer_still_holds_are_voided_too(device):
+    async with device("a") as a, device("b") as b:
+        await put(b, row="old")
+        for days, title in enumerate(["first", "second"]):
+            with clock_shifted(YEAR_S + days * DAY_S):
+                await put(b, row=title)
+                await converged(a, row=title)
+                await b.compact()
+    async with device("b") as b:
+        await b.repair_clock()
+        await put(b, other="b")
+        async with device("a") as a:
+            await converged(a, b, row="second", other="b")
+
+
+async def test_evicted_writes_are_reissued_from_their_rows(device):
+    async with device("a") as a, device("b") as b:
+        await put(a, row="a", deleted="a")
+        await converged(b, row="a", deleted="a")
+    with clock_shifted(YEAR_S):
+        async with device("b") as b:
+            await put(b, row="b", edited="b")
+            await b.remove(TABLE, {"id": "deleted"})
+    with clock_shifted(YEAR_S + DAY_S):
+        async with device("b") as b:
+            await b.evict(TABLE, before_ms=time.time_ns() // 10**6 - 1000, everything=True)
+            await put(b, kept="b")
+    await write_offline(device("a"), edited="a")
+    async with device("b") as b:
+        assert (await b.repair_clock()).events == 4
+        async with device("a") as a:
+            await converged(a, b, row="b", edited="a", kept="b")
+            await assert_healthy(a, b)
+
+
+@pytest.mark.parametrize("role", ["member", "authority"])
+async def test_changes_that_depend_on_a_future_role_survive_any_order_of_repairs(device, tmp_path, role):
+    async with device("a") as a, device("b") as b:
+        if role == "member":
+            await a.set_role("b", "reader")
+        with clock_shifted(YEAR_S):
+            await a.set_role("b", role)
+            await put(a, row="a")
+            await converged(b, row="a")
+            await put(b, own="b")
+    async with device("b") as b:
+        if role == "authority":
+            await b.vouch(SiteKey.from_seed(bytes(32)).public_key.hex(), name="c")
+        with pytest.raises(MembershipError, match="first"):
+            await b.repair_clock()
+    async with device("a") as a:
+        await a.repair_clock()
+        await put(a, row="again")
+        async with device("b") as b:
+            await converged(b, row="again", own="b")
+            await b.repair_clock()
+            await converged(a, b, row="again", own="b")
+            assert ("c" in {member.name for member in await b.members()}) == (role == "authority")
