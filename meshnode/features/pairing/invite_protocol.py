@@ -166,7 +166,8 @@ def verify_admission_untrusted(
         behind_s = (own.vouched_at.physical - now_ms) // 1000
         raise PairingError(
             f"this device's clock is {behind_s} s behind the mesh's, and the limit is {SKEW_MS // 1000} s: set the "
-            "clock and try again"
+            "clock and try again. If it is right, correct the inviting device's clock and run "
+            "`meshnode clock --repair` there"
         )
     return membership
 
