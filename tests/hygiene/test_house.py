@@ -1,4 +1,4 @@
-"""The house rules that no linter knows: sizes, first lines, state, private names, and no word of other places."""
+"""Project rules that no linter checks: function length, docstrings, global state, private names and local paths."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
-FUNCTION_LINES = 50  # a screen
-ALLOWED = re.compile("__|hiddenimports$")  # the second is what PyInstaller reads in a hook
+FUNCTION_LINES = 50  # one screen
+ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 FOREIGN = re.compile(r"/work/|/tmp/venv|/tmp/design")
 
@@ -41,7 +41,7 @@ def test_functions_fit_a_screen() -> None:
 
 
 def test_no_module_keeps_state() -> None:
-    """Names bound to something mutable in a module are constants in capitals, and nothing is `global`."""
+    """Mutable module-level values must be upper-case constants, and `global` is not allowed."""
     kept = []
     for module, tree in trees():
         for node in tree.body:

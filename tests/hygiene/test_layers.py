@@ -14,7 +14,7 @@ HEAVY = ("aioquic", "cryptography", "cbor2", "pycose", "rich", "segno", "starlet
 
 
 def test_imports_go_down_only() -> None:
-    """In a process of its own: the linter silences the loggers of the one that it runs in."""
+    """Run the linter in a subprocess, because it disables the loggers of its own process."""
     code = "import sys; from importlinter.cli import lint_imports; sys.exit(lint_imports(no_cache=True))"
     found = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True)
     assert found.returncode == 0, found.stdout

@@ -1,4 +1,4 @@
-"""Everything that is logged is an event of the list, and everything on the list is logged."""
+"""Every logged event is a `LogEvent`, and every `LogEvent` is logged somewhere."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from meshnode.util.log_events import LogEvent
 
 PACKAGE = Path(__file__).parents[2] / "meshnode"
 LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}
-HOME = {"log_events.py", "logs.py"}  # where lines are made and written
+HOME = {"log_events.py", "logs.py"}  # the modules that format and write log lines
 AT = {
     ("session_driver.py", "self._say"): 0,
     ("logs.py", "LogLine"): 0,
-}  # where the event stands in other calls that say one
+}  # position of the event argument in other logging calls
 
 
 def calls() -> Iterator[tuple[str, ast.Call]]:

@@ -1,4 +1,4 @@
-"""The plugin of `.ci/run` under which nothing can be skipped unseen."""
+"""The `.ci/run` plugin that turns skipped tests into failures."""
 
 from __future__ import annotations
 

@@ -1,4 +1,4 @@
-"""Whatever a public call takes or gives has a public name, which is there at once and loads no more than it needs."""
+"""Every type in a public signature is exported, and importing the package loads no submodules."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.store.sqlite.database import Tx
 BETWEEN_CLASSES = {
     "Node": {
         *("change_pages", "collecting", "refuse_in_transaction", "storage", "watch_settings", "write_rows"),
-        *("project", "write_schema"),  # what an attached app asks of the node of its device
+        *("project", "write_schema"),  # called on the local node by an attached app
     },
     "BlockingNode": {"write", "storage", "write_rows", "project", "write_schema"},
     "Attached": {"storage", "write_rows", "change_pages"},
@@ -29,7 +29,7 @@ BETWEEN_CLASSES = {
     "WritableTable": {"deleting", "patching", "upserting"},
     "Transaction": {"end", "ended"},
     "Subscription": {"run"},
-    "Home": None,  # `Node` takes one; what it does is for those who make it
+    "Home": None,  # accepted by `Node`, but its methods are internal
 }
 """What classes of the package call of each other, and no program does."""
 
@@ -49,7 +49,7 @@ def public_members(name: str, value: Any) -> Iterator[Callable[..., Any]]:
 
 
 def named_in(hint: Any) -> Iterator[type]:
-    """The package's own classes in an annotation."""
+    """Yield the meshnode classes in an annotation."""
     hint = getattr(hint, "__value__", hint)
     if isinstance(hint, type) and typing.get_origin(hint) is None:
         if hint.__module__.startswith("meshnode."):
@@ -69,7 +69,7 @@ def hints_of(value: Any) -> Iterable[Any]:
         "Write": Write,
     }
     hints = typing.get_type_hints(value, localns=names)
-    return [hint for name, hint in hints.items() if name != "self"]  # what a mixin stands on
+    return [hint for name, hint in hints.items() if name != "self"]  # a mixin annotates `self` with an internal type
 
 
 def is_struct(value: Any) -> bool:
@@ -77,7 +77,7 @@ def is_struct(value: Any) -> bool:
 
 
 def reached() -> dict[str, str]:
-    """Every class that a public call mentions, or a field of one that it does, by name; and where it was seen."""
+    """Map each class reachable from a public signature or struct field to the place that mentions it."""
     found: dict[str, str] = {}
     waiting = [
         (f"{name}: {getattr(member, '__qualname__', member)}", member)

@@ -1,4 +1,4 @@
-"""What a verb loads before it answers: most of its time, where no node runs."""
+"""The modules that a command imports. Imports dominate its run time when no node is running."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ DASHBOARD = {"jinja2", "markupsafe", "meshnode.control.web", "webbrowser"}
 
 
 def loaded_by(code: str) -> set[str]:
-    """The modules that a new interpreter has after it."""
+    """Return the modules loaded after running `code` in a new interpreter."""
     shown = subprocess.run(
         [sys.executable, "-c", f"{code}\nimport sys; print(*sys.modules)"], check=True, capture_output=True, text=True
     )

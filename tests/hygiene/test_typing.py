@@ -1,4 +1,4 @@
-"""What programs use is documented, and they are type-checked under --strict: examples, right and wrong uses."""
+"""The public API is documented, and mypy --strict accepts the examples and rejects incorrect uses."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ USES = ROOT / "tests" / "typing" / "uses.py"
 
 
 def test_programs_are_checked_as_they_should_be() -> None:
-    """Over the cache of the checks before the tests, so that only these files are new."""
+    """Reuse the cache of the earlier mypy run, so that only these files are analysed."""
     told, errors, _ = api.run(
         [
             "--config-file",

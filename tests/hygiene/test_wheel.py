@@ -1,4 +1,4 @@
-"""The wheel that people install: every module, what is shown or filled in, documents, the type marker, and no more."""
+"""The wheel contains exactly the modules, templates, static files, documents and the type marker."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ def test_the_wheel_holds_the_package_and_nothing_else(tmp_path: Path) -> None:
     shutil.copytree(ROOT / "meshnode", source / "meshnode", ignore=shutil.ignore_patterns("__pycache__"))
     command = [sys.executable, "-m", "build", "--wheel", "--no-isolation", "--outdir", str(tmp_path), str(source)]
     modules = {str(path.relative_to(source)) for path in (source / "meshnode").rglob("*.py")}
-    modules |= {str(path.relative_to(source)) for path in (source / "meshnode").rglob("template.*")}  # of completion
+    modules |= {str(path.relative_to(source)) for path in (source / "meshnode").rglob("template.*")}  # shell completion
     web = source / "meshnode" / "control" / "web"
     shown = {str(path.relative_to(source)) for kind in ("templates", "static") for path in (web / kind).rglob("*.*")}
     subprocess.run(command, check=True, capture_output=True, text=True)

@@ -1,8 +1,9 @@
-"""One discovery process for the LAN tests: announces, browses, prints one JSON line per thing that happens.
+"""A discovery process for LAN tests that announces, browses and prints one JSON line per event.
 
-`python -m support.announcer '{"who": 1, "members": [1, 2], "port": 4747, ...}'`; then commands on stdin, one per line:
-`port N` announces another port, `refresh` asks the network again, `admit N` takes a site into the keyring,
-`state` prints the state, `quit` (or the end of stdin) says goodbye and ends.
+    python -m support.announcer '{"who": 1, "members": [1, 2], "port": 4747, ...}'
+
+Commands on stdin, one per line: `port N` announces another port, `refresh` queries the network again, `admit N` adds a
+site to the keyring, `state` prints the state, and `quit` (or EOF) withdraws the announcement and exits.
 """
 
 from __future__ import annotations
@@ -37,7 +38,7 @@ def boot_of(who: int, start: int) -> bytes:
 
 
 def service_of(options: dict[str, Any]) -> Service:
-    """The announcement of site `who`; `claims` makes it one that does not hold up."""
+    """Build the announcement of site `who`. The options `attested_port` and `other_mesh` make it invalid."""
     who, port, start = int(options["who"]), int(options.get("port", 4747)), int(options.get("start", 1))
     attested_port = int(options.get("attested_port", port))
     mesh_id = bytes(16) if options.get("other_mesh") else MESH_ID

@@ -1,4 +1,4 @@
-"""Asks the control API as any program may, byte by byte, and holds each answer to the document."""
+"""A raw HTTP client for the control API, and validation of its responses against the OpenAPI document."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ JSON = "application/json"
 
 @dataclass(frozen=True, slots=True)
 class Answer:
-    """One answer, or what came of it."""
+    """An HTTP response, possibly incomplete."""
 
     status: int
     headers: Mapping[str, str]
@@ -33,18 +33,18 @@ class Answer:
 
     @property
     def lines(self) -> list[Any]:
-        """Its lines but for the empty one, each as JSON."""
+        """The non-empty lines of the body, each parsed as JSON."""
         return [json.loads(line) for line in self.body.splitlines() if line]
 
 
 class Api:
-    """A node's control socket."""
+    """A client for a node's control socket."""
 
     def __init__(self, socket: Path) -> None:
         self.socket = socket
 
     async def send(self, *parts: bytes, method: str = "GET", lines: int = 0) -> Answer:
-        """Send bytes as they are; with `lines`, hang up when so many non-empty ones are here."""
+        """Send raw bytes. With `lines`, disconnect after receiving that many non-empty lines."""
         reader, writer = await asyncio.open_unix_connection(str(self.socket))
         try:
             for part in parts:
@@ -64,18 +64,18 @@ class Api:
         length: int | None = None,
         lines: int = 0,
     ) -> Answer:
-        """One request."""
+        """Send one request."""
         head = [f"{method} {path} HTTP/1.1", "Host: x", "Connection: close"]
         head += [f"Content-Type: {content_type}"] if content_type is not None else []
         head += [f"Content-Length: {len(body) if length is None else length}"]
         return await self.send("\r\n".join([*head, "", ""]).encode() + body, method=method, lines=lines)
 
     async def post(self, name: str, arguments: Mapping[str, Any], *, lines: int = 0) -> Answer:
-        """An operation with its arguments in JSON."""
+        """Call an operation with its arguments in a JSON body."""
         return await self.ask("POST", f"/v1/{name}", json.dumps(arguments).encode(), lines=lines)
 
     async def get(self, name: str, arguments: Mapping[str, Any], *, lines: int = 0) -> Answer:
-        """An operation with its arguments in the query."""
+        """Call an operation with its arguments in the query string."""
         said = {key: str(value).lower() if value is True else value for key, value in arguments.items()}
         query = urlencode(said, doseq=True)
         return await self.ask("GET", f"/v1/{name}{'?' if query else ''}{query}", content_type=None, lines=lines)
@@ -106,14 +106,14 @@ async def _read(reader: asyncio.StreamReader, method: str, lines: int) -> Answer
 
 
 class Judge:
-    """The document, as an independent validator of JSON Schema reads it."""
+    """Checks responses against the OpenAPI document with an independent JSON Schema validator."""
 
     def __init__(self, document: Mapping[str, Any]) -> None:
         self.document = document
         self._registry = Registry().with_resource("urn:api", Resource(contents=document, specification=DRAFT202012))
 
     def check(self, method: str, path: str, answer: Answer) -> None:
-        """The answer's type and every bit of its body are as the document says of this status."""
+        """Assert that the content type and body match the documented response for this status."""
         responses = self.document["paths"][path][method.lower()]["responses"]
         at = f"/paths/{path.replace('/', '~1')}/{method.lower()}/responses/{answer.status}"
         response = responses.get(str(answer.status))
@@ -131,13 +131,13 @@ class Judge:
             self.holds(where, value)
 
     def failure(self, answer: Answer) -> str:
-        """An answer of no operation is a typed error: its name."""
+        """Assert that the response is a typed error and return the error's name."""
         assert answer.headers["content-type"] == JSON, answer
         self.holds("/components/schemas/Failure", answer.json)
         return str(answer.json["error"])
 
     def holds(self, where: str, value: Any) -> None:
-        """The value is what the schema at this place says."""
+        """Assert that `value` matches the schema at the JSON pointer `where`."""
         validator = Draft202012Validator({"$ref": f"urn:api#{where}"}, registry=self._registry)
         wrong = [f"{where}: {error.json_path}: {error.message}" for error in validator.iter_errors(value)]
         assert wrong == []

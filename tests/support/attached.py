@@ -1,4 +1,4 @@
-"""An app that is attached to a node, as tests have it."""
+"""Helpers for testing apps that attach to a node."""
 
 from __future__ import annotations
 
@@ -16,7 +16,7 @@ from support.nodes import PATIENCE_S, loopback
 
 @dataclass
 class Item:
-    """A row of the tables of the apps here."""
+    """The row type of the test apps."""
 
     id: str
     title: str = ""
@@ -25,18 +25,18 @@ class Item:
 
 @asynccontextmanager
 async def serving_node(home: Path, config: Config | None = None) -> AsyncIterator[Node]:
-    """A node that answers over its control socket, as `meshnode up` has it."""
+    """Run a node with its control socket, as `meshnode up` does."""
     async with Node(home, config=config or loopback(name=home.name)) as node, ControlServer(node, Home(home, Config())):
         yield node
 
 
 def attached(folder: Path, home: Path, schema: str = "notes", *, patience_s: float = PATIENCE_S) -> Attached:
-    """An app with a file of its own, named after its schema."""
+    """Attach an app whose database file is named after its schema."""
     return attach(folder / f"{schema}.db", schema=schema, home=home, patience_s=patience_s)
 
 
 async def shows(app: Attached, holds: Callable[[dict[str, Item]], bool], table: str = "items") -> dict[str, Item]:
-    """The rows of a table, by id, once it holds of them."""
+    """Wait until the table's rows satisfy `holds`, and return them by id."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             rung = app.storage.changed.listen()

@@ -1,4 +1,4 @@
-"""An avahi-daemon in a host of a LAN, with a message bus of its own: nothing of the machine's is used or touched."""
+"""An avahi-daemon on a test LAN host. It has a private D-Bus, so the machine's own services are untouched."""
 
 from __future__ import annotations
 
@@ -37,7 +37,7 @@ publish-hinfo=yes
 
 
 def avahi_available() -> bool:
-    """Whether Debian's packages avahi-daemon, avahi-utils and dbus are here."""
+    """Return whether the Debian packages avahi-daemon, avahi-utils and dbus are installed."""
     return all(shutil.which(program) for program in ("avahi-daemon", "avahi-browse", "avahi-publish", "dbus-daemon"))
 
 
@@ -55,19 +55,19 @@ class Entry:
 
     @property
     def properties(self) -> dict[bytes, bytes | None]:
-        """The TXT record, its bytes as they were before avahi wrote them down."""
+        """The TXT record, with avahi's escaping removed."""
         strings = [_unescaped(found) for found in re.findall(r'"((?:[^"\\]|\\.)*)"', self.text)]
         return {name: value for name, _, value in (string.partition(b"=") for string in strings)}
 
 
 def _unescaped(text: str) -> bytes:
-    """A backslash stands before three decimal digits, or before a character that would mean something else."""
+    """Decode avahi's escapes: a backslash followed by three decimal digits or by a special character."""
     plain = re.sub(r"\\(\d{3}|.)", lambda found: chr(int(found[1])) if len(found[1]) == 3 else found[1], text)
     return plain.encode("latin-1")
 
 
 class Avahi:
-    """Runs from `start` until the LAN is gone."""
+    """A daemon that runs from `start` until the LAN is closed."""
 
     def __init__(self, lan: Lan, host: int, folder: Path) -> None:
         self._lan, self._host = lan, host
@@ -78,7 +78,7 @@ class Avahi:
         self._env = {"DBUS_SYSTEM_BUS_ADDRESS": f"unix:path={folder}/bus"}
 
     def start(self) -> None:
-        """Returns once it answers."""
+        """Start the daemon and wait until it responds."""
         (self._folder / "bus.conf").write_text(BUS.format(folder=self._folder))
         (self._folder / "avahi.conf").write_text(DAEMON.format(name=f"host{self._host}"))
         self._run("dbus-daemon", f"--config-file={self._folder}/bus.conf", "--nofork", "--nopidfile")
@@ -88,12 +88,12 @@ class Avahi:
         self._until(lambda: self._ask("avahi-browse", "-at").returncode == 0)
 
     def publish(self, name: str, kind: str, port: int, *texts: str) -> None:
-        """Announce a service until the LAN is gone; returns once the name is taken."""
+        """Announce a service for the lifetime of the LAN, and wait until its name is established."""
         self._run("avahi-publish", "-s", name, kind, str(port), *texts)
         self._until(lambda: f"Established under name '{name}'" in (self._folder / "log").read_text())
 
     def browse(self, kind: str) -> list[Entry]:
-        """What it sees of a kind of service, itself included, resolved."""
+        """Return the resolved services of one type, including the daemon's own."""
         entries = []
         for line in self._ask("avahi-browse", "--resolve", "--parsable", "--terminate", kind).stdout.splitlines():
             fields = line.split(";", 9)
@@ -103,7 +103,7 @@ class Avahi:
         return entries
 
     def resolve(self, host: str, family: int) -> str:
-        """The address of that family that it has of a host name."""
+        """Resolve a host name to an address of the given family."""
         return self._ask("avahi-resolve", f"-{family}", "-n", host).stdout.split()[-1]
 
     def _run(self, *command: str) -> None:

@@ -1,4 +1,4 @@
-"""Bundles between nodes of `support.pair`: written and taken in by the production steps, one after the other."""
+"""Export and import bundles between `support.pair` nodes by calling the production steps in sequence."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from support.pair import Node
 
 
 def export(node: Node, to: Node | None, path: Path, *, batch: int = 2) -> exporter.Pages:
-    """A bundle of a node for another one, or for any."""
+    """Export a bundle for `to`, or for any member if `to` is None."""
     writer = BundleWriter(path, force=True)
     try:
         site = None if to is None else to.site
@@ -31,7 +31,7 @@ def export(node: Node, to: Node | None, path: Path, *, batch: int = 2) -> export
 
 
 def take(node: Node, path: Path) -> IntakeView:
-    """A node takes a bundle in."""
+    """Import a bundle."""
     reader = BundleReader(path)
     try:
         context = node.context
@@ -60,5 +60,5 @@ def take(node: Node, path: Path) -> IntakeView:
 
 
 def carry(giver: Node, taker: Node, path: Path) -> tuple[exporter.Pages, IntakeView]:
-    """A bundle from one to the other."""
+    """Export a bundle from `giver` and import it into `taker`."""
     return export(giver, taker, path), take(taker, path)

@@ -1,4 +1,4 @@
-"""Conflicts, notices and findings in memory: a node that answers the dashboard with whatever a test puts into it."""
+"""A fake node that serves test-supplied conflicts, notices and doctor findings to the dashboard."""
 
 from __future__ import annotations
 
@@ -21,7 +21,7 @@ LAP = peer(0)
 
 
 def conflict(number: int, **values: Any) -> ConflictView:
-    """One between this device and lap, of the row n<number>."""
+    """Build a conflict between this device and `lap` on row n<number>."""
     now = wall_ms()
     ours = SideView(site=SITE, name="desk", value=f"Milk {number}", hlc=(now - 9**6, 0), event="ab" * 32)
     theirs = SideView(site=LAP.site, name=LAP.name, value=f"Oat milk {number}", hlc=(now - 9**5, 0), event="cd" * 32)
@@ -31,20 +31,20 @@ def conflict(number: int, **values: Any) -> ConflictView:
 
 
 def notice(number: int, kind: str = "skew", **values: Any) -> NoticeView:
-    """One about lap."""
+    """Build a notice about `lap`."""
     fields: dict[str, Any] = {"count": number, "first_ms": wall_ms() - 9**8, "last_ms": wall_ms() - number}
     return NoticeView(**{"id": number, "kind": kind, "site": LAP.site, **fields, **values})
 
 
 class CasesInMemory(MeshInMemory):
-    """Its conflicts are decided, and its notices acknowledged; `rang` tells followers that there are others."""
+    """Supports resolving conflicts and acknowledging notices. Set `rang` to wake notice subscribers."""
 
     def __init__(self, conflicts: Sequence[ConflictView] = (), notices: Sequence[NoticeView] = ()) -> None:
         super().__init__([LAP])
         self.ledger = list(conflicts)
         self.book = list(notices)
-        self.told: dict[str, tuple[str, str]] = {}  # verdict and what was found, by check
-        self.hold: asyncio.Event | None = None  # a check waits for it
+        self.told: dict[str, tuple[str, str]] = {}  # check name -> (verdict, finding)
+        self.hold: asyncio.Event | None = None  # blocks `doctor` until set
         self.rang = asyncio.Event()
 
     async def status(self) -> Status:

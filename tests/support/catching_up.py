@@ -1,6 +1,6 @@
-"""A node that catches up with another one while that one goes on writing: how late the new rows are, and what it costs.
+"""Measure live-write latency and resource use while a node catches up with a peer that keeps writing.
 
-Both nodes are processes; the receiver is looked at through its database file, so that looking costs it nothing.
+Both nodes are separate processes. The receiver is polled through its database file, so polling adds no load to it.
 """
 
 from __future__ import annotations
@@ -18,29 +18,29 @@ from meshnode.bench.process import cpu_s, family
 from meshnode.home.directory import Home
 from support.nodes import PATIENCE_S, TABLE, Process, note
 
-LOOK_S = 0.002  # seconds between two looks for a row
+LOOK_S = 0.002  # polling interval
 _ROWS = f"SELECT count(*) FROM {TABLE} WHERE id >= ? AND id < ?"
 PAUSE_S = 0.05  # seconds between an arrival and the next write
 
 
 @dataclass(slots=True)
 class CatchUp:
-    """What one run has shown."""
+    """The measurements of one run."""
 
-    events: int = 0  # that were caught up, without the live ones
-    seconds: float = 0.0  # from the link on
-    late_ms: list[float] = field(default_factory=list)  # of each row written meanwhile, from the call to the arrival
-    cpu_s: tuple[float, float] = (0.0, 0.0)  # of the sender and of the receiver, with the processes they started
-    peak_bytes: tuple[int, int] = (0, 0)  # the most that each ever had in memory
+    events: int = 0  # backlog size, excluding live writes
+    seconds: float = 0.0  # measured from connection
+    late_ms: list[float] = field(default_factory=list)  # latency of each live write, from call to arrival
+    cpu_s: tuple[float, float] = (0.0, 0.0)  # (sender, receiver), including child processes
+    peak_bytes: tuple[int, int] = (0, 0)  # peak RSS of (sender, receiver)
 
     def late(self, share: float) -> float:
-        """Milliseconds within which this share of the live rows arrived."""
+        """Return a quantile of the live-write latency, in milliseconds."""
         ordered = sorted(self.late_ms)
         return ordered[min(int(len(ordered) * share), len(ordered) - 1)]
 
 
 def memory_bytes(pid: int, line: str = "VmRSS") -> int:
-    """What a process has in memory, or (`VmHWM`) the most that it ever had."""
+    """Return a process's resident memory, or its peak with `line="VmHWM"`."""
     for each in Path(f"/proc/{pid}/status").read_text().splitlines():
         if each.startswith(f"{line}:"):
             return int(each.split()[1]) * 1024
@@ -48,12 +48,12 @@ def memory_bytes(pid: int, line: str = "VmRSS") -> int:
 
 
 def family_cpu_s(pid: int) -> float:
-    """Seconds of processor of all of them."""
+    """Return the CPU seconds used by a process and its children."""
     return sum(map(cpu_s, family(pid)))
 
 
 def family_peak_bytes(pid: int) -> int:
-    """The most that each of them ever had in memory, together."""
+    """Return the sum of the peak memory of a process and its children."""
     return sum(memory_bytes(each, "VmHWM") for each in family(pid))
 
 
@@ -66,19 +66,19 @@ async def load(node: Process, first: int, rows: int) -> None:
 
 @contextmanager
 def database(home: Path) -> Iterator[sqlite3.Connection]:
-    """The database of a running node, to look at."""
+    """Open a running node's database read-only."""
     path = Home(home).database_path
     with closing(sqlite3.connect(f"file:{path}?mode=ro", uri=True, isolation_level=None)) as connection:
         yield connection
 
 
 def number(connection: sqlite3.Connection, sql: str, *values: object) -> int:
-    """One number out of a database."""
+    """Run a query that returns one integer."""
     return int(connection.execute(sql, values).fetchone()[0] or 0)
 
 
 async def catch_up(a: Process, b: Process, rows: int, *, live: bool = True) -> CatchUp:
-    """Cut B off, write `rows` at A, let B catch up, and meanwhile write one more row whenever the last one arrived."""
+    """Write `rows` on A while B is offline, then let B catch up while A writes one live row at a time."""
     await b.client.set_online(False)
     await load(a, 0, rows)
     with database(b.home) as seen, database(a.home) as source:

@@ -1,7 +1,7 @@
-"""Runs the `meshnode` program as a person does: in its own process, with its own standard streams.
+"""Run the `meshnode` program in its own process, with its own standard streams.
 
-Most commands are forked from an interpreter that has imported everything (`support.forks`): a new one spends more time
-on its imports than on the verb. What a start imports and needs is proven by `start_afresh`, the README and the wheel.
+Most commands are forked from a preloaded interpreter (`support.forks`), because imports take longer than the command
+itself. Real startup is covered by `start_afresh` and by the README and wheel tests.
 """
 
 from __future__ import annotations
@@ -17,12 +17,12 @@ from typing import Any
 
 from support.forks import PIPE, Running, fork
 
-TIMEOUT_S = 60.0  # far beyond any verb; a hang fails instead of hanging the run
+TIMEOUT_S = 60.0  # far longer than any command takes; turns a hang into a failure
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """How one command ended."""
+    """A command's exit code and output."""
 
     code: int
     out: str
@@ -35,48 +35,48 @@ class Result:
 
 
 async def start(*arguments: str, home: Path, stdin: int = PIPE, env: Mapping[str, str] | None = None) -> Running:
-    """Start a command that goes on; `env` is what its environment has besides this one's."""
+    """Start a command without waiting for it. `env` adds to the current environment."""
     return await fork(["--home", str(home), *arguments], environment(env), stdin=stdin)
 
 
 async def start_afresh(*arguments: str, home: Path, env: Mapping[str, str] | None = None) -> asyncio.subprocess.Process:
-    """Start one in a new interpreter."""
+    """Start a command in a new interpreter."""
     return await asyncio.create_subprocess_exec(
         *(sys.executable, "-m", "meshnode", "--home", str(home), *arguments),
         stdin=asyncio.subprocess.PIPE,
         stdout=asyncio.subprocess.PIPE,
         stderr=asyncio.subprocess.PIPE,
         env=environment(env),
-        start_new_session=True,  # whoever runs the tests at a terminal is asked nothing
+        start_new_session=True,  # never prompt on the developer's terminal
     )
 
 
 def environment(besides: Mapping[str, str] | None = None) -> dict[str, str]:
-    """That of a command."""
+    """Return the environment for a command."""
     common = {name: value for name, value in os.environ.items() if name != "MESHNODE_HOME"}
-    common["MESHNODE_DEBUG"] = "1"  # a fault of the program shows where it is
+    common["MESHNODE_DEBUG"] = "1"  # print a traceback on internal errors
     return common | dict(besides or {})
 
 
 async def run_code(code: str, *arguments: str) -> Result:
-    """Run some code as `python -c` does, in a process that it may end."""
+    """Run code in a separate process, like `python -c`."""
     return await ended(await fork(arguments, environment(), code=code))
 
 
 async def meshnode(*arguments: str, home: Path, stdin: bytes = b"", env: Mapping[str, str] | None = None) -> Result:
-    """Run a command to its end."""
+    """Run a command to completion."""
     return await ended(await start(*arguments, home=home, env=env), stdin)
 
 
 async def meshnode_afresh(
     *arguments: str, home: Path, stdin: bytes = b"", env: Mapping[str, str] | None = None
 ) -> Result:
-    """The same in a new interpreter."""
+    """Run a command to completion in a new interpreter."""
     return await ended(await start_afresh(*arguments, home=home, env=env), stdin)
 
 
 async def ended(process: Running | asyncio.subprocess.Process, stdin: bytes = b"") -> Result:
-    """How it ends."""
+    """Wait for the process to exit and return its result."""
     try:
         async with asyncio.timeout(TIMEOUT_S):
             out, err = await process.communicate(stdin)

@@ -1,4 +1,4 @@
-"""Two sides of a comparison in one process: sets at hand, or engines on real databases (profile §15)."""
+"""Both sides of a set reconciliation in one process, over plain sets or real databases (profile §15)."""
 
 from __future__ import annotations
 
@@ -33,14 +33,13 @@ FEATURE = frozenset({"verify"})
 
 
 class SetSide:
-    """A side that has some events and nothing else; names are made of the items."""
+    """A side backed by a plain set of items, from which it derives event names."""
 
     def __init__(self, items: Iterable[bytes]) -> None:
         self.items = sorted(items)
         self.tree = RangeTree.of(self.items)
 
     def answer(self, ask: Query) -> tuple[Any, ...]:
-        """What it says."""
         match ask.what:
             case words.TABLES:
                 empty = Total(0, bytes(words.ITEM_BYTES))
@@ -64,14 +63,14 @@ def _name(item: bytes) -> EventName:
 
 
 class Exchanged:
-    """What would have gone over a link."""
+    """Counts the frames and bytes that would have been sent."""
 
     def __init__(self) -> None:
         self.bytes = 0
         self.frames = 0
 
     def sent(self, ask: Query, of: tuple[Any, ...], no: int) -> tuple[tuple[Any, ...], tuple[Any, ...]]:
-        """One question and its answer, as the other side reads them."""
+        """Encode and count a request and its response, and return both as decoded by the receiver."""
         frames = CompareRequest(bytes(8), no, ask.what, ask.of), CompareResponse(bytes(8), no, ask.what, of)
         read = []
         for each in frames:
@@ -85,7 +84,7 @@ class Exchanged:
 
 
 def narrowed(own: SetSide, theirs: SetSide) -> tuple[RangeSearch, Exchanged]:
-    """Both sets compared to the end."""
+    """Reconcile two sets to completion."""
     narrowing, exchanged = RangeSearch([0]), Exchanged()
     while (step := narrowing.step()) is not None:
         told: tuple[Any, ...] = ()
@@ -105,24 +104,23 @@ class BenchSide:
         self.side: LocalSide
 
     def tell(self, named: Sequence[tuple[str, str]] = ()) -> table_negotiation.AdvertisedTables:
-        """What it has."""
+        """Return the tables that this side advertises."""
         told: table_negotiation.AdvertisedTables = self.bench.read(
             lambda tx: table_negotiation.advertise_tables(tx, self.offered, named=named)
         )
         return told
 
     def taken(self, theirs: Sequence[TableDescriptor]) -> list[int]:
-        """What it goes into."""
+        """Return the indexes of the tables that this side agrees to compare."""
         taken: list[int] = self.bench.read(lambda tx: table_negotiation.accepted_tables(tx, self.offered, theirs))
         return taken
 
     def read(self, agreement: Agreement) -> None:
-        """Read it all."""
+        """Scan the agreed tables."""
         scan = self.bench.read(lambda tx: Scan(tx, agreement, lambda _items: None))
         self.side = LocalSide(scan, self.peer, PATH, self.offered)
 
     def answer(self, ask: Query) -> tuple[Any, ...]:
-        """What it says."""
         if not ask.of:
             return ()
         of: tuple[Any, ...] = self.bench.read(
@@ -132,7 +130,7 @@ class BenchSide:
 
 
 class Compared:
-    """Two benches compared by the one that opens."""
+    """A comparison of two benches, initiated by `own`."""
 
     def __init__(self, own: Bench, other: Bench, offered: Scope | None = None) -> None:
         self.own = BenchSide(own, other.key.site, offered)
@@ -148,13 +146,13 @@ class Compared:
         self.narrowing = RangeSearch(range(len(self.pairs)))
 
     def begin(self) -> Compared:
-        """Both sides read what they have."""
+        """Scan both sides."""
         self.own.read(self.agreement)
         self.other.read(self.agreement)
         return self
 
     def run(self) -> Divergence:
-        """To the end."""
+        """Run the comparison to completion and classify the differences."""
         exchanged = Exchanged()
         while (step := self.narrowing.step()) is not None:
             told: tuple[Any, ...] = ()
@@ -167,5 +165,5 @@ class Compared:
 
 
 def compared(own: Bench, other: Bench, offered: Scope | None = None) -> Divergence:
-    """What differs between two, as the first sees it."""
+    """Return the differences between two benches, as seen by `own`."""
     return Compared(own, other, offered).begin().run()

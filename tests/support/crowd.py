@@ -1,4 +1,4 @@
-"""A mesh in memory as its members page shows it: who is in, who asks, and what is asked of the node."""
+"""A fake mesh for the members page: members, join requests and a record of the operations called."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ DAY_MS = 86_400_000
 
 
 class Crowd(MeshInMemory):
-    """`desk`, the most senior authority, and those that a test names."""
+    """A mesh of `desk`, the most senior authority, and the given peers."""
 
     def __init__(self, peers: Sequence[PeerView] = (), *, own: dict[str, Any] | None = None, **values: Any) -> None:
         super().__init__(peers, **values)
@@ -92,7 +92,7 @@ class Crowd(MeshInMemory):
 
 
 def member(peer: PeerView) -> MemberView:
-    """The same device as the other list has it."""
+    """Convert a peer view to a member view."""
     return MemberView(
         site=peer.site, short=peer.short, name=peer.name, role=peer.role, by="desk", by_site=SITE,
         since_ms=wall_ms() - 9 * DAY_MS, retired=peer.retired, linked=peer.linked, last_seen_ms=peer.last_seen_ms,
@@ -101,7 +101,7 @@ def member(peer: PeerView) -> MemberView:
 
 
 def crowd(members: int) -> Crowd:
-    """Of all kinds: a second authority, a reader, one that was never seen, one that is away, one that is retired."""
+    """Build a mesh that includes a second authority, a never-seen reader, an offline member and a retired one."""
     peers = [peer(number) for number in range(members)]
     now_ms = wall_ms()
     kinds: list[dict[str, Any]] = [
@@ -119,6 +119,6 @@ def crowd(members: int) -> Crowd:
 
 
 def candidate(name: str = "phone") -> CandidateView:
-    """One that holds an invite and waits."""
+    """Build a device that has presented an invite and awaits approval."""
     now_ms = wall_ms()
     return CandidateView(site="c4" * 16, short="c4" * 4, name=name, since_ms=now_ms, expires_ms=now_ms + 600_000)

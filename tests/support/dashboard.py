@@ -1,4 +1,4 @@
-"""The dashboard for tests: a mesh of any size in memory, served in a thread of its own, and a browser that tells all.
+"""Dashboard test helpers: a fake mesh of any size, a server thread and a browser that reports page errors.
 
 Tests with a browser are synchronous: Playwright's loop runs in their thread while the browser is open.
 """
@@ -29,13 +29,13 @@ from meshnode.runtime.storage import wall_ms
 from support.memory_node import SITE, MemoryNode
 
 CHROMIUM = "/usr/bin/chromium"
-PATIENCE_MS = 30_000  # of a test that waits for a page
+PATIENCE_MS = 30_000  # timeout for page operations
 AXE_TAGS = ("wcag2a", "wcag2aa", "wcag21a", "wcag21aa", "wcag22aa", "best-practice")
 NAMES = ("lap", "nas", "phone", "studio", "tablet", "attic", "van", "office-printer", "cellar", "garden-shed")
 
 
 def peer(number: int, **values: Any) -> PeerView:
-    """One member; the same number is always the same device."""
+    """Build a peer. The same number always gives the same device."""
     site = f"{(number * 2654435761 + 12345) % 2**32:08x}{number:024x}"
     name = NAMES[number % len(NAMES)] + (f"-{number}" if number >= len(NAMES) else "")
     fields: dict[str, Any] = {"linked": True, "opened_by_us": number % 2 == 0, "software": "meshnode/1.0.0"}
@@ -44,7 +44,7 @@ def peer(number: int, **values: Any) -> PeerView:
 
 
 class MeshInMemory(MemoryNode):
-    """Answers with what a test puts into `peers_now` and `said`; what it is asked for is in `asked`."""
+    """Reports the peers in `peers_now` and the status fields in `said`. Records sync requests in `asked`."""
 
     def __init__(self, peers: Sequence[PeerView] = (), **values: Any) -> None:
         super().__init__()
@@ -94,12 +94,12 @@ class MeshInMemory(MemoryNode):
         return EventPage(events=[], position=0, more=False)
 
     def changed(self, number: int, **values: Any) -> None:
-        """One peer is otherwise from now on."""
+        """Update the fields of one peer."""
         self.peers_now[number] = msgspec.structs.replace(self.peers_now[number], **values)
 
 
 def large_mesh(members: int) -> MeshInMemory:
-    """Some level, some behind, some away, one whose stream stands still; bytes pass over some links."""
+    """Build a mesh with up-to-date, lagging, offline and stalled peers, and traffic on some connections."""
     peers = [peer(number) for number in range(members)]
     for at in range(members):
         if at % 5 == 1:
@@ -123,9 +123,9 @@ def large_mesh(members: int) -> MeshInMemory:
 
 
 class Served:
-    """The dashboard of some operations, in a thread with a loop of its own, until it is stopped.
+    """Serves a node's dashboard in a separate thread and event loop until stopped.
 
-    A `Node` runs there meanwhile. `port` 0 is any.
+    A real `Node` is started in that loop too. Port 0 selects a free port.
     """
 
     def __init__(self, node: MemoryNode | Node, *, clock: Callable[[], float] | None = None, port: int = 0) -> None:
@@ -148,32 +148,30 @@ class Served:
         self.stop()
 
     def stop(self) -> None:
-        """As a node that stops."""
+        """Stop serving, as on node shutdown."""
         if self._thread.is_alive():
             self._loop.call_soon_threadsafe(self._stop.set)
             self._thread.join(20)
             self._loop.close()
 
     def way_in(self) -> str:
-        """An address that works once."""
+        """Return a single-use login URL."""
         return self.do(self._let_in())
 
     def do(self, work: Any) -> Any:
-        """Run a coroutine where the node is."""
+        """Run a coroutine in the node's loop and return its result."""
         return asyncio.run_coroutine_threadsafe(work, self._loop).result(20)
 
     def begin(self, work: Any) -> Future[Any]:
-        """The same, and go on meanwhile."""
+        """Schedule a coroutine in the node's loop without waiting for it."""
         return asyncio.run_coroutine_threadsafe(work, self._loop)
 
     @property
     def node(self) -> Any:
-        """What is served."""
         return self._node
 
     @property
     def origin(self) -> str:
-        """Where it is served."""
         return self.way_in().partition("/enter")[0]
 
     async def _let_in(self) -> str:
@@ -197,25 +195,25 @@ class Served:
 
 
 def chromium(playwright: Playwright) -> Browser:
-    """Debian's; its sandbox does not work for root."""
+    """Launch Debian's Chromium. Its sandbox does not work as root."""
     expect.set_options(timeout=PATIENCE_MS)
     root = hasattr(os, "geteuid") and os.geteuid() == 0
     return playwright.chromium.launch(executable_path=CHROMIUM, args=["--no-sandbox"] if root else [])
 
 
 class Watch:
-    """What a page did that no page of ours may do."""
+    """Records console warnings and errors, uncaught exceptions and cross-origin requests."""
 
     def __init__(self, context: BrowserContext) -> None:
         self.wrong: list[str] = []
-        self.expects_loss = False  # the node is stopped on purpose: then the browser says that it cannot reach it
+        self.expects_loss = False  # ignore connection errors when the test stops the node on purpose
         self._origin = ""
         context.on("console", self._console)
         context.on("weberror", lambda error: self.wrong.append(f"error: {error.error}"))
         context.on("request", self._request)
 
     def at(self, origin: str) -> None:
-        """Where everything has to come from."""
+        """Set the only origin that the page may load from."""
         self._origin = origin
 
     def _console(self, message: ConsoleMessage) -> None:
@@ -230,7 +228,7 @@ class Watch:
 
 @contextmanager
 def visiting(browser: Browser, served: Served, **options: Any) -> Iterator[tuple[Page, Watch]]:
-    """A page that came in, in a context of its own; fails where it did what it may not."""
+    """Yield a logged-in page in a new browser context. Fail if `Watch` recorded a problem."""
     context = browser.new_context(**options)
     context.set_default_timeout(PATIENCE_MS)
     watch = Watch(context)
@@ -248,18 +246,18 @@ def visiting(browser: Browser, served: Served, **options: Any) -> Iterator[tuple
 
 
 def violations(page: Page) -> list[str]:
-    """What the audit finds."""
+    """Return the accessibility violations that axe finds."""
     options = {"runOnly": {"type": "tag", "values": list(AXE_TAGS)}, "resultTypes": ["violations"]}
     found = Axe().run(page, options=options).response["violations"]
     return [f"{each['id']}: {each['help']}: {[node['html'][:200] for node in each['nodes'][:3]]}" for each in found]
 
 
 def overflows(page: Page) -> bool:
-    """Whether the page is wider than what shows it."""
+    """Return whether the page is wider than the viewport."""
     return bool(page.evaluate("document.documentElement.scrollWidth > document.documentElement.clientWidth"))
 
 
 async def nothing() -> AsyncIterator[Any]:
-    """A source that never tells anything."""
+    """Block forever without yielding."""
     await asyncio.Event().wait()
     yield

@@ -1,4 +1,4 @@
-"""The inviter's store, asked directly by a ceremony: no threads, and the test's own clock."""
+"""An invite store for pairing handshake tests that uses the test's clock and no threads."""
 
 from __future__ import annotations
 
@@ -14,8 +14,9 @@ from support.mesh_context import Device
 
 
 class StoreDesk:
-    """Implements `features.pairing.invite_handshake.InviteStore`; `asked` is set while a candidate waits, `decide` is
-    the person's word.
+    """Implements `features.pairing.invite_handshake.InviteStore`.
+
+    `asked` is set once a candidate awaits approval. `decide` stands in for the user's decision.
     """
 
     def __init__(self, device: Device) -> None:

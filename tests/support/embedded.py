@@ -1,4 +1,4 @@
-"""A node without its network, as a program embeds it: its tables, transactions and live queries."""
+"""An embedded node without networking, for testing tables, transactions and live queries."""
 
 from __future__ import annotations
 
@@ -19,7 +19,7 @@ from meshnode.runtime.storage import Storage
 
 @asynccontextmanager
 async def embedded(folder: Path) -> AsyncIterator[LocalNode]:
-    """A mesh of one, founded in this folder."""
+    """Create a single-node mesh in `folder`."""
     home = Home(folder, Config())
     home.prepare()
     await create_mesh(home, name="desk")
@@ -33,12 +33,12 @@ async def embedded(folder: Path) -> AsyncIterator[LocalNode]:
 
 
 def in_a_fork(misused: Callable[[], object]) -> str:
-    """What it is told there."""
+    """Call `misused` in a forked child and return the message of the ClosedError that it raises."""
     reading, writing = os.pipe()
-    with warnings.catch_warnings():  # Python 3.12 warns of threads, which nothing here waits for
+    with warnings.catch_warnings():  # Python 3.12 warns about threads; the child waits for none
         warnings.simplefilter("ignore", DeprecationWarning)
         pid = os.fork()
-    if pid == 0:  # nothing of the parent may run on here
+    if pid == 0:  # the child must never return into the test
         with suppress(BaseException):
             try:
                 misused()

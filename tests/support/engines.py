@@ -1,4 +1,4 @@
-"""An engine on a real database with members that the test names, a clock that the test holds, and events by hand."""
+"""An engine on a real database, with the members, clock and events controlled by the test."""
 
 from __future__ import annotations
 
@@ -34,7 +34,7 @@ PLAIN = TableSpec("main", "t", {"id": ""}, {"a": "", "b": "", "c": ""})
 
 
 def members(keys: Iterable[bytes], roles: Mapping[bytes, str] = {}, cutoffs: Mapping[bytes, Hlc] = {}) -> Membership:
-    """A membership that no records were walked for: public keys, roles in force at every HLC, cutoffs."""
+    """Build a membership directly from public keys, fixed roles and cutoffs, without evaluating records."""
     by_site = {}
     for public_key in keys:
         site = site_id_of(public_key)
@@ -54,7 +54,7 @@ def members(keys: Iterable[bytes], roles: Mapping[bytes, str] = {}, cutoffs: Map
 
 
 class Bench:
-    """One node's engine; sites 1, 2, 3 are members unless told otherwise, site 1 is the node itself."""
+    """One node's engine. By default sites 1, 2 and 3 are members, and site 1 is the node itself."""
 
     def __init__(
         self,
@@ -90,7 +90,7 @@ class Bench:
 
     def _database(self) -> Database:
         database = Database(self.path, sqlite=sqlite3, fault=lambda point: self.fault(point))
-        if not self.durable:  # nothing here pulls the plug, and an fsync per batch is most of a test's time
+        if not self.durable:  # no power loss is simulated, and an fsync per batch would dominate the run time
             database._connection.execute("PRAGMA synchronous = OFF")
         return database
 
@@ -98,12 +98,12 @@ class Bench:
         return Environment(self.time.wall_ms, self.time.random_bytes, sqlite3)
 
     def reopen(self) -> None:
-        """The same node after a restart."""
+        """Restart the engine."""
         self.engine.close()
         self.engine = Engine.open(self._database(), self._env(), self.key, load=lambda _tx, _founder: self.membership)
 
     def sql(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
-        """What an application does with the same file on a connection of its own."""
+        """Run SQL on a separate connection, as an application would."""
         with closing(sqlite3.connect(self.path, isolation_level=None, timeout=10)) as connection:
             return connection.execute(statement, parameters).fetchall()
 
@@ -117,7 +117,7 @@ class Bench:
         table: str = "t",
         schema: str = "main",
     ) -> Event:
-        """An event signed by a member; a clock given as a number is that many ms after the tests' start."""
+        """Build a signed event. An integer `clock` is in milliseconds after the test start time."""
         physical, logical = clock if isinstance(clock, tuple) else (TestTime().now_ms + clock, 0)
         signer = site if isinstance(site, SiteKey) else site_key(site)
         return author_event(
@@ -132,7 +132,7 @@ class Bench:
         author_stream: bool = True,
         scope: Scope | None = None,
     ) -> list[str]:
-        """Verdicts of events that came from a peer in one batch."""
+        """Deliver events from a peer in one batch and return their verdicts."""
         data = [each.data if isinstance(each, Event) else each for each in events]
         return [each.text() for each in self.judge(data, peer=peer, author_stream=author_stream, scope=scope)]
 
@@ -183,24 +183,24 @@ class Bench:
         return found
 
     def notices(self) -> dict[str, Notice]:
-        """The latest notice of each kind."""
+        """Return the latest notice of each kind."""
         found: list[Notice] = self.read(latest, 1000)
         return {each.kind: each for each in reversed(found)}
 
 
 class _OneConnection(Database):
-    """A database in memory: it lives as long as its only connection, which every start of the node is given."""
+    """An in-memory database. It lives only as long as its connection, so restarts reuse that connection."""
 
     def __init__(self, connection: sqlite3.Connection, fault: Fault) -> None:
         self.path, self.sqlite, self._fault, self._connection = Path(":memory:"), sqlite3, fault, connection
         self._timing, self._guard = Timing(), FileGuard(self.path)
 
     def close(self) -> None:
-        """The node ends, the database stays."""
+        """Keep the connection open, so that the data survives a restart."""
 
 
 class MemoryBench(Bench):
-    """The same without a file, ten times as fast to make; the application shares the node's connection."""
+    """An in-memory `Bench`, ten times faster to create. The application shares the node's connection."""
 
     def __init__(self, *, fresh: bool = False) -> None:
         self._connection = sqlite3.connect(":memory:", isolation_level=None, cached_statements=512)
@@ -222,7 +222,6 @@ class MemoryBench(Bench):
         self.engine = self._opened()
 
     def close(self) -> None:
-        """Give the memory back."""
         self._connection.close()
 
     def sql(self, statement: str, *parameters: Any) -> list[tuple[Any, ...]]:
@@ -232,7 +231,7 @@ class MemoryBench(Bench):
         return query(Tx(self._connection, no_fault), *arguments)
 
     def deliver_verified(self, events: Iterable[Event]) -> list[str]:
-        """Like `deliver`, of events whose signatures this test has just made itself."""
+        """Deliver events that the test has just signed, skipping signature verification."""
         generation = self.engine.context.generation
         checked = [VerifiedEvent(event, generation) for event in events]
         return [each.text() for each in self.commit(checked, peer=2, author_stream=False)]
@@ -240,7 +239,7 @@ class MemoryBench(Bench):
 
 @cache
 def _empty() -> bytes:
-    """The database of a node that knows nothing yet."""
+    """Return the serialized database of a new node."""
     bench = MemoryBench(fresh=True)
     try:
         return bench._connection.serialize()

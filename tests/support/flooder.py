@@ -1,7 +1,7 @@
-"""A hostile dialer: opens handshakes and finishes none. It answers Retries, so that its address counts as proven.
+"""A hostile client that starts handshakes and never finishes them. It answers Retries to validate its address.
 
-`python -m support.flooder '{"port": 4747, "handshakes": 1000}'` prints a JSON line when it is about to begin and one
-when all are opened. Every handshake has the same ClientHello, so that one costs the listener more than the flooder.
+`python -m support.flooder '{"port": 4747, "handshakes": 1000}'` prints one JSON line before the flood and one after.
+All handshakes reuse one ClientHello, so each costs the listener more than the flooder.
 """
 
 from __future__ import annotations
@@ -55,7 +55,7 @@ class Flood(asyncio.DatagramProtocol):
         for number in range(self._handshakes):
             self._open(os.urandom(ID_BYTES))
             if number % BURST == 0:
-                for _ in range(2 * BURST):  # asyncio reads one datagram a turn
+                for _ in range(2 * BURST):  # asyncio reads one datagram per loop iteration
                     await asyncio.sleep(0)
 
     def _open(self, peer_id: bytes, token: bytes = b"") -> None:
@@ -83,7 +83,7 @@ async def main(options: dict[str, Any]) -> None:
     _, flood = await loop.create_datagram_endpoint(lambda: Flood(options), local_addr=(HOST, 0))
     say("started")
     await flood.run()
-    await asyncio.sleep(0.5)  # for the last answers
+    await asyncio.sleep(0.5)  # wait for the last responses
     say("opened", retries=flood.retries, answered=flood.answered)
 
 

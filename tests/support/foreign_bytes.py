@@ -1,4 +1,4 @@
-"""The bytes of an independent peer: deterministic CBOR, signed structures, shapes of frames (profile §2 to §4, §8).
+"""Encoding for the independent peer: deterministic CBOR, signed structures, frame schemas (profile §2 to §4, §8).
 
 Written from the profile's text, sharing no code with the node under test.
 """
@@ -24,7 +24,7 @@ BINDING = "sovm/ssp-transport-binding-v1"
 Frame = dict[str, Any]
 Hlc = tuple[int, int]
 
-# What each frame of profile §8 must carry, no more and no less: (name, check).
+# The exact fields of each frame in profile §8, with a validator for each field.
 _U64 = 2**64
 
 
@@ -129,7 +129,7 @@ CONTROL = {"introduce", "hello", "ack", "nak", "watermarks", "links", "request",
 
 
 def _is_offered(value: Any) -> bool:
-    """The `events` of an offer: per author, physical times as differences, ascending; at most 1024 (profile §14)."""
+    """Validate an offer's `events`: per author, ascending delta-encoded times; at most 1024 (profile §14)."""
     return (
         type(value) is dict
         and 1 <= sum(map(len, value.values())) <= 3 * 1024
@@ -152,7 +152,7 @@ def _is_ascending(most: int) -> Callable[[Any], bool]:
     return lambda value: type(value) is list and len(value) <= most and value == sorted(set(value))
 
 
-# What the feature `offer` adds (profile §14): two frames, and a key that the acks of offers alone have.
+# The `offer` feature (profile §14) adds two frames, and a key that appears only in the ack of an offer.
 OFFER_SHAPES: dict[str, Callable[[Any], bool]] = {
     "offer": _exactly(t=_is_t, epoch=_is_epoch, no=_is_uint, events=_is_offered),
     "links": _exactly(t=_is_t, sites=lambda value: _list_of(_is_site)(value) and _is_ascending(64)(value)),
@@ -164,7 +164,7 @@ OFFER_SHAPES: dict[str, Callable[[Any], bool]] = {
 
 
 def offered(*events: tuple[bytes, Hlc, bytes]) -> Frame:
-    """The `events` of an offer of these, each an author, its clock and its bytes."""
+    """Build an offer's `events` field from (author, HLC, event bytes) tuples."""
     packed: Frame = {}
     last: dict[bytes, int] = {}
     for site, (physical, logical), short_id in sorted((site, hlc, digest(data)[:16]) for site, hlc, data in events):
@@ -174,15 +174,15 @@ def offered(*events: tuple[bytes, Hlc, bytes]) -> Frame:
 
 
 def short_ids(offer: Frame) -> list[bytes]:
-    """The ids in an offer, in the order in which `wanted` counts them."""
+    """Return the ids in an offer, in the order that `wanted` indexes them."""
     return [entries[at] for _, entries in sorted(offer["events"].items()) for at in range(2, len(entries), 3)]
 
 
-# --- bytes
+# --- Encoding and signing
 
 
 def encode(value: Any) -> bytes:
-    """Deterministic CBOR (profile §2; one key type per map makes cbor2's order the right one)."""
+    """Encode deterministic CBOR (profile §2). cbor2's key order is correct because each map has one key type."""
     return cbor2.dumps(value, canonical=True)
 
 
@@ -202,12 +202,11 @@ def keyed(key: bytes, data: bytes) -> bytes:
 
 
 def framed(data: bytes) -> bytes:
-    """A frame as the stream carries it."""
+    """Add the length prefix."""
     return len(data).to_bytes(4, "big") + data
 
 
 def now_ms() -> int:
-    """The wall clock."""
     return time.time_ns() // 1_000_000
 
 
@@ -221,17 +220,16 @@ class Site:
 
     @classmethod
     def from_cose_key(cls, data: bytes) -> Site:
-        """The key of a file in a node's home."""
+        """Load the contents of a key file from a node's home."""
         key = cbor2.loads(data)
         assert (key[1], key[-1]) == (1, 6), "an OKP key on Ed25519"
         return cls(key[-4])
 
     def sign(self, data: bytes) -> bytes:
-        """A signature."""
         return self._key.sign(data)
 
     def seal(self, mesh: bytes, content_type: str, payload: Any, *, raw: bytes | None = None) -> bytes:
-        """An untagged COSE_Sign1 (profile §4, §9); `raw` stands for the payload's bytes."""
+        """Build an untagged COSE_Sign1 (profile §4, §9). `raw` replaces the encoded payload."""
         protected = encode({1: -8, 3: content_type, 4: self.site})
         body = raw if raw is not None else encode(payload)
         return encode([protected, {}, body, self.sign(encode(["Signature1", protected, mesh, body]))])
@@ -247,7 +245,7 @@ class Site:
         schema: str = "main",
         **more: Any,
     ) -> bytes:
-        """An event; columns None is a delete."""
+        """Sign an upsert, or a delete if `columns` is None."""
         payload = {
             "table_schema": schema,
             "table_name": table,
@@ -260,16 +258,16 @@ class Site:
         return self.seal(mesh, EVENT, payload | more)
 
     def vouch(self, mesh: bytes, whom: Site, issued: Hlc, name: str = "foreigner") -> bytes:
-        """A vouch record."""
+        """Sign a vouch record."""
         payload = {"site": whom.site, "public_key": whom.public_key, "name": name, "issued": list(issued)}
         return self.seal(mesh, VOUCH, payload)
 
     def role(self, mesh: bytes, whom: Site, role: str, issued: Hlc) -> bytes:
-        """A role record."""
+        """Sign a role record."""
         return self.seal(mesh, ROLE, {"site": whom.site, "role": role, "issued": list(issued)})
 
     def retirement(self, mesh: bytes, whom: Site, cutoff: Hlc, issued: Hlc) -> bytes:
-        """A retirement record that honours nothing."""
+        """Sign a retirement record with an empty `honours` list."""
         payload = {"site": whom.site, "cutoff": list(cutoff), "honours": [], "issued": list(issued)}
         return self.seal(mesh, RETIREMENT, payload)
 
@@ -293,7 +291,7 @@ def opened(mesh: bytes, data: bytes, key_of: Callable[[bytes], bytes]) -> tuple[
 
 
 def strictly(data: bytes) -> Any:
-    """Decode what must be deterministic CBOR."""
+    """Decode CBOR and assert that its encoding is deterministic."""
     value = cbor2.loads(data)
     assert encode(value) == data, "not deterministic CBOR"
     return value

@@ -1,4 +1,4 @@
-"""A real node on loopback and foreign peers that are members of its mesh."""
+"""A real node on loopback, and independent peers that join its mesh."""
 
 from __future__ import annotations
 
@@ -27,11 +27,11 @@ class Here:
     port: int
 
     def recovery(self) -> Site:
-        """The founder's key, as its file in the home has it."""
+        """Load the recovery key from the node's home."""
         return Site.from_cose_key((self.home / "recovery.key").read_bytes())
 
     async def member(self, name: str = "foreigner", site: Site | None = None) -> Foreigner:
-        """A foreign peer that was paired."""
+        """Pair an independent peer with the node and return it."""
         peer = Foreigner(site or Site(random_bytes(32)), name)
         await pair(peer, self.port, (await self.node.invite(INVITE_MS)).invite)
         return peer
@@ -41,18 +41,18 @@ class Here:
         await self.node.put(table, {"id": key}, {"title": title})
 
     async def title(self, key: str, table: str = "notes") -> Any:
-        """What the node's table says, None without a row."""
+        """Return the row's title on the node, or None if the row does not exist."""
         row = await self.node.get(table, {"id": key})
         return None if row is None else row.columns.get("title")
 
     async def noticed(self, kind: str) -> int:
-        """How often the node surfaced a kind of condition."""
+        """Return how many times the node recorded a notice of this kind."""
         return sum(notice.count for notice in (await self.node.status()).notices if notice.kind == kind)
 
 
 @asynccontextmanager
 async def running(home: Path, *tables: str, **config: Any) -> AsyncIterator[Here]:
-    """The node of a home, with these tables (`id`, `title`) besides `notes`."""
+    """Run a node with `notes` and the given tables, each with the columns `id` and `title`."""
     port = free_port()
     settings = Config(name="node", listen="127.0.0.1", port=port, mdns_enabled=False, **config)
     async with Node(home, config=settings) as node:

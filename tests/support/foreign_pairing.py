@@ -1,4 +1,4 @@
-"""Pairing by an independent implementation, as the joiner and as the inviter of a mesh of its own (profile §10)."""
+"""An independent implementation of pairing, as joiner and as inviter (profile §10)."""
 
 from __future__ import annotations
 
@@ -20,7 +20,7 @@ from support.seeded import random_bytes
 
 @dataclass
 class Pairing:
-    """The joiner's side of one ceremony, step by step."""
+    """The joiner's side of a pairing handshake, driven step by step."""
 
     wire: Wire
     peer: Foreigner
@@ -30,12 +30,12 @@ class Pairing:
     theirs: bytes = b""
 
     def hello(self, **changes: Any) -> None:
-        """Step 1."""
+        """Send `pair-hello` (step 1)."""
         invite_id = derive("meshnode 2026 invite id v1", self.invite["secret"])[:8]
         self._say({"t": "pair-hello", "invite": invite_id, "nonce": self.nonce} | changes)
 
     async def opened(self) -> bytes:
-        """Step 2: the inviter's nonce."""
+        """Receive `pair-open` and return the inviter's nonce (step 2)."""
         frame = await self._hear()
         assert frame.keys() == {"t", "nonce"}
         assert frame["t"] == "pair-open"
@@ -44,7 +44,7 @@ class Pairing:
         return self.theirs
 
     def proof(self, **changes: Any) -> Frame:
-        """Step 3, not sent."""
+        """Build the `pair` frame without sending it."""
         site = self.peer.site
         return {
             "t": "pair",
@@ -55,11 +55,11 @@ class Pairing:
         } | changes
 
     def prove(self, **changes: Any) -> None:
-        """Step 3."""
+        """Send `pair` (step 3)."""
         self._say(self.proof(**changes))
 
     async def paired(self) -> list[bytes]:
-        """Step 4: the inviter's proof verified, its records."""
+        """Verify the inviter's proof and return its records (step 4)."""
         frame = await self._hear()
         assert frame.keys() == {"t", "mac", "records", "name"}
         assert frame["t"] == "paired"
@@ -67,7 +67,7 @@ class Pairing:
         return list(frame["records"])
 
     def transcript(self) -> bytes:
-        """T of profile §10."""
+        """Return the transcript T of profile §10."""
         return encode(
             [
                 "meshnode pairing v1",
@@ -93,7 +93,7 @@ class Pairing:
 
 @asynccontextmanager
 async def pairing(peer: Foreigner, port: int, invite: Frame) -> AsyncIterator[Pairing]:
-    """A pairing connection on which nothing was said yet."""
+    """Open a pairing connection without sending any frames."""
     certificate = certificate_for(peer.site, invite["mesh"])
     async with connection(port, certificate, alpn="ssp-pair/1") as wire:
         site, _ = bound_site(wire.peer_certificate, invite["mesh"])
@@ -101,11 +101,11 @@ async def pairing(peer: Foreigner, port: int, invite: Frame) -> AsyncIterator[Pa
         yield Pairing(wire, peer, invite, certificate)
 
 
-# --- pairing as the inviter: a mesh that was founded by nobody but this module
+# --- pairing as the inviter, in a mesh created by this module
 
 
 def found(name: str = "inviter") -> Foreigner:
-    """A first device, an authority of a mesh of its own."""
+    """Create a mesh and return its first device, an authority."""
     peer, founder = Foreigner.create(name), Site(random_bytes(32))
     peer.mesh, peer.founder = random_bytes(16), founder.public_key
     peer.keys[founder.site] = founder.public_key
@@ -118,7 +118,7 @@ def found(name: str = "inviter") -> Foreigner:
 
 
 def invite_text(peer: Foreigner, *ports: int, secret: bytes, expires: int | None = None, **changes: Any) -> str:
-    """An invite by this peer."""
+    """Build an invite string issued by `peer`."""
     content = {
         "v": 1,
         "mesh": peer.mesh,
@@ -134,7 +134,7 @@ def invite_text(peer: Foreigner, *ports: int, secret: bytes, expires: int | None
 
 @dataclass
 class Inviter:
-    """The inviter's side of one ceremony, step by step; it verifies all that the joiner says."""
+    """The inviter's side of a pairing handshake, driven step by step. Verifies every frame from the joiner."""
 
     wire: Wire
     peer: Foreigner
@@ -145,7 +145,7 @@ class Inviter:
     joiner: bytes = b""
 
     async def hello(self) -> None:
-        """Step 1."""
+        """Receive `pair-hello` (step 1)."""
         self.joiner, self._public_key = bound_site(self.wire.peer_certificate, self.peer.mesh)
         frame = await self._hear("pair-hello", "invite", "nonce")
         assert frame["invite"] == derive("meshnode 2026 invite id v1", self.secret)[:8]
@@ -153,11 +153,11 @@ class Inviter:
         self.theirs = frame["nonce"]
 
     def open(self, **changes: Any) -> None:
-        """Step 2."""
+        """Send `pair-open` (step 2)."""
         self._say({"t": "pair-open", "nonce": self.nonce} | changes)
 
     async def proof(self) -> str:
-        """Step 3 verified: the joiner's name."""
+        """Verify the joiner's proof and return its name (step 3)."""
         frame = await self._hear("pair", "public_key", "name", "mac", "sig")
         assert frame["public_key"] == self._public_key
         assert frame["mac"] == keyed(self._key(), self._transcript() + b"joiner")
@@ -165,12 +165,12 @@ class Inviter:
         return str(frame["name"])
 
     def paired(self, records: list[bytes], **changes: Any) -> None:
-        """Step 4."""
+        """Send `paired` (step 4)."""
         mac = keyed(self._key(), self._transcript() + b"inviter")
         self._say({"t": "paired", "mac": mac, "records": records, "name": self.peer.name} | changes)
 
     def vouch(self) -> bytes:
-        """The record that makes the joiner a member."""
+        """Sign the record that makes the joiner a member."""
         self.peer.keys[self.joiner] = self._public_key
         payload = {"site": self.joiner, "public_key": self._public_key, "name": "joiner", "issued": self.peer.hlc()}
         return self.peer.site.seal(self.peer.mesh, VOUCH, payload)
@@ -200,7 +200,7 @@ class Inviter:
 
 
 async def pair(peer: Foreigner, port: int, invite: str) -> None:
-    """The whole ceremony: afterwards the peer is a member and knows all records."""
+    """Run the whole handshake. Afterwards the peer is a member and has all records."""
     content = peer.take_invite(invite)
     async with pairing(peer, port, content) as ceremony:
         ceremony.hello()

@@ -1,7 +1,7 @@
-"""An independent peer, written from the profile's text: what it remembers, and its links (profile §8).
+"""An independent sync peer, written from the profile's text (profile §8).
 
-`Foreigner` is a peer whose streams survive its links; `Link` one `ssp/1` link that holds whatever arrives against the
-rules of profile §8. Tests drive both step by step.
+`Foreigner` keeps the stream state that outlives a connection. `Link` is one `ssp/1` connection and validates every
+incoming frame against profile §8. Tests drive both step by step.
 """
 
 from __future__ import annotations
@@ -35,19 +35,19 @@ from support.foreign_bytes import (
 from support.foreign_wire import Certificate, Wire, bound_site, certificate_for, connection
 from support.seeded import random_bytes
 
-# --- a peer and its links
+# --- The peer and its connections
 
 
 @dataclass
 class Inbound:
-    """What this peer holds of the node's event stream (profile §8, Receiver)."""
+    """This peer's position in the node's event stream (profile §8, Receiver)."""
 
     epoch: bytes
     next: int = 1
     digest: bytes = b""
 
     def claim(self) -> Frame:
-        """As `hello.inbound` says it."""
+        """Return the value for `hello.inbound`."""
         return {"epoch": self.epoch, "next": self.next, "digest": self.digest}
 
 
@@ -60,7 +60,7 @@ class Sent:
 
     @property
     def digest(self) -> bytes:
-        """Over the frame's CBOR bytes."""
+        """The digest of the frame's CBOR bytes."""
         return digest(self.data)
 
 
@@ -73,18 +73,18 @@ class Got:
 
     @property
     def t(self) -> str:
-        """Its kind."""
+        """The frame type."""
         return str(self.frame["t"])
 
     @property
     def no(self) -> int:
-        """Its number."""
+        """The frame number."""
         return int(self.frame["no"])
 
 
 @dataclass
 class Foreigner:
-    """One peer with its site key; its mesh, the keys it knows and its streams survive its links."""
+    """A peer's site key, mesh, known keys and stream state, which persist across connections."""
 
     site: Site
     name: str = "foreigner"
@@ -102,19 +102,19 @@ class Foreigner:
 
     @classmethod
     def create(cls, name: str = "foreigner") -> Foreigner:
-        """One with a key of its own making."""
+        """Create a peer with a new key."""
         return cls(Site(random_bytes(32)), name)
 
     def hlc(self) -> Hlc:
-        """An HLC above those given before."""
+        """Return an HLC greater than all earlier ones."""
         return now_ms(), next(iter(self._ticks))
 
     def event(self, key: Any, columns: dict[str, Any] | None, hlc: Hlc | None = None, **more: Any) -> bytes:
-        """An event by this peer."""
+        """Sign an event as this peer."""
         return self.site.event(self.mesh, key, columns, hlc or self.hlc(), **more)
 
     def learn(self, record: bytes) -> tuple[str, bytes, Frame]:
-        """Verify a record against the keys known so far and keep its news."""
+        """Verify a record against the known keys, then store it and any key that it vouches for."""
         content_type, signer, payload = opened(self.mesh, record, self.keys.__getitem__)
         assert len(record) <= 16 * 1024
         if content_type == VOUCH:
@@ -125,7 +125,7 @@ class Foreigner:
         return content_type, signer, payload
 
     def learn_all(self, records: Iterable[bytes]) -> None:
-        """Verify records that come in any order: those whose signer is known first."""
+        """Verify records given in any order, starting with those whose signer is known."""
         left = list(records)
         while left:
             ready = [record for record in left if strictly(strictly(record)[0])[4] in self.keys]
@@ -151,12 +151,12 @@ class Foreigner:
         return invite
 
     def certificate(self, **changes: Any) -> Certificate:
-        """A fresh one, as at a start."""
+        """Create a new certificate, as a node does at startup."""
         return certificate_for(self.site, self.mesh, **changes)
 
     @asynccontextmanager
     async def dial(self, port: int, certificate: Certificate | None = None) -> AsyncIterator[Link]:
-        """A link opened by this peer; nothing was said on it yet."""
+        """Connect to the node without sending any frames."""
         async with connection(port, certificate or self.certificate()) as wire:
             site, _ = bound_site(wire.peer_certificate, self.mesh)
             assert site == self.node
@@ -164,14 +164,14 @@ class Foreigner:
 
     @asynccontextmanager
     async def greeted(self, port: int, **hello: Any) -> AsyncIterator[Link]:
-        """A link on which both have said hello."""
+        """Connect to the node and exchange hello frames."""
         async with self.dial(port) as link:
             link.hello(**hello)
             await link.greeting()
             yield link
 
     def greeting(self, **changes: Any) -> Frame:
-        """This peer's hello."""
+        """Build this peer's hello frame."""
         hello = {
             "t": "hello",
             "v": 1,
@@ -191,7 +191,7 @@ class Foreigner:
 
 
 class Link:
-    """One `ssp/1` link: what the node sends is checked against the profile as it is taken."""
+    """One `ssp/1` connection. Frames from the node are validated against the profile as they are read."""
 
     def __init__(self, peer: Foreigner, wire: Wire, *, opened_by_us: bool) -> None:
         self.peer, self.wire = peer, wire
@@ -200,45 +200,45 @@ class Link:
         self._control_data: dict[int, bytes] = {}
         self.log: list[Frame] = []  # every control frame of the node, in order
         self.theirs: Frame = {}  # the node's hello
-        self.opened: Frame | None = None  # the node's last `open` on this link
+        self.opened: Frame | None = None  # the node's last `open` on this connection
         self._expected = 0
-        self.features: set[str] = set()  # what this peer listed
-        self.deflated = 0  # batches that came so
-        self.lost = False  # between a nak and the frame that it names, others may still be under way
+        self.features: set[str] = set()  # advertised by this peer
+        self.deflated = 0  # number of compressed batches received
+        self.lost = False  # allow gaps: after a nak, other frames may arrive before the requested one
 
-    # --- saying
+    # --- Sending
 
     def say(self, frame: Frame | bytes) -> bytes:
-        """A frame on the control stream."""
+        """Send a frame on the control stream."""
         data = frame if isinstance(frame, bytes) else encode(frame)
         self.wire.write(0, framed(data))
         return data
 
     async def reached(self) -> Link:
-        """The node opened the control stream: as the server, this side can write to it only from then on."""
+        """Wait for the node to open the control stream. A server cannot write to it before then."""
         await self.wire.until(lambda: 0 in self.wire.received)
         return self
 
     def hello(self, **changes: Any) -> None:
-        """This peer's hello, with changes; `...` leaves a key out."""
+        """Send hello with the given fields overridden. A value of `...` omits the field."""
         self.features = {name for name in changes.get("features", []) if type(name) is str}
         self.say(self.peer.greeting(**changes))
 
     def show(self, frame: Frame | bytes) -> bytes:
-        """A frame on the event stream."""
+        """Send a frame on the event stream."""
         data = frame if isinstance(frame, bytes) else encode(frame)
         self.wire.write(self._out, framed(data))
         return data
 
     def open(self, *, epoch: bytes | None = None, at: int | None = None) -> None:
-        """Open the peer's own stream: by default where it stands."""
+        """Open this peer's event stream, by default at its current position."""
         if epoch is not None and epoch != self.peer.epoch:
             self.peer.epoch, self.peer.last = epoch, None
         last = self.peer.last.no if self.peer.last else 0
         self.show({"t": "open", "epoch": self.peer.epoch, "next": at if at is not None else last + 1})
 
     def offer(self, t: str = "batch", *, no: int | None = None, epoch: bytes | None = None, **fields: Any) -> Sent:
-        """The next numbered frame, or one with a number of the test's choice."""
+        """Send the next numbered frame, or one numbered `no`."""
         number = no if no is not None else (self.peer.last.no if self.peer.last else 0) + 1
         frame = {"t": t, "epoch": epoch or self.peer.epoch, "no": number, **fields}
         if t == "batch":
@@ -250,11 +250,11 @@ class Link:
         return sent
 
     async def offered(self, *events: bytes, **fields: Any) -> Frame:
-        """Offer events and take the ack, which must be that frame's."""
+        """Send a batch of events and return its ack."""
         return await self.acked(self.offer(events=list(events), **fields))
 
     async def acked(self, sent: Sent) -> Frame:
-        """The next ack, which must be that of this frame."""
+        """Receive the next ack and assert that it matches `sent`."""
         ack = await self.control("ack")
         assert (ack["epoch"], ack["no"], ack["digest"]) == (self.peer.epoch, sent.no, sent.digest)
         return ack
@@ -275,23 +275,23 @@ class Link:
             ack["wanted"] = list(range(len(short_ids(got.frame))))
         return self.say(ack | changes)
 
-    # --- hearing
+    # --- Receiving
 
     async def greeting(self) -> Frame:
-        """The node's hello: its first control frame."""
+        """Receive the node's hello."""
         await self.control("hello")
         assert self.theirs["site"] == self.peer.node
         return self.theirs
 
     async def control(self, t: str) -> Frame:
-        """The node's next control frame of a kind; those of other kinds on the way stay in `log`."""
+        """Receive the next control frame of type `t`. Skipped frames remain in `log`."""
         while True:
             frame = await self._control_frame()
             if frame["t"] == t:
                 return frame
 
     async def control_bytes(self, t: str) -> bytes:
-        """As `control`, its CBOR bytes."""
+        """Return the CBOR bytes of the next control frame of type `t`."""
         frame = await self.control(t)
         return self._control_data[id(frame)]
 
@@ -321,7 +321,7 @@ class Link:
         return frame
 
     async def event_frame(self) -> Got | None:
-        """The node's next frame on its event stream: None is an `open`."""
+        """Receive the next frame on the event stream. Return None for an `open` frame."""
         data: list[bytes | None] = [None]
 
         def there() -> bool:
@@ -352,12 +352,12 @@ class Link:
 
     @property
     def _shapes(self) -> dict[str, Any]:
-        """What was agreed: a frame of a feature that was not is of no shape at all."""
+        """The frame validators for the negotiated features. Frames of other features are invalid."""
         offers = "offer" in self.features.intersection(self.theirs.get("features", ()))
         return SHAPES | (OFFER_SHAPES if offers else {})
 
     def _inflate(self, frame: Frame) -> None:
-        """Feature `deflate`: the events of a batch are in one DEFLATE stream, which is the shorter form."""
+        """Decompress a batch, asserting that it is one DEFLATE stream and shorter than the plain form."""
         assert "deflate" in self.features.intersection(self.theirs["features"])
         assert frame["t"] == "batch"
         assert "events" not in frame
@@ -377,23 +377,23 @@ class Link:
         assert len(events) == 1 or sum(map(len, events)) <= 256 * 1024
 
     async def opening(self) -> Frame:
-        """The node's `open`, which must be its next event frame."""
+        """Receive the next frame on the event stream and assert that it is `open`."""
         assert await self.event_frame() is None
         assert self.opened is not None
         return self.opened
 
     async def got(self) -> Got:
-        """The node's next numbered frame, not acknowledged."""
+        """Receive the next numbered frame without acknowledging it."""
         while (got := await self.event_frame()) is None:
             pass
         return got
 
     async def took(self) -> Got:
-        """The node's next numbered frame, kept and acknowledged."""
+        """Receive, accept and acknowledge the next numbered frame."""
         return self.keep(await self.got())
 
     def keep(self, got: Got, **ack: Any) -> Got:
-        """Accept and acknowledge a frame; of an offer everything is wanted unless the ack says otherwise."""
+        """Accept and acknowledge a frame. By default the ack of an offer requests every event."""
         inbound = self.peer.inbound
         assert inbound is not None
         assert (got.frame["epoch"], got.no) == (inbound.epoch, inbound.next)
@@ -402,14 +402,14 @@ class Link:
         return got
 
     async def took_until(self, t: str) -> list[Got]:
-        """Numbered frames up to and with the first of a kind, all acknowledged."""
+        """Receive and acknowledge frames up to and including the first of type `t`."""
         taken = [await self.took()]
         while taken[-1].t != t:
             taken.append(await self.took())
         return taken
 
     async def answered(self, **request: Any) -> list[Got]:
-        """Ask, and take everything up to the answer (a barrier on the control stream as well)."""
+        """Send a request and receive all frames up to its answer. Also a barrier for the control stream."""
         request_id = random_bytes(8)
         self.say({"t": "request", "id": request_id, **request})
         taken = [await self.took()]
@@ -418,7 +418,7 @@ class Link:
         return taken
 
     def events_in(self, frames: Iterable[Got]) -> list[Frame]:
-        """The verified payloads of all events in frames, with the signer as `by`."""
+        """Return the verified event payloads in `frames`, each with its signer under `by`."""
         found = []
         for got in frames:
             self.peer.learn_all(got.frame.get("records", []))

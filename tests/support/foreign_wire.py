@@ -1,4 +1,4 @@
-"""The transport of an independent peer: bare aioquic with certificates and mutual TLS of its own (profile §7)."""
+"""Transport for the independent peer: plain aioquic with its own certificates and mutual TLS (profile §7)."""
 
 from __future__ import annotations
 
@@ -22,7 +22,7 @@ from cryptography.x509.oid import NameOID
 
 from support.foreign_bytes import BINDING, Frame, Site, digest, now_ms, opened, strictly
 
-PATIENCE_S = 8.0  # seconds until a test that waits has failed
+PATIENCE_S = 8.0  # timeout for every wait
 BINDING_OID = x509.ObjectIdentifier("2.25.288181926021832004010977585273114422337")
 
 
@@ -31,7 +31,7 @@ BINDING_OID = x509.ObjectIdentifier("2.25.28818192602183200401097758527311442233
 
 @dataclass
 class Certificate:
-    """A certificate and its key, the binding inside."""
+    """A certificate that contains a transport binding, and its private key."""
 
     key: Any
     certificate: x509.Certificate
@@ -50,14 +50,14 @@ def spki_of(certificate: x509.Certificate) -> bytes:
 def certificate_for(
     site: Site, mesh: bytes, *, ed25519: bool = False, binding: bytes | str | None = "own", **changes: Any
 ) -> Certificate:
-    """A fresh TLS identity (profile §7); `binding` replaces the extension's value, None leaves the extension out."""
+    """Create a TLS identity (profile §7). `binding` replaces the extension's value; None omits the extension."""
     key: Any = Ed25519PrivateKey.generate() if ed25519 else ec.generate_private_key(ec.SECP256R1())
     spki = digest(key.public_key().public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
     if binding == "own":
         payload = {"transport": "quic", "spki": spki, "public_key": site.public_key, "issued": now_ms()}
         binding = site.seal(mesh, BINDING, payload | changes)
     name = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "foreign")])
-    start = datetime.datetime(1999, 1, 1, tzinfo=datetime.UTC)  # dates are not compared
+    start = datetime.datetime(1999, 1, 1, tzinfo=datetime.UTC)  # validity dates are not checked
     builder = (
         x509.CertificateBuilder()
         .subject_name(name)
@@ -75,7 +75,7 @@ def certificate_for(
 
 
 def bound_site(certificate: x509.Certificate, mesh: bytes) -> tuple[bytes, bytes]:
-    """(site, public key) of a peer's certificate, its binding verified."""
+    """Verify a certificate's binding and return (site, public key)."""
     extension = certificate.extensions.get_extension_for_oid(BINDING_OID)
     assert not extension.critical
     data = extension.value.value  # type: ignore[attr-defined]
@@ -92,7 +92,7 @@ def bound_site(certificate: x509.Certificate, mesh: bytes) -> tuple[bytes, bytes
 
 
 class Ended(Exception):
-    """The connection ended while something was waited for."""
+    """The connection closed during a wait."""
 
 
 class _Mutual(QuicConnection):
@@ -105,7 +105,7 @@ class _Mutual(QuicConnection):
 
 
 class Wire:
-    """One connection and the bytes on its streams; waiting is for news, never for time."""
+    """A connection and its stream data. Waits are event-driven and never sleep."""
 
     def __init__(self, quic: QuicConnection, send: Callable[[bytes, Any], None]) -> None:
         self.quic = quic
@@ -121,19 +121,19 @@ class Wire:
         self._news = asyncio.Event()
 
     def datagram(self, data: bytes, address: Any) -> None:
-        """Take a datagram, unless this peer plays dead."""
+        """Process a datagram, unless this peer is simulating an outage."""
         if self.deaf:
             return
         self.quic.receive_datagram(data, address, now=asyncio.get_running_loop().time())
         self.pump()
 
     def pump(self) -> None:
-        """Hand over events, send what is due, set the timer."""
+        """Process QUIC events, send pending datagrams and reset the timer."""
         loop = asyncio.get_running_loop()
         while (event := self.quic.next_event()) is not None:
             self._take(event)
         if self.ended is None and self.quic._close_event is not None:
-            self.ended = self.quic._close_event  # known now, announced only when the draining period is over
+            self.ended = self.quic._close_event  # aioquic reports this only after the draining period
             self._news.set()
         if not self.deaf:
             for data, address in self.quic.datagrams_to_send(now=loop.time()):
@@ -162,7 +162,7 @@ class Wire:
         self._news.set()
 
     async def until(self, condition: Callable[[], bool], *, despite_end: bool = False) -> None:
-        """Wait until the condition holds; Ended where the connection ends first."""
+        """Wait until the condition holds. Raise Ended if the connection closes first."""
         async with asyncio.timeout(PATIENCE_S):
             while not condition():
                 if self.ended is not None and not despite_end:
@@ -171,7 +171,7 @@ class Wire:
                 await self._news.wait()
 
     async def end(self) -> tuple[int, str]:
-        """Wait for the end: the application's close code and reason."""
+        """Wait for the connection to close and return the application close code and reason."""
         await self.until(lambda: self.ended is not None, despite_end=True)
         assert self.ended is not None
         assert self.ended.frame_type is None, f"no application close: {self.ended}"
@@ -188,7 +188,7 @@ class Wire:
         self.pump()
 
     def vanish(self) -> None:
-        """Never say or hear anything again."""
+        """Stop sending and receiving, without closing the connection."""
         self.deaf = True
         if self._timer is not None:
             self._timer.cancel()
@@ -202,14 +202,14 @@ class Wire:
 
     @property
     def peer_certificate(self) -> x509.Certificate:
-        """The one certificate of the other side."""
+        """The peer's certificate, which must have no chain."""
         assert not self.quic.tls._peer_certificate_chain
         certificate = self.quic.tls._peer_certificate
         assert certificate is not None
         return certificate
 
     def frame(self, stream: int) -> bytes | None:
-        """Take the next whole frame off a stream, if it is there."""
+        """Pop the next complete frame from a stream, or return None."""
         data = self.received.get(stream, bytearray())
         length = int.from_bytes(data[:4], "big")
         if len(data) < 4 or len(data) < 4 + length:
@@ -220,7 +220,7 @@ class Wire:
         return taken
 
     async def heard(self, stream: int) -> Frame:
-        """The next frame of a stream, read strictly; waits for it."""
+        """Wait for the next frame on a stream and decode it strictly."""
         data: list[bytes | None] = [None]
 
         def there() -> bool:
@@ -233,7 +233,7 @@ class Wire:
         return frame
 
     async def heard_as(self, stream: int, t: str, *names: str) -> Frame:
-        """The next frame of a stream, which has to be this one."""
+        """Receive the next frame on a stream and assert its type and fields."""
         frame = await self.heard(stream)
         assert frame["t"] == t
         assert frame.keys() == {"t", *names}
@@ -244,7 +244,7 @@ _PINGS = itertools.count(1)
 
 
 class _Socket(asyncio.DatagramProtocol):
-    """One UDP socket; connections are told apart by remote address."""
+    """A UDP socket that routes datagrams to connections by remote address."""
 
     def __init__(self, accept: Callable[[QuicConnection, Wire], None] | None, server: QuicConfiguration | None) -> None:
         self.wires: dict[Any, Wire] = {}
@@ -258,7 +258,7 @@ class _Socket(asyncio.DatagramProtocol):
         if wire is None or (wire.ended is not None and data[0] & 0xF0 == 0xC0):
             if self.server is None:
                 return
-            length = data[5]  # of the destination connection id of a long header (RFC 9000 §17.2)
+            length = data[5]  # destination connection id length in a long header (RFC 9000 §17.2)
             quic = _Mutual(configuration=self.server, original_destination_connection_id=data[6 : 6 + length])
             wire = self.wires[address[:2]] = Wire(quic, self.transport.sendto)
             assert self.accept is not None
@@ -302,14 +302,14 @@ async def connection(
 
 
 class Listener:
-    """A socket that answers; connections queue up in `accepted`."""
+    """A listening socket. New connections are queued in `accepted`."""
 
     def __init__(self, port: int) -> None:
         self.port = port
         self.accepted: asyncio.Queue[Wire] = asyncio.Queue()
 
     async def wire(self) -> Wire:
-        """The next connection, its handshake complete."""
+        """Return the next connection once its handshake is complete."""
         async with asyncio.timeout(PATIENCE_S):
             wire = await self.accepted.get()
         await wire.until(lambda: wire.connected)

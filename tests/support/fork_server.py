@@ -1,11 +1,12 @@
-"""Keeps an interpreter that has imported all of meshnode, and forks it for each command that the tests run (POSIX).
+"""A server that imports all of meshnode once and forks for each command that the tests run (POSIX).
 
     python tests/support/fork_server.py SOCKET
 
-What comes of it is a process of its own, with its own standard streams, environment, folder, session and exit code, as
-`python -m meshnode` is; only the half second in which an interpreter starts and imports is spent once, not each time.
-A connection is one command: a line of JSON with three descriptors, then the process id comes back, and how it ended.
-The server ends with its standard input.
+Like `python -m meshnode`, each child has its own standard streams, environment, working directory, session and exit
+code. Forking saves about half a second of startup and imports per command.
+
+Each connection runs one command. The client sends a JSON line and three file descriptors; the server replies with the
+pid and later the exit code. The server exits when its stdin closes.
 """
 
 from __future__ import annotations
@@ -26,9 +27,9 @@ from typing import Any
 
 sys.path.insert(0, str(Path(__file__).parent.parent))
 
-SCRYPT_COST = "MESHNODE_TEST_SCRYPT_COST"  # in a command's environment: that of a passphrase there
+SCRYPT_COST = "MESHNODE_TEST_SCRYPT_COST"  # environment variable that overrides the passphrase KDF cost
 REQUEST_BYTES = 1 << 20
-LAZY = (  # what meshnode imports inside functions; not keyring, whose environment a command brings along
+LAZY = (  # meshnode's lazy imports, except keyring, which depends on each command's environment
     "cryptography.hazmat.primitives.ciphers",
     "cryptography.hazmat.primitives.kdf.scrypt",
     "getpass",
@@ -42,7 +43,7 @@ LAZY = (  # what meshnode imports inside functions; not keyring, whose environme
 
 
 def preload() -> None:
-    """Import whatever a verb may need."""
+    """Import every module that a command may need."""
     import meshnode
 
     for found in pkgutil.walk_packages(meshnode.__path__, "meshnode."):
@@ -55,7 +56,7 @@ def preload() -> None:
 
 
 class Server:
-    """The listening socket, and of each command that runs the connection on which its end is told."""
+    """Accepts requests, and keeps each command's connection open to report its exit code."""
 
     def __init__(self, path: str) -> None:
         self._listening = socket.socket(socket.AF_UNIX)
@@ -70,7 +71,7 @@ class Server:
         signal.signal(signal.SIGCHLD, lambda *_: None)
 
     def run(self) -> dict[str, Any] | None:
-        """Serve until standard input ends; in a forked process, return what it is to run."""
+        """Serve until stdin closes. In a forked child, return the request to run."""
         print("ready", flush=True)
         while True:
             ready, _, _ = select.select([self._wake, self._listening, 0], [], [])
@@ -112,11 +113,11 @@ class Server:
                 if pid == 0:
                     return
                 connection = self._running.pop(pid)
-                with connection, suppress(OSError):  # whoever asked may be gone
+                with connection, suppress(OSError):  # the client may have disconnected
                     connection.sendall(b"%d\n" % os.waitstatus_to_exitcode(status))
 
     def _leave(self) -> None:
-        """Nothing of the server is left in the process that was forked."""
+        """Release the server's signal handler and descriptors in the child."""
         signal.set_wakeup_fd(-1)
         signal.signal(signal.SIGCHLD, signal.SIG_DFL)
         for end in (self._wake, self._wakes):
@@ -128,7 +129,7 @@ class Server:
 
 def become(request: dict[str, Any]) -> None:
     """Run one command line as `python -m meshnode` does, or some code as `python -c` does."""
-    os.setsid()  # whoever runs the tests at a terminal is asked nothing
+    os.setsid()  # never prompt on the developer's terminal
     os.chdir(request["folder"])
     os.environ.clear()
     os.environ.update(request["environment"])

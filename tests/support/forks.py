@@ -1,4 +1,4 @@
-"""Commands in processes of their own, forked by `support.fork_server` as if each were `python -m meshnode`."""
+"""The client of `support.fork_server`: runs commands in processes that behave like `python -m meshnode`."""
 
 from __future__ import annotations
 
@@ -20,11 +20,11 @@ from pathlib import Path
 import meshnode
 
 PIPE, DEVNULL = asyncio.subprocess.PIPE, asyncio.subprocess.DEVNULL
-STREAM_BYTES = 1 << 16  # that a reader buffers before the command has to wait
+STREAM_BYTES = 1 << 16  # output buffered before the command blocks
 
 
 class Running:
-    """One command, in the manner of `asyncio.subprocess.Process`."""
+    """A running command, with the interface of `asyncio.subprocess.Process`."""
 
     def __init__(self, pid: int, told: asyncio.StreamReader, telling: asyncio.StreamWriter) -> None:
         self.pid = pid
@@ -37,34 +37,33 @@ class Running:
         self._ended = asyncio.create_task(self._end(told))
 
     async def wait(self) -> int:
-        """Its exit code; minus the number of the signal that ended it."""
+        """Return the exit code, or the negated signal number if the process was killed."""
         return await asyncio.shield(self._ended)
 
     async def communicate(self, said: bytes | None = None) -> tuple[bytes, bytes]:
-        """Say this and nothing more; all that it writes until it ends."""
+        """Write `said` to stdin, close it, and return (stdout, stderr) after the process exits."""
         _, out, err = await asyncio.gather(self._say(said), _rest(self.stdout), _rest(self.stderr))
         await self.wait()
         return out, err
 
     def send_signal(self, number: signal.Signals) -> None:
-        """It may just have ended."""
+        """Send a signal, tolerating a process that has only just exited."""
         if self.returncode is not None:
             raise ProcessLookupError
         with suppress(ProcessLookupError):
             os.kill(self.pid, number)
 
     def kill(self) -> None:
-        """SIGKILL."""
         self.send_signal(signal.SIGKILL)
 
     def close(self) -> None:
-        """Hear no more of it."""
+        """Close the pipes and the server connection."""
         for transport in self._transports:
             transport.close()
         self._telling.close()
 
     async def connect(self, streams: Sequence[int | None]) -> None:
-        """Our ends of its standard streams, where there are any."""
+        """Wrap the parent's pipe ends in asyncio streams."""
         stdin, stdout, stderr = streams
         if stdin is not None:
             self.stdin = await self._writer(stdin)
@@ -110,7 +109,7 @@ async def _rest(stream: asyncio.StreamReader | None) -> bytes:
 
 @cache
 def _server() -> Path:
-    """The socket of this process's server, which ends with this process."""
+    """Start a fork server that exits with this process, and return its socket path."""
     folder = Path(tempfile.mkdtemp(prefix="meshnode-forks-"))
     program = [sys.executable, str(Path(__file__).parent / "fork_server.py"), str(folder / "socket")]
     environment = {**os.environ, "PYTHONPATH": str(Path(meshnode.__file__).parents[1])}
@@ -138,7 +137,7 @@ async def fork(
     stderr: int = PIPE,
     code: str | None = None,
 ) -> Running:
-    """Start `meshnode ARGUMENTS`, or this code with them; a stream is a pipe, nothing, or a descriptor open here."""
+    """Start `meshnode ARGUMENTS`, or `code` if given. Each stream is PIPE, DEVNULL or a file descriptor."""
     ends = [_ends(kind, reads=reads) for kind, reads in ((stdin, True), (stdout, False), (stderr, False))]
     theirs = [end for end, _, _ in ends]
     request = {
@@ -160,7 +159,7 @@ async def fork(
 
 
 def _ends(kind: int, *, reads: bool) -> tuple[int, int | None, bool]:
-    """The command's end of a stream, ours, and whether its end was made for it."""
+    """Return the child's descriptor, the parent's descriptor, and whether the child's was opened here."""
     if kind == DEVNULL:
         return os.open(os.devnull, os.O_RDWR), None, True
     if kind != PIPE:

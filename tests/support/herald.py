@@ -1,7 +1,7 @@
-"""Announces what it is told by the mDNS library alone, with none of our code between (profile §11).
+"""Announce a service with zeroconf directly, without meshnode's discovery code (profile §11).
 
-`python -m support.herald '{"who": 2, "addresses": ["10.47.0.2", ...]}'` announces site `who` of the tests' mesh at
-these addresses until its standard input ends; then it says goodbye.
+`python -m support.herald '{"who": 2, "addresses": ["10.47.0.2", ...]}'` announces site `who` of the test mesh at these
+addresses, and withdraws the announcement when stdin closes.
 """
 
 from __future__ import annotations

@@ -1,4 +1,4 @@
-"""SQLite as the judge of its own rules: what a table makes of keys and values, asked of a copy of it in memory."""
+"""SQLite as a test oracle: an in-memory copy of a table shows how it treats keys and values."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ _REFUSED = object()
 
 
 class Judge:
-    """One table by its statements, its triggers included; carries out `support.reference.Table`."""
+    """Implements `support.reference.Table` from the CREATE statements of a table and its triggers."""
 
     def __init__(self, name: str, statements: Sequence[str]) -> None:
         self._db = sqlite3.connect(":memory:", isolation_level=None)
@@ -33,7 +33,7 @@ class Judge:
         self.usable = self._db.execute(unique, (name,)).fetchone() is None
         self._quoted = f'"{name}"'
         self._listed = ", ".join(f'"{each}"' for each in [*self.key, *self.columns])
-        # The same types without any constraint: what they make of a value is asked of this one.
+        # The probe table has the same types but no constraints, so it shows type conversion alone.
         alias = " PRIMARY KEY" if not indexed and not without_rowid else ""
         types = [f'"{row[0]}" {row[1]}{alias if row[2] else ""}' for row in described if not row[3]]
         self._db.execute(f"CREATE TABLE probe ({', '.join(types)}){' STRICT' if strict else ''}")
@@ -59,14 +59,14 @@ class Judge:
         return self._probe(column, value) is not _REFUSED
 
     def stored(self, column: str, value: Any) -> Any:
-        """What the column's affinity makes of it, as the API shows it: an infinity has no CBOR and is text there."""
+        """Return the value after affinity, as the API shows it. Infinity has no wire encoding and becomes text."""
         found = self._probe(column, value)
         if isinstance(found, float) and math.isinf(found):
             return "Infinity" if found > 0 else "-Infinity"
         return found
 
     def shown(self, key: Mapping[str, Any], values: Mapping[str, Any]) -> Cells | None:
-        """The row as an INSERT of all its columns leaves it; a NOT NULL column without a value shows its default."""
+        """Return the row after an INSERT, or None if rejected. Missing NOT NULL columns get their defaults."""
         names = [name for name in self.columns if name in values or name not in self._defaults]
         cells = [*(key[name] for name in self.key), *(values.get(name) for name in names)]
         listed = ", ".join(f'"{each}"' for each in [*self.key, *names])
@@ -77,12 +77,12 @@ class Judge:
             found: Cells | None = self._db.execute(f"SELECT {self._listed} FROM {self._quoted}").fetchone()
         except sqlite3.Error:
             found = None
-        if self._db.in_transaction:  # a trigger's RAISE(ROLLBACK) has ended it
+        if self._db.in_transaction:  # a trigger's RAISE(ROLLBACK) may already have ended it
             self._db.execute("ROLLBACK")
         return found
 
 
 @lru_cache(4096)
 def judge_of(name: str, statements: tuple[str, ...]) -> Judge:
-    """The same judge for the same table."""
+    """Return the cached oracle for a table definition."""
     return Judge(name, statements)

@@ -1,4 +1,4 @@
-"""A LAN of network namespaces: hosts on a bridge that tests cut, mend and run programs in; gone when the block ends."""
+"""A temporary LAN of network namespaces: bridged hosts that tests can disconnect and run programs in."""
 
 from __future__ import annotations
 
@@ -15,19 +15,19 @@ from types import TracebackType
 from typing import Any, Self
 
 PREFIX = "mnlan"
-DEVICE = "eth0"  # every host's side of its cable
+DEVICE = "eth0"  # each host's first interface
 CLONE_NEWNET = 0x40000000
-STOP_S = 5.0  # seconds a program gets to end by itself before it is killed
+STOP_S = 5.0  # grace period before SIGKILL
 
 
 def lan_available() -> bool:
-    """Whether this process may make network namespaces."""
+    """Return whether this process can create network namespaces."""
     return os.name == "posix" and os.geteuid() == 0 and bool(shutil.which("ip") and shutil.which("tc"))
 
 
 @dataclass(frozen=True, slots=True)
 class Cable:
-    """One host's interface on one bridge; no two hosts of a LAN number theirs alike."""
+    """A veth pair between a host and a bridge. Interface indexes are unique across the LAN."""
 
     host: int
     bridge: int
@@ -35,7 +35,7 @@ class Cable:
 
     @property
     def port(self) -> str:
-        """The bridge's side of it."""
+        """The name of the bridge-side interface."""
         return f"port{self.host}-{self.bridge}"
 
     @property
@@ -61,7 +61,7 @@ class Lan:
         self._name = f"{PREFIX}-{os.getpid()}-{secrets.token_hex(3)}"
         self._programs: list[subprocess.Popen[Any]] = []
 
-    # --- making and unmaking
+    # --- setup and teardown
 
     def __enter__(self) -> Self:
         reap_orphans()
@@ -94,7 +94,7 @@ class Lan:
         name, port, device = self.namespace(cable.host), cable.port, cable.device
         _batch(
             [
-                # The kernel takes a number for the host's side only where this side has one too.
+                # The kernel accepts an index for the host side only if the bridge side has one too.
                 f"-n {self._hub} link add {port} index {100 + cable.index} type veth"
                 f" peer name {device} index {cable.index} netns {name}",
                 f"-n {self._hub} link set {port} master bridge{cable.bridge} up",
@@ -104,7 +104,7 @@ class Lan:
         )
 
     def close(self) -> None:
-        """End every program that was started here, then delete the namespaces; safe to call twice."""
+        """Stop all programs started on the LAN and delete its namespaces. Idempotent."""
         for program in self._programs:
             if program.poll() is None:
                 program.terminate()
@@ -124,7 +124,7 @@ class Lan:
         return f"{self._name}-{index}"
 
     def enter(self, index: int) -> list[str]:
-        """What stands before a command that shall run in the host."""
+        """Return the command prefix that runs a program in the host."""
         return ["ip", "netns", "exec", self.namespace(index)]
 
     def address(self, index: int, bridge: int = 0) -> str:
@@ -137,7 +137,7 @@ class Lan:
         return text.split()[3].partition("/")[0]
 
     def cable(self, index: int, device: str = DEVICE) -> Cable:
-        """What that interface of the host hangs on."""
+        """Return the cable attached to a host's interface."""
         return next(cable for cable in self._cables if (cable.host, cable.device) == (index, device))
 
     # --- programs
@@ -145,25 +145,25 @@ class Lan:
     def popen(
         self, index: int, command: Sequence[str], *, env: Mapping[str, str] | None = None, **options: Any
     ) -> subprocess.Popen[Any]:
-        """Start a program in host `index`; it is ended with the LAN at the latest. Its pid is the program's own."""
+        """Start a program in a host. It stops when the LAN closes. The pid is the program's, not a wrapper's."""
         full = [*self.enter(index), *command]
         program = subprocess.Popen(full, env=None if env is None else {**os.environ, **env}, **options)
         self._programs.append(program)
         return program
 
     def run(self, index: int, command: Sequence[str], *, timeout: float = 30.0) -> subprocess.CompletedProcess[str]:
-        """Run a program in host `index` to its end and hand back what it said."""
+        """Run a program in a host to completion and capture its output."""
         full = [*self.enter(index), *command]
         return subprocess.run(full, capture_output=True, text=True, timeout=timeout, check=False)
 
     def kill(self, program: subprocess.Popen[Any]) -> None:
-        """SIGKILL: no goodbye, no flush."""
+        """Send SIGKILL, so that the program cannot shut down or flush."""
         program.send_signal(signal.SIGKILL)
         program.wait(STOP_S)
 
     @contextmanager
     def inside(self, index: int) -> Iterator[None]:
-        """Sockets that this thread makes meanwhile are the host's, and stay it."""
+        """Enter the host's namespace in this thread. Sockets created in the block stay in that namespace."""
         libc = ctypes.CDLL(None, use_errno=True)
         with open("/proc/thread-self/ns/net") as home, open(f"/run/netns/{self.namespace(index)}") as there:
             if libc.setns(there.fileno(), CLONE_NEWNET) != 0:
@@ -176,16 +176,16 @@ class Lan:
     # --- cables, interfaces, routes
 
     def cut(self, index: int) -> None:
-        """Pull the host's cable: its interface stays up and keeps its addresses, nothing gets through."""
+        """Drop all of the host's traffic. Its interface stays up and keeps its addresses."""
         _ip("-n", self._hub, "link", "set", self.cable(index).port, "down")
 
     def mend(self, index: int) -> None:
         _ip("-n", self._hub, "link", "set", self.cable(index).port, "up")
 
     def block_mdns(self, index: int) -> None:
-        """Swallow what the host says and hears by multicast DNS, its own words included; all else gets through."""
+        """Drop mDNS traffic to and from the host, including looped-back packets."""
         for namespace, devices in ((self.namespace(index), (DEVICE, "lo")), (self._hub, (self.cable(index).port,))):
-            # What is redirected to an interface that is down is gone; not every kernel can drop it in so many words.
+            # Not every kernel has a drop action, so redirect the packets to an interface that is down.
             sink = f"sink{index}"
             _ip("-n", namespace, "link", "add", sink, "type", "veth", "peer", "name", f"{sink}end")
             for device in devices:
@@ -201,32 +201,32 @@ class Lan:
             _ip("-n", namespace, "link", "del", f"sink{index}")
 
     def interface_down(self, index: int) -> None:
-        """Switch the host's own interface off; its IPv6 addresses and routes go with it."""
+        """Bring the host's interface down, which removes its IPv6 addresses and routes."""
         _ip("-n", self.namespace(index), "link", "set", DEVICE, "down")
 
     def interface_up(self, index: int) -> None:
         _ip("-n", self.namespace(index), "link", "set", DEVICE, "up")
 
     def readdress(self, index: int, address: str) -> None:
-        """Give the host another IPv4 address (`a.b.c.d/24`) in place of the one it has."""
+        """Replace the host's IPv4 address (`a.b.c.d/24`)."""
         _ip("-n", self.namespace(index), "-4", "address", "flush", "dev", DEVICE)
         _ip("-n", self.namespace(index), "address", "add", address, "dev", DEVICE)
 
     def mtu(self, index: int, size: int) -> None:
-        """What the host's own interface takes."""
+        """Set the MTU of the host's interface."""
         _ip("-n", self.namespace(index), "link", "set", DEVICE, "mtu", str(size))
 
     def narrow(self, index: int, size: int) -> None:
-        """What the cable carries to and from the host; larger packets are lost without a word."""
+        """Set the MTU of the bridge port, so that larger packets are dropped silently."""
         _ip("-n", self._hub, "link", "set", self.cable(index).port, "mtu", str(size))
 
     def configure(self, index: int, *arguments: str) -> str:
-        """Any other `ip` command inside host `index`, for example `route add 224.0.0.0/4 dev lo`."""
+        """Run an `ip` command in a host, for example `route add 224.0.0.0/4 dev lo`."""
         return _ip("-n", self.namespace(index), *arguments)
 
 
 def reap_orphans() -> None:
-    """Delete the namespaces of runs that were killed before they could: their process no longer exists."""
+    """Delete namespaces left behind by test processes that no longer exist."""
     for line in _ip("netns", "list").splitlines():
         name = line.split()[0] if line.split() else ""
         parts = name.split("-")

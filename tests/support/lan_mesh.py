@@ -1,4 +1,4 @@
-"""A mesh for the scenario tests on a LAN: homes made once and copied, and their nodes as processes in its hosts."""
+"""A mesh for LAN scenarios. Homes are created once and copied, and each node runs as a process in its host."""
 
 from __future__ import annotations
 
@@ -17,14 +17,14 @@ from support.lan import Lan
 from support.nodes import PATIENCE_S, TABLE, Process, add_notes, loopback
 
 PORT = 4747
-LOOK_S = 0.02  # seconds between two looks at another process
+LOOK_S = 0.02  # polling interval
 TUNED = Path(__file__).with_name("tuned.py")
-# A link that went silent is missed after 3 s in place of 45.
+# Detect a silent connection after 3 s instead of 45 s.
 IMPATIENT = {"KEEP_ALIVE_S": 1.0, "SILENCE_S": 3.0}
 
 
 async def make_homes(folder: Path, count: int) -> list[Path]:
-    """The homes of one mesh, each with the table; no node runs, and none remembers where another was."""
+    """Create the homes of one mesh, each with the test table and no remembered peer addresses."""
     homes = [folder / f"n{number}" for number in range(count)]
     async with Node(homes[0], config=loopback(name="n0")) as founder:
         await add_notes(founder)
@@ -39,28 +39,28 @@ async def make_homes(folder: Path, count: int) -> list[Path]:
 
 
 class LanMesh:
-    """Nodes of one mesh on a LAN, the one of `homes[i]` in host i."""
+    """A mesh on a LAN. Host i runs the node of `homes[i]`."""
 
     def __init__(self, lan: Lan, homes: Sequence[Path], folder: Path) -> None:
         self.lan = lan
         self.homes = [Path(shutil.copytree(home, folder / home.name)) for home in homes]
 
     def node(self, host: int, *arguments: str, limits: dict[str, float] | None = None) -> Process:
-        """The node of a host, not started; `limits` are those that it has in place of its own."""
+        """Return a host's node without starting it. `limits` overrides its default limits."""
         program = ["-m", "meshnode"] if limits is None else [str(TUNED), json.dumps(limits)]
         at = ["--port", str(PORT)]
         return Process(self.homes[host], *at, *arguments, before=self.lan.enter(host), program=program)
 
     @asynccontextmanager
     async def running(self, *hosts: int, limits: dict[str, float] | None = None) -> AsyncIterator[list[Process]]:
-        """The nodes of these hosts, started together; they end with the block."""
+        """Start the nodes of these hosts concurrently and kill them on exit."""
         async with started([self.node(host, limits=limits) for host in hosts]) as nodes:
             yield nodes
 
 
 @asynccontextmanager
 async def started(nodes: list[Process]) -> AsyncIterator[list[Process]]:
-    """These nodes, started together; they end with the block."""
+    """Start the nodes concurrently and kill them on exit."""
     async with AsyncExitStack() as stack:
         for node in nodes:
             stack.push_async_exit(node)
@@ -71,7 +71,7 @@ async def started(nodes: list[Process]) -> AsyncIterator[list[Process]]:
 
 
 async def eventually(holds: Callable[[], Awaitable[bool]], seconds: float = PATIENCE_S) -> float:
-    """Wait until it holds, in other processes; returns after how many seconds it did."""
+    """Poll until the condition holds and return the elapsed seconds."""
     started = time.monotonic()
     async with asyncio.timeout(seconds):
         while not await holds():  # noqa: ASYNC110 - another process has no event to wait for
@@ -80,7 +80,7 @@ async def eventually(holds: Callable[[], Awaitable[bool]], seconds: float = PATI
 
 
 async def links_to(node: Operations, *names: str, seconds: float = PATIENCE_S) -> float:
-    """Wait until exactly these members are linked to the node."""
+    """Wait until exactly these members are connected to the node."""
 
     async def holds() -> bool:
         return {peer.name for peer in await node.peers() if peer.linked} == set(names)
@@ -89,7 +89,7 @@ async def links_to(node: Operations, *names: str, seconds: float = PATIENCE_S) -
 
 
 async def row_at(node: Operations, key: str, *, seconds: float = PATIENCE_S) -> float:
-    """Wait until the row with this id is at the node."""
+    """Wait until the node has the row with this id."""
 
     async def holds() -> bool:
         return await node.get(TABLE, {"id": key}) is not None

@@ -16,7 +16,7 @@ TESTS = Path(__file__).parent.parent
 
 
 def launch(lan: Lan, host: int, program: str, **options: Any) -> Lines:
-    """Start one in a host and wait until it says that it has started."""
+    """Start a support program in a host and wait for its `started` event."""
     command = [sys.executable, "-m", f"support.{program}", json.dumps(options)]
     pipe = subprocess.PIPE
     process = lan.popen(host, command, env={"PYTHONPATH": str(TESTS)}, stdin=pipe, stdout=pipe, text=True)
@@ -26,6 +26,6 @@ def launch(lan: Lan, host: int, program: str, **options: Any) -> Lines:
 
 
 def event(name: str, **wanted: Any) -> Callable[[dict[str, Any]], bool]:
-    """Matches a line by its event and by what else is named."""
+    """Return a predicate that matches a line by event name and field values."""
     expected = {"event": name, **wanted}
     return lambda line: expected.items() <= line.items()

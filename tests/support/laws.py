@@ -1,4 +1,4 @@
-"""Hypothesis for laws: how many examples there are, and strategies for the protocol's values."""
+"""Hypothesis settings, and strategies for protocol values."""
 
 from __future__ import annotations
 
@@ -21,11 +21,11 @@ SEED = os.environ.get("MESHNODE_SEED")
 
 
 def cases(number: int) -> Callable[[Any], Any]:
-    """That many cases, times MESHNODE_CASES: the same ones at every run, others with each MESHNODE_SEED."""
+    """Run `number` times MESHNODE_CASES examples. They are deterministic; set MESHNODE_SEED to vary them."""
     many = settings(
         deadline=None,
         max_examples=number * CASES,
-        phases=(Phase.explicit, Phase.generate, Phase.shrink),  # explaining takes longer than all the rest
+        phases=(Phase.explicit, Phase.generate, Phase.shrink),  # the explain phase would dominate the run time
         suppress_health_check=(HealthCheck.too_slow, HealthCheck.data_too_large),
     )
     return many if SEED is None else lambda test: seed(int(SEED))(many(test))
@@ -36,10 +36,10 @@ _NUMBERS = 4096
 
 
 def numbers(*, min_size: int, max_size: int) -> st.SearchStrategy[list[int]]:
-    """Many small numbers for the price of one choice: Hypothesis draws and shrinks them as one text.
+    """Generate a list of small integers that Hypothesis draws and shrinks as a single string.
 
-    It pays per choice, and of a case with several it makes five more in which one choice repeats another: so a case
-    that is one choice costs a tenth, and none of its like is spent on near repeats.
+    Hypothesis has a cost per choice, and mutates each multi-choice example into five more by duplicating choices. A
+    single choice costs a tenth as much and wastes no examples on near duplicates.
     """
     alphabet = st.characters(min_codepoint=_FIRST, max_codepoint=_FIRST + _NUMBERS - 1)
     return st.text(alphabet, min_size=min_size, max_size=max_size).map(
@@ -48,7 +48,7 @@ def numbers(*, min_size: int, max_size: int) -> st.SearchStrategy[list[int]]:
 
 
 def pick(pool: Sequence[T], number: int, turn: int) -> T:
-    """The place of a number in a pool: the first for 0; most numbers are below 256, and `turn` says from where on."""
+    """Select a pool item; 0 selects the first. Most numbers are below 256, so `turn` offsets them."""
     return pool[0] if number == 0 else pool[(number + 29 * turn) % len(pool)]
 
 

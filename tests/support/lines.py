@@ -1,4 +1,4 @@
-"""Lines between a test and its child processes, with deadlines: a test waits for what happens and for nothing else."""
+"""Line-based communication with child processes. Tests wait for events with a timeout and never sleep."""
 
 from __future__ import annotations
 
@@ -13,7 +13,7 @@ from collections.abc import AsyncIterator, Callable
 from contextlib import closing
 from typing import Any
 
-WAIT_S = 30.0  # far more than anything takes on a machine at rest; a loaded one is no failure
+WAIT_S = 30.0  # generous, so that a busy machine does not cause failures
 
 
 class Lines:
@@ -31,7 +31,7 @@ class Lines:
         try:
             for line in self.program.stdout:
                 self._queue.put(line)
-        except ValueError:  # the pipe was closed under us: the program is over
+        except ValueError:  # the pipe was closed after the program exited
             pass
         self._queue.put(None)
 
@@ -42,7 +42,7 @@ class Lines:
         self.program.stdin.flush()
 
     def until(self, wanted: Callable[[dict[str, Any]], bool], timeout: float = WAIT_S) -> dict[str, Any]:
-        """The next line, not looked at yet, that is wanted; AssertionError with everything seen otherwise."""
+        """Return the next unread matching line. On timeout or EOF, fail and list the lines seen."""
         deadline = time.monotonic() + timeout
         while True:
             try:
@@ -57,13 +57,13 @@ class Lines:
                 return value
 
     def ever(self, wanted: Callable[[dict[str, Any]], bool], timeout: float = WAIT_S) -> dict[str, Any]:
-        """A wanted line, be it one that was passed over already or one still to come."""
+        """Return a matching line that was already read, or wait for one."""
         found = next((line for line in self.seen if wanted(line)), None)
         return self.until(wanted, timeout) if found is None else found
 
 
 async def stdin_lines() -> AsyncIterator[str]:
-    """The child's side: the lines of its stdin as they come, until the test closes it."""
+    """Yield lines from stdin until the test closes it. Used in the child process."""
     reader = asyncio.StreamReader()
     loop = asyncio.get_running_loop()
     pipe, _ = await loop.connect_read_pipe(lambda: asyncio.StreamReaderProtocol(reader), sys.stdin)

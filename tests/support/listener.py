@@ -1,6 +1,6 @@
-"""Hears multicast DNS on one interface and prints a JSON line for each packet: what others on a network get to know.
+"""Print a JSON line for each mDNS packet on an interface, to show what other hosts can observe.
 
-`python -m support.listener '{"interface": "eth0", "address": "10.47.0.2"}'` ends with its stdin.
+`python -m support.listener '{"interface": "eth0", "address": "10.47.0.2"}'` runs until stdin closes.
 """
 
 from __future__ import annotations
@@ -19,7 +19,7 @@ from support.lines import stdin_lines
 
 
 class Ear(asyncio.DatagramProtocol):
-    """Says of each packet who sent it, whether it asks, and which names it gives or, with a goodbye, takes back."""
+    """Reports each packet's sender, whether it is a query, and the names that it announces or withdraws."""
 
     def datagram_received(self, data: bytes, address: tuple[Any, ...]) -> None:
         packet = DNSIncoming(data)

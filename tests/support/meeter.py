@@ -1,8 +1,9 @@
-"""One process that discovers, dials and links, and does nothing else: discovery and transport put together.
+"""A process that runs only discovery and transport: it finds peers and connects to them.
 
-`python -m support.meeter '{"who": 1, "members": [1, 2], "port": 4747}'` prints a JSON line per link that comes or goes;
-`links` on stdin prints the sites linked now, `hush` says goodbye by mDNS and nothing else, `quit` (or the end of stdin)
-ends it. With `"hides": true` it neither announces nor dials, and waits to be dialed.
+    python -m support.meeter '{"who": 1, "members": [1, 2], "port": 4747}'
+
+It prints a JSON line when a connection opens or closes. Commands on stdin: `links` prints the connected sites, `hush`
+stops mDNS only, and `quit` (or EOF) exits. With `"hides": true` it accepts connections but neither announces nor dials.
 """
 
 from __future__ import annotations
@@ -35,7 +36,7 @@ from support.lines import stdin_lines
 
 
 class Meeter:
-    """The wiring that the node has too, without a store behind it."""
+    """Discovery, dialer and endpoint wired as in a node, without a store."""
 
     def __init__(self, options: dict[str, Any]) -> None:
         self.options = options

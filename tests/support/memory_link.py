@@ -1,4 +1,4 @@
-"""Two ends of a link in memory: bytes in order, close codes as they were given."""
+"""An in-memory connection that delivers bytes in order and preserves close codes."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from meshnode.net.quic.protocols import CloseInfo
 
 
 class MemoryLink:
-    """One end; what it sent and how it was closed stays readable."""
+    """One end of the connection. Records the data sent and how it was closed."""
 
     def __init__(self, peer: SiteKey, spki: bytes, own_spki: bytes) -> None:
         self.site, self.public_key = peer.site, peer.public_key
@@ -36,7 +36,7 @@ class MemoryLink:
             asyncio.get_running_loop().call_soon(self.other._end, code, reason, False)
 
     def lose(self) -> None:
-        """The network goes away under both ends."""
+        """Simulate a network failure at both ends."""
         for end in (self, self.other):
             end._end(None, "silence", False)
 
@@ -51,7 +51,7 @@ class MemoryLink:
 
 
 def memory_links(acceptor: SiteKey, dialer: SiteKey) -> tuple[MemoryLink, MemoryLink]:
-    """The end of the acceptor and that of the dialer."""
+    """Return the (acceptor, dialer) ends of a new connection."""
     ours, theirs = b"a" * 32, b"d" * 32
     first, second = MemoryLink(dialer, theirs, ours), MemoryLink(acceptor, ours, theirs)
     first.other, second.other = second, first
@@ -59,10 +59,10 @@ def memory_links(acceptor: SiteKey, dialer: SiteKey) -> tuple[MemoryLink, Memory
 
 
 def inviter_ends(link: Any, mesh_id: bytes, site: bytes) -> PairingParties:
-    """The ends of a link that a joiner dialed; `site` is the inviter's."""
+    """Return the pairing parties as seen by the inviter, whose site id is `site`."""
     return PairingParties(mesh_id, site, link.own_spki, link.public_key, link.spki)
 
 
 def joiner_ends(link: Any, invite: Invite, public_key: bytes) -> PairingParties:
-    """The ends of a link that the joiner dialed; `public_key` is its own."""
+    """Return the pairing parties as seen by the joiner, whose key is `public_key`."""
     return PairingParties(invite.mesh_id, invite.site, link.spki, public_key, link.own_spki)

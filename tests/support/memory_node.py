@@ -1,4 +1,4 @@
-"""`Operations` in memory: what the CLI and the control API are tested against where no store is in question."""
+"""An in-memory `Operations` for CLI and control API tests that need no store."""
 
 from __future__ import annotations
 
@@ -84,7 +84,7 @@ CONFLICT = ConflictView(
 
 
 class MemoryNode:
-    """Tables of dictionaries; `refuse` makes writes of rows with that text fail as the engine's would."""
+    """Stores tables in dictionaries. Writing the value in `refuse` fails like a write that the engine rejects."""
 
     def __init__(self) -> None:
         self.kinds: dict[str, TableView] = {}
@@ -101,7 +101,7 @@ class MemoryNode:
         self.looked_at: list[list[str]] = []
         self.software = SOFTWARE
         self.complete_after = 0
-        self.becomes: list[InvitedView] = []  # what `invited` tells of every invite
+        self.becomes: list[InvitedView] = []  # states that `invited` reports for any invite
         self.open_invites: list[OpenInviteView] = []
         self.near = NearbyView(state="closed")
         self.guest = CandidateView(site="ab" * 16, short="ab" * 4, name="lap")
@@ -241,7 +241,7 @@ class MemoryNode:
         return self.stored[table].get(repr(key))
 
     async def explain(self, table: str, key: Values) -> RowExplanation | None:
-        """A row that is there has been written whole by the other member, one that is not was never heard of."""
+        """Attribute the whole row to the peer, or return None if the row does not exist."""
         row = self.stored[table].get(repr(key))
         if row is None:
             return None

@@ -1,4 +1,4 @@
-"""What a full mesh sends over what sending each event once to each node needs, for batches and for single writes."""
+"""Measure a full mesh's traffic relative to sending each event once to each node, for batches and single writes."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from meshnode.wire.frames import FEATURES, Batch, encode_frame
 from support.timed_mesh import Carried, TimedMesh, full, write_batch
 
 NODES = 8
-SETTLED_MS = 300_000  # virtual time in which a mesh that nobody writes to comes to rest
+SETTLED_MS = 300_000  # virtual time for an idle mesh to settle
 SINGLE_WRITES = 60
 SINGLE_EVERY_MS = 1_000
 BATCH_EVENTS = 100
@@ -21,41 +21,40 @@ BATCH_EVERY_MS = 5_000
 
 @dataclass(frozen=True, slots=True)
 class Measured:
-    """One run."""
+    """The measurements of one run."""
 
-    events: Sequence[Sequence[bytes]]  # of each write
-    carried: Carried  # until the last write was over
-    afterwards: Carried  # and until all was at rest
+    events: Sequence[Sequence[bytes]]  # grouped by write
+    carried: Carried  # traffic up to the end of the last write
+    afterwards: Carried  # traffic until the mesh settled
 
     def over_events(self, carried: Carried | None = None) -> float:
-        """All bytes over the bytes of the events themselves, once to each of the others."""
+        """Return the ratio of total traffic to sending the raw events once to each peer."""
         needed = sum(len(event) for write in self.events for event in write)
         return (carried or self.afterwards).total / needed / (NODES - 1)
 
     def over_batches(self, carried: Carried | None = None) -> float:
-        """All bytes over those of one plain batch frame for each write, once to each of the others."""
+        """Return the ratio of total traffic to sending one uncompressed batch per write to each peer."""
         needed = sum(batch_bytes(write) for write in self.events)
         return (carried or self.afterwards).total / needed / (NODES - 1)
 
 
 def batch_bytes(events: Sequence[bytes]) -> int:
-    """A batch frame without deflate, with the slots of all nodes in its clock, and its length."""
+    """Return the size of an uncompressed batch frame with a full vector clock and its length prefix."""
     clock = {number.to_bytes(16, "big"): 1000 + number for number in range(NODES)}
     return len(encode_frame(Batch(epoch=bytes(8), no=100, clock=clock, events=list(events)))) + 4
 
 
 def title(row: str) -> str:
-    """What the rows hold."""
     return f"title of {row}"
 
 
 def singles(folder: Path, *, features: tuple[str, ...] = FEATURES, writes: int = SINGLE_WRITES) -> Measured:
-    """One write a second, by one node after the other."""
+    """Measure one write per second, with the nodes taking turns."""
     return _measured(folder, features, [[f"n{number:06}"] for number in range(writes)], SINGLE_EVERY_MS)
 
 
 def batches(folder: Path, *, features: tuple[str, ...] = FEATURES, count: int = BATCHES) -> Measured:
-    """A batch every five seconds, by one node after the other."""
+    """Measure one batch every five seconds, with the nodes taking turns."""
     rows = [[f"n{batch:03}{row:03}" for row in range(BATCH_EVENTS)] for batch in range(count)]
     return _measured(folder, features, rows, BATCH_EVERY_MS)
 

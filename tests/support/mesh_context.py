@@ -1,4 +1,4 @@
-"""A writer's context on a real database, with a clock and a source of randomness that the test holds."""
+"""A writer context on a real database, with the clock and randomness controlled by the test."""
 
 from __future__ import annotations
 
@@ -24,7 +24,7 @@ T = TypeVar("T")
 
 @dataclass
 class TestTime:
-    """Wall time that moves only when told; randomness that repeats from run to run."""
+    """A manually advanced wall clock and deterministic random bytes."""
 
     __test__ = False
 
@@ -59,26 +59,26 @@ class Device:
 
     @classmethod
     def founded(cls, path: Path, key: SiteKey, time: TestTime) -> Device:
-        """The first device of the mesh."""
+        """Create the first device of the mesh."""
         device = cls(path, key, time)
         device.run(lambda tx: issue_initial_records(device.context, tx, FOUNDER, "first"))
         return device
 
     def run(self, work: Callable[[Tx], T]) -> T:
-        """One transaction."""
+        """Run `work` in a transaction."""
         with self.context.transaction() as tx:
             return work(tx)
 
     def add(self, *records: bytes, peer: bytes | None = b"p" * 16) -> RecordsOutcome:
-        """Records as a peer would send them."""
+        """Add records as if received from a peer."""
         return self.run(lambda tx: add_records(self.context, tx, records, peer=peer))
 
     def notices(self) -> dict[str, int]:
-        """How often each kind of condition was surfaced."""
+        """Return the notice counts by kind."""
         sql = "SELECT kind, sum(count) FROM meshnode_notices GROUP BY kind"
         return self.run(lambda tx: dict(tx.execute(sql).fetchall()))
 
     def reopened(self) -> Device:
-        """The same node after a restart."""
+        """Restart the node and return the new device."""
         self.context.db.close()
         return Device(self.path, self.key, self.time)

@@ -1,4 +1,4 @@
-"""What an application does to its tables in the runs against the reference model, each where it can."""
+"""Application schema migrations for the reference model tests. Migrations that do not apply are skipped."""
 
 from __future__ import annotations
 
@@ -12,12 +12,12 @@ from support.reference_run import Run
 
 
 def migrate(run: Run, step: Step) -> None:
-    """One change of a registered table."""
+    """Apply one migration to a registered table."""
     kind, table, *rest = step
     judge = run.tables.get(table)
     if table not in run.tables or (judge is None and kind not in ("recreate", "rename")):
         return
-    with suppress(sqlite3.Error):  # what SQLite does not let the application do
+    with suppress(sqlite3.Error):  # skip migrations that SQLite rejects
         match kind, *rest:
             case ("gain", _, declared):
                 run.bench.sql(f'ALTER TABLE "{table}" ADD COLUMN {declared}')
@@ -29,7 +29,7 @@ def migrate(run: Run, step: Step) -> None:
             case ("recreate", place):
                 run.make(table, run.plan.schemas[table][place])
             case ("copy", place):
-                run.settle()  # the default of a column that was just added is seen before it is carried over as a value
+                run.settle()  # let the node see a new column's default before it is copied as a value
                 _copy(run, table, run.plan.schemas[table][place])
             case ("rename",):
                 away, back = f"{table}_away", run.bench.sql("SELECT 1 FROM sqlite_master WHERE name = ?", table)
@@ -40,20 +40,20 @@ def migrate(run: Run, step: Step) -> None:
 
 
 def empty(run: Run, table: str) -> None:
-    """Rows are lost, and the schema's number changes as it would with the table itself."""
+    """Delete all rows and bump the schema version, as recreating the table would."""
     for statement in (f'DELETE FROM "{table}"', "CREATE TABLE passing (a)", "DROP TABLE passing"):
         run.bench.sql(statement)
 
 
 def _copy(run: Run, table: str, schema: Schema) -> None:
-    """Another shape with the same rows, the way SQLite's documentation says; only where the key stays as it is."""
+    """Rebuild the table by SQLite's documented copy-and-rename procedure, unless its key would change."""
     new = f"{table}_new"
     run.bench.sql(f'DROP TABLE IF EXISTS "{new}"')
     run.bench.sql(schema.statements(new)[0])
     described = 'SELECT name, type, pk FROM pragma_table_xinfo(?) WHERE hidden = 0 ORDER BY "pk", name'
     before, after = run.bench.sql(described, table), run.bench.sql(described, new)
     if [each for each in before if each[2]] == [each for each in after if each[2]]:
-        # A default that the table showed is no value: carried over, it would be the application's own.
+        # Skip columns that may show a default: copying would turn it into a value written by the application.
         sql = 'SELECT name FROM pragma_table_xinfo(?) WHERE "notnull" AND dflt_value IS NOT NULL'
         defaults = {name for (name,) in run.bench.sql(sql, table)}
         shared = {each[0] for each in before} & {each[0] for each in after} - defaults
@@ -68,10 +68,10 @@ def _copy(run: Run, table: str, schema: Schema) -> None:
 
 
 def migrate_frozen(run: Run, step: Step) -> None:
-    """Below a horizon that was set after the delivery, each change counts by itself: what SQL loses is not in the log.
+    """Apply a migration after a horizon was set, when the log can no longer restore what the migration removes.
 
-    A dropped column forgets what lies below; so does a row that is lost, but for its tombstone. Withheld rows have
-    their values in the log only, and lose nothing with the table.
+    Each migration therefore counts separately. A dropped column loses its values below the horizon, and a lost row
+    keeps only its tombstone. Withheld rows have their values only in the log, so they are unaffected.
     """
     kind, table, *rest = step
     judge = run.tables.get(table)
@@ -100,7 +100,7 @@ def migrate_frozen(run: Run, step: Step) -> None:
 
 
 def _again(run: Run, table: str) -> None:
-    """The table as it is, dropped and made again."""
+    """Drop the table and recreate it with the same definition."""
     sql = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND type IN ('table', 'trigger') ORDER BY type"
     statements = [each for (each,) in run.bench.sql(sql, table)]
     for statement in (f'DROP TABLE "{table}"', *statements):

@@ -1,4 +1,4 @@
-"""An application that keeps a copy of a table by its changes alone, as `watch` prints them."""
+"""A copy of a table maintained only from the change feed that `watch` prints."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from support.engines import Bench
 
 
 class Mirror:
-    """Live rows by key, each with its values and which of its columns are cleared."""
+    """The values and cleared columns of each live row, by key."""
 
     def __init__(self) -> None:
         self.values: dict[Any, dict[str, Any]] = {}
@@ -36,17 +36,17 @@ class Mirror:
             values.pop(name, None)
 
     def rows(self) -> dict[Any, tuple[dict[str, Any], set[str]]]:
-        """The copy, to be compared with `as_rows` of the table."""
+        """Return the rows, for comparison with `as_rows`."""
         return {key: (values, self.cleared[key]) for key, values in self.values.items()}
 
 
 def as_rows(rows: list[RowView]) -> dict[Any, tuple[dict[str, Any], set[str]]]:
-    """A table's rows as a mirror has them."""
+    """Convert table rows to the format of `Mirror.rows`."""
     return {tuple(row.key.items()): (row.columns, set(row.cleared)) for row in rows}
 
 
 def follow(bench: Bench, place: ChangeCursor, *, limit: int = 1000, table: str | None = None) -> Iterator[ChangeView]:
-    """What a subscriber at this place is told until nothing is new; every page is read over a snapshot of its own."""
+    """Yield the changes after `place` until caught up, reading each page in a separate snapshot."""
     while True:
         page, after = bench.read(change_cursor.read_next_page, place, lambda text: table in (None, text), limit)
         assert len(page) <= limit
@@ -57,5 +57,5 @@ def follow(bench: Bench, place: ChangeCursor, *, limit: int = 1000, table: str |
 
 
 def told(bench: Bench, since: int = 0) -> list[ChangeView]:
-    """Every change beyond `since`."""
+    """Return all changes after `since`."""
     return list(follow(bench, bench.read(change_cursor.begin, since)))

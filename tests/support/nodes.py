@@ -1,4 +1,4 @@
-"""Whole nodes for tests: in this process on loopback, or as `python -m meshnode` in processes that can be killed."""
+"""Real nodes for tests, either in-process on loopback or in subprocesses that can be killed."""
 
 from __future__ import annotations
 
@@ -19,14 +19,14 @@ from meshnode.util.notifier import ChangeNotifier
 from support.forks import DEVNULL, PIPE, Running, fork
 from support.ports import free_port
 
-PATIENCE_S = 60.0  # seconds until a test that waits has failed
-LOOK_S = 1.0  # seconds between two looks that no bell asked for
+PATIENCE_S = 60.0  # timeout for every wait
+LOOK_S = 1.0  # polling interval when no change is signalled
 TABLE = "notes"
 KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"}
 
 
 def loopback(*peers: int, port: int = 0, name: str = "") -> Config:
-    """Settings of a node that hears and says nothing beyond this machine's loopback."""
+    """Return a config that keeps all traffic on loopback."""
     return Config(
         name=name,
         listen="127.0.0.1",
@@ -37,18 +37,18 @@ def loopback(*peers: int, port: int = 0, name: str = "") -> Config:
 
 
 def note(number: int, title: str = "") -> RowChange:
-    """A row of the table that the tests share."""
+    """Build a row of the shared test table."""
     return RowChange(key={"id": f"n{number:06}"}, columns={"title": title or f"title {number}", "done": number % 2})
 
 
 async def add_notes(*nodes: Operations) -> None:
-    """The table, at every one of them."""
+    """Create the shared test table on each node."""
     for node in nodes:
         await node.add_table(TABLE, KEY, COLUMNS)
 
 
 async def until(node: Node, holds: Callable[[], Awaitable[bool]], seconds: float = PATIENCE_S) -> None:
-    """Wait until it holds; looks whenever something changed at this node."""
+    """Wait until the condition holds, rechecking after each change on the node."""
     async with asyncio.timeout(seconds):
         while True:
             rung = node.storage.changed.listen()
@@ -58,7 +58,7 @@ async def until(node: Node, holds: Callable[[], Awaitable[bool]], seconds: float
 
 
 async def linked(node: Node, *others: Node) -> None:
-    """Wait until this node has a link to each of the others."""
+    """Wait until the node is connected to all the others."""
     wanted = {(await other.status()).site for other in others}
 
     async def holds() -> bool:
@@ -68,13 +68,13 @@ async def linked(node: Node, *others: Node) -> None:
 
 
 async def take(changes: AsyncIterator[ChangeView], count: int) -> list[ChangeView]:
-    """The next so many changes."""
+    """Return the next `count` changes."""
     async with asyncio.timeout(PATIENCE_S):
         return [await anext(changes) for _ in range(count)]
 
 
 async def changes_until(node: Operations, key: str, *, since: int = 0) -> list[ChangeView]:
-    """Every change beyond `since`, up to the one of the row with this id."""
+    """Return the changes after `since`, up to and including the one for row `key`."""
     seen: list[ChangeView] = []
     async with asyncio.timeout(PATIENCE_S):
         async for change in node.changes(since=since):
@@ -85,7 +85,7 @@ async def changes_until(node: Operations, key: str, *, since: int = 0) -> list[C
 
 
 async def pair_of_homes(folder: Path, ports: Sequence[int]) -> tuple[Path, Path]:
-    """Homes `a`, the founder, and `b`, joined, with the shared table; neither node runs, each dials the other."""
+    """Create two paired homes with the test table: `a` creates the mesh and `b` joins. Both are left stopped."""
     homes = folder / "a", folder / "b"
     async with Node(homes[0], config=loopback(port=ports[0], name="a")) as a:
         await add_notes(a)
@@ -96,10 +96,10 @@ async def pair_of_homes(folder: Path, ports: Sequence[int]) -> tuple[Path, Path]
 
 
 class Process:
-    """One `meshnode up` in a process of its own; `client` reaches it while it runs.
+    """A `meshnode up` subprocess, reachable through `client` while it runs.
 
-    It is forked, unless a command is to start it (`before`), another program than meshnode's own is the node, or a new
-    interpreter is asked for (`afresh`), as where memory counts.
+    It is forked unless it has a wrapper command (`before`), runs another `program`, or needs a new interpreter
+    (`afresh`), for example to measure memory.
     """
 
     def __init__(
@@ -113,7 +113,7 @@ class Process:
         self.home = home
         self.client: ControlClient
         self.said: list[str] = []
-        self.pid = 0  # of the node itself, whatever program started it
+        self.pid = 0  # the node's pid, not a wrapper's
         self._arguments = ["--home", str(home), "up", *arguments]
         self._before, self._program = before, program
         self._afresh = afresh or bool(before) or tuple(program) != ("-m", "meshnode")
@@ -124,17 +124,17 @@ class Process:
     def on_loopback(
         cls, home: Path, port: int, *peers: int, before: Sequence[str] = (), afresh: bool = False
     ) -> Process:
-        """A node that hears and says nothing beyond this machine's loopback."""
+        """Create a node that keeps all traffic on loopback."""
         dialed = [text for peer in peers for text in ("--peer", f"127.0.0.1:{peer}")]
         where = ("--no-mdns", "--listen", "127.0.0.1", "--port", str(port))
         return cls(home, *where, *dialed, before=before, afresh=afresh)
 
     async def start(self) -> None:
-        """Returns once it answers."""
+        """Start the node and wait until it responds."""
         self._process = await self._started()
         self.pid = 0
         assert self._process.stderr is not None
-        line = b""  # what it said before it was killed counts for nothing
+        line = b""  # ignore output from before a restart
         async with asyncio.timeout(PATIENCE_S):
             while b"is up on" not in line and b'"node-up"' not in line:
                 line = await self._process.stderr.readline()
@@ -159,11 +159,11 @@ class Process:
         )
 
     async def kill(self) -> None:
-        """SIGKILL: no goodbye, nothing flushed."""
+        """Send SIGKILL, so that the node cannot shut down or flush."""
         assert await self._ended(signal.SIGKILL) == -signal.SIGKILL
 
     async def stop(self) -> None:
-        """Ask it to end; it has to do so well."""
+        """Send SIGTERM and assert a clean exit."""
         assert await self._ended(signal.SIGTERM) == 0, self.said
 
     async def __aenter__(self) -> Self:
@@ -193,22 +193,22 @@ class Process:
 
 
 class Load:
-    """Writes batches of rows at a node until it is told to stop or the node is gone; knows what was acknowledged."""
+    """Writes batches of rows to a node until stopped or the node fails, and counts the acknowledged rows."""
 
     def __init__(self, node: Operations, *, batch: int = 250) -> None:
-        self.written = 0  # rows up to here are acknowledged
+        self.written = 0  # number of acknowledged rows
         self._node = node
         self._batch = batch
         self._stopping = False
 
     async def run(self) -> None:
-        """Goes on until `stop`, or raises what ended it."""
+        """Write until `stop` is called. Errors propagate."""
         while not self._stopping:
             await self._node.import_rows(TABLE, [note(self.written + each) for each in range(self._batch)])
             self.written += self._batch
 
     def stop(self) -> None:
-        """After the batch under way."""
+        """Stop after the current batch."""
         self._stopping = True
 
 

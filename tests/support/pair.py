@@ -1,7 +1,7 @@
-"""Reference driver of `Session`: nodes on real databases joined in memory, with crashes wherever a test wants them.
+"""A reference driver for `Session`: nodes on real databases, connected in memory, with crash injection.
 
-`Node` owns a database and its sessions, as the real node does; `Wire` is one link: two ordered byte streams each way.
-A `Wire` offers its possible next steps; a test takes them in any order, or lets `Mesh.settle` run until all is quiet.
+`Node` owns a database and its sessions, like a real node. `Wire` is a connection with two ordered byte streams in each
+direction. It lists its possible next steps; a test runs them in any order, or calls `settle` to run them all.
 """
 
 from __future__ import annotations
@@ -58,7 +58,7 @@ class Stopped(Exception):
 
 
 class Node:
-    """One device: a database, what it knows in memory, and the sessions that it has."""
+    """A device with its database, in-memory state and sessions."""
 
     def __init__(self, folder: Path, number: int, time: TestTime, features: tuple[str, ...] = FEATURES) -> None:
         self.folder, self.number, self.time = folder, number, time
@@ -97,7 +97,7 @@ class Node:
         self.context = Context(database, env, self.key, load_membership)
 
     def crash(self) -> None:
-        """Kill the process and start it again: memory and links are gone, the disk is not."""
+        """Simulate a crash and restart, which loses memory and connections but keeps the database."""
         self.fuse = None
         for end in list(self.ends):
             end.wire.cut()
@@ -105,7 +105,7 @@ class Node:
         self.open()
 
     def lose(self, backup: bytes | None = None) -> None:
-        """The database is gone, or an old copy was put in its place."""
+        """Restart with an empty database, or with one restored from `backup`."""
         for end in list(self.ends):
             end.wire.cut()
         self.context.db.close()
@@ -116,7 +116,7 @@ class Node:
         self.open()
 
     def backup(self) -> bytes:
-        """A copy of the database as it is now."""
+        """Return a copy of the database."""
         copy = self.folder / "copy.db"
         with sqlite3.connect(self.path) as source, sqlite3.connect(copy) as target:
             source.backup(target)
@@ -135,25 +135,25 @@ class Node:
     # --- Membership and tables.
 
     def admit(self, *records: bytes) -> None:
-        """Records that this node has from elsewhere."""
+        """Add records obtained out of band."""
         with self.context.transaction() as tx:
             add_records(self.context, tx, records, peer=None)
         self.grew()
 
     def create_notes(self) -> None:
-        """The table that the tests write."""
+        """Create and register the test table."""
         with self.context.transaction() as tx:
             tx.execute("CREATE TABLE notes (id TEXT NOT NULL PRIMARY KEY, title TEXT) WITHOUT ROWID")
             self.context.tables.mark_registered(tx, self.context.tables.entry(tx, *NOTES), own_numbers=False)
 
-    # --- Policy, changed while links are up as the node does it.
+    # --- Policy changes with open connections, as in a real node.
 
     def take(self, policy: Policy) -> PolicyChange:
-        """Put a policy in force."""
+        """Apply a policy."""
         return self._told(apply_policy(self.context, policy, linked=self.linked))
 
     def classify(self, table_class: TableClass, table: tuple[str, str] = NOTES) -> PolicyChange:
-        """Say what a table is to the mesh."""
+        """Set a table's class."""
         return self._told(classify(self.context, *table, table_class, linked=self.linked))
 
     @property
@@ -172,7 +172,7 @@ class Node:
     # --- Events.
 
     def event(self, row: str, title: str | None, *, table: tuple[str, str] = NOTES, hlc: Hlc | None = None) -> Event:
-        """A signed write of this site; `title` None deletes."""
+        """Sign an upsert, or a delete if `title` is None."""
         return author_event(
             self.key,
             MESH_ID,
@@ -184,7 +184,7 @@ class Node:
         )
 
     def write(self, row: str, title: str | None, *, table: tuple[str, str] = NOTES) -> Event:
-        """Author one event and tell the sessions."""
+        """Write one event and notify the sessions."""
         event: list[Event] = []
 
         def work(tx: Tx) -> list[ValidationResult]:
@@ -203,46 +203,46 @@ class Node:
         return event[0]
 
     def grew(self, but: Session | None = None) -> None:
-        """Tell every session that there may be something to send, and what this node asks for."""
+        """Notify every session except `but` that the log has grown."""
         for end in self.ends:
             if end.session is not but and not end.session.closed:
                 end.carry_out(end.session.log_grew(self.time.now_ms))
 
     @property
     def linked_to(self) -> list[bytes]:
-        """Whom this node says that it is linked to."""
+        """The sites that this node reports as connected."""
         return [end.peer.site for end in self.ends if end.session.hello is not None]
 
     def tell_links(self) -> None:
-        """Tell every session whom this node is linked to."""
+        """Pass the list of connected sites to every session."""
         linked = self.linked_to
         for end in list(self.ends):
             end.carry_out(end.session.linked(linked, self.time.now_ms))
 
     def ask(self) -> None:
-        """Tell every session what this node asks of its peer."""
+        """Pass each session the outstanding requests for its peer."""
         for end in self.ends:
             asked = outstanding_requests(self.context, end.peer.site, PATH)
             end.carry_out(end.session.requests(asked, self.time.now_ms))
 
-    # --- Looking.
+    # --- Queries.
 
     def rows(self) -> dict[str, str | None]:
-        """The table as SQL shows it."""
+        """Return the titles in the SQL table, by id."""
         return dict(self.query("SELECT id, title FROM notes ORDER BY id"))
 
     def events(self) -> set[bytes]:
-        """Every event in the log."""
+        """Return every event in the log."""
         return {row[0] for row in self.query("SELECT event FROM meshnode_log")}
 
     def query(self, sql: str, *values: object) -> list[tuple[object, ...]]:
-        """Rows of this node's database."""
+        """Run a query on this node's database."""
         with self.context.transaction() as tx:
             return tx.execute(sql, values).fetchall()  # type: ignore[no-any-return]
 
 
 class End:
-    """One node's end of a wire: its session, what has arrived and is unread, and the jobs it waits for."""
+    """One node's end of a wire: its session, unread input and pending jobs."""
 
     def __init__(self, wire: Wire, node: Node, peer: Node, *, introduce: tuple[bytes, ...] = ()) -> None:
         self.wire, self.node, self.peer = wire, node, peer
@@ -267,7 +267,7 @@ class End:
         node.ends.append(self)
 
     def start(self) -> None:
-        """The peer is authenticated and a member."""
+        """Start the session once the peer is authenticated as a member."""
         self.carry_out(self.session.start(open_link(self.node.context, self.peer.site, PATH), self.now_ms))
 
     @property
@@ -279,7 +279,7 @@ class End:
         return self.wire.right if self is self.wire.left else self.wire.left
 
     def carry_out(self, effects: list[Effect]) -> None:
-        """What the real link does with effects."""
+        """Execute effects as the real session driver does."""
         for effect in effects:
             self.effects.append(effect)
             match effect:
@@ -320,7 +320,7 @@ class End:
             self.start()
 
     def steps(self) -> list[Callable[[], None]]:
-        """What may happen next at this end, in no particular order."""
+        """Return the possible next steps at this end, in no particular order."""
         if self.wire.is_cut:
             return []
         possible: list[Callable[[], None]] = []
@@ -333,15 +333,15 @@ class End:
         return possible
 
     def read_control(self) -> None:
-        """The next bytes of the control stream arrive."""
+        """Deliver the next chunk of the control stream."""
         self.carry_out(self.session.control_untrusted(self.control.popleft(), self.now_ms))
 
     def read_events(self) -> None:
-        """The next bytes of the event stream arrive."""
+        """Deliver the next chunk of the event stream."""
         self.carry_out(self.session.events_untrusted(self.events.popleft(), self.now_ms))
 
     def run_job(self) -> None:
-        """The writer thread runs the oldest job."""
+        """Run the oldest job, as the writer thread would."""
         job = self.jobs.popleft()
         try:
             reply, committed = run_job(self.lane, job)
@@ -356,7 +356,7 @@ class End:
             self.node.ask()
 
     def timer(self) -> None:
-        """The moment that the session waits for, if it has come."""
+        """Fire the session's timer if it is due."""
         due = self.session.next_timer()
         if due is not None and due <= self.now_ms:
             self.carry_out(self.session.timer(self.now_ms))
@@ -365,7 +365,7 @@ class End:
 
 
 class Wire:
-    """One link between two nodes; cutting it loses all that is under way."""
+    """A connection between two nodes."""
 
     def __init__(self, left: Node, right: Node, *, introduce: tuple[bytes, ...] = (), start: bool = True) -> None:
         self.is_cut = False
@@ -377,7 +377,7 @@ class Wire:
                     end.start()
 
     def cut(self) -> None:
-        """The link is lost."""
+        """Drop the connection and everything in flight."""
         self.is_cut = True
         for end in (self.left, self.right):
             end.control.clear()
@@ -388,16 +388,16 @@ class Wire:
                 end.node.tell_links()
 
     def steps(self) -> list[Callable[[], None]]:
-        """What may happen next on this link."""
+        """Return the possible next steps at both ends."""
         return [] if self.is_cut else self.left.steps() + self.right.steps()
 
     def settle(self, limit: int = 10_000) -> None:
-        """Run until nothing is under way."""
+        """Run until idle."""
         settle([self], limit)
 
 
 def settle(wires: list[Wire], limit: int = 10_000) -> None:
-    """Run all links, one step each in turn, until nothing is under way."""
+    """Step the wires round-robin until all are idle."""
     for _ in range(limit):
         possible = [step for wire in wires for step in wire.steps()[:1]]
         if not possible:
@@ -408,7 +408,7 @@ def settle(wires: list[Wire], limit: int = 10_000) -> None:
 
 
 def mesh(folder: Path, count: int, *, tables: bool = True, features: tuple[str, ...] = FEATURES) -> list[Node]:
-    """Nodes that are members of one mesh, each with the table."""
+    """Create the nodes of one mesh, by default with the test table."""
     time = TestTime()
     nodes = [Node(folder / str(number), number, time, features) for number in range(1, count + 1)]
     first = nodes[0]

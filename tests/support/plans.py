@@ -1,6 +1,6 @@
-"""Random tables, writes and steps for the runs against the reference model, drawn from pools (`support.laws.numbers`).
+"""Random tables, writes and steps for the reference model tests (see `support.laws.numbers`).
 
-A table, a write or a step is one number: a place in a pool that a fixed seed filled beforehand, the simplest one first.
+Each is drawn as one number: an index into a pool generated from a fixed seed, with the simplest item first.
 """
 
 from __future__ import annotations
@@ -18,7 +18,7 @@ from support.laws import numbers, pick
 
 T = TypeVar("T")
 Step = tuple[Any, ...]
-Stop = tuple[int, bool]  # before which statement, and whether the process lives on
+Stop = tuple[int, bool]  # (statement to fail at, whether the process survives)
 
 LAST = 12  # the highest clock of a write, in ms after the tests' start
 TABLES = ("t", "s.t")
@@ -42,11 +42,11 @@ ODD_KEYS: tuple[Mapping[str, Any], ...] = ({"no": 1}, {"ID": 1}, {"id": 1, "no":
 
 @dataclass(frozen=True)
 class Schema:
-    """One table as an application might declare it; `{}` stands for its name, `[]` for its name inside of another."""
+    """A table definition. `{}` stands for the quoted table name, and `[]` for the name inside another identifier."""
 
     create: str
     triggers: tuple[str, ...] = ()
-    usable: bool = True  # False: it cannot be a destination
+    usable: bool = True  # whether the table can be replicated
 
     def statements(self, table: str) -> tuple[str, ...]:
         quoted = f'"{table}"'
@@ -55,7 +55,7 @@ class Schema:
 
 @dataclass(frozen=True)
 class Write:
-    """One event to be; the place of its row among the keys of its table decides whether that can take it."""
+    """A planned event. `row` indexes the table's candidate keys, which determines whether the key is valid."""
 
     site: int
     clock: int
@@ -66,15 +66,15 @@ class Write:
 
 @dataclass(frozen=True)
 class Plan:
-    """What one case does, in order; afterwards every table exists, and `end` follows with its own steps."""
+    """One test case: run `steps`, create any missing tables, then run `end` and the `late` steps."""
 
-    schemas: Mapping[str, tuple[Schema, Schema]]  # of each table: the first one, and what it may become
+    schemas: Mapping[str, tuple[Schema, Schema]]  # per table: the initial schema and a migration target
     horizons: Mapping[str, int]
     steps: tuple[Step, ...]
     end: Step
-    stop: Stop | None  # of what ends it
+    stop: Stop | None  # fault to inject during `end`
     late: tuple[Step, ...]
-    paged: bool  # everything that is done in pages is done in pages of two
+    paged: bool  # use a page size of two for all paged work
 
 
 # --- tables
@@ -86,7 +86,7 @@ def _column(chooser: random.Random, name: str, types: tuple[str, ...]) -> str:
 
 
 def _key(chooser: random.Random, types: tuple[str, ...], *, strict: bool) -> tuple[list[str], str]:
-    """Columns of the key, and the constraint where it is not said with the column."""
+    """Return the key columns and the table constraint, which is empty for an inline primary key."""
     if chooser.random() < 0.3:
         pair = [f'"{name}" {chooser.choice(types)} NOT NULL' for name in ("id", "no")]
         return chooser.sample(pair, 2), chooser.choice(('PRIMARY KEY ("id", "no")', 'PRIMARY KEY ("no" DESC, "id")'))
@@ -98,7 +98,7 @@ def _key(chooser: random.Random, types: tuple[str, ...], *, strict: bool) -> tup
 
 
 def _triggers(chooser: random.Random, names: list[str]) -> tuple[str, ...]:
-    """One condition for new and for changed rows alike: otherwise rows would depend on the order of events."""
+    """Use the same condition for INSERT and UPDATE; otherwise rows would depend on the order of events."""
     if not names or chooser.random() < 0.75:
         return ()
     name, refused, raised = chooser.choice(names), chooser.choice(("1", "'x'", "NULL")), chooser.choice(RAISES)
@@ -127,7 +127,7 @@ def _schema(chooser: random.Random) -> Schema:
 
 
 def keys_of(schema: Schema) -> tuple[Mapping[str, Any], ...]:
-    """Row keys to try on a table: three that name a row of it, then some that may not."""
+    """Return candidate row keys: three valid ones, followed by some that may be invalid."""
     judge = judge_of("t", schema.statements("t"))
     tried = [dict(zip(judge.key, values, strict=True)) for values in product(KEY_VALUES, repeat=len(judge.key))]
     fit, unfit = [each for each in tried if judge.resolves(each)], [each for each in tried if not judge.resolves(each)]
@@ -155,7 +155,7 @@ def _write(chooser: random.Random) -> Step:
 def _migration(chooser: random.Random) -> Step:
     table, name = chooser.choice(("t", *TABLES)), chooser.choice(NAMES)
     declared, kind = chooser.choice(TYPES), chooser.choice((*PLAIN, *FILLED))
-    if declared in STRICT_TYPES and kind in FILLED:  # SQLite adds defaults that the same type refuses in a new row
+    if declared in STRICT_TYPES and kind in FILLED:  # ADD COLUMN accepts defaults that an INSERT would reject
         kind = FILLED[1] if declared == "TEXT" else FILLED[2] if declared == "BLOB" else FILLED[0]
     added = f'"{name}" {declared} {kind}'.strip()
     return chooser.choice(
@@ -235,7 +235,7 @@ HORIZONS = _pool(6, 60, _horizons, {})
 
 @st.composite
 def plans(draw: st.DrawFn, *, migrating: bool) -> Plan:
-    """Cases whose tables stay as they are, or that change them on the way."""
+    """Generate plans, with schema changes if `migrating` is set."""
     return plan_of(draw(numbers(min_size=14, max_size=50)), migrating=migrating)
 
 
@@ -256,7 +256,7 @@ def plan_of(drawn: list[int], *, migrating: bool) -> Plan:
 
 
 def batches(steps: tuple[Step, ...]) -> Iterator[tuple[list[Write], Step | None]]:
-    """Writes up to each step of another kind, which is what delivers them."""
+    """Yield each run of consecutive writes with the step that follows it."""
     gathered: list[Write] = []
     for step in steps:
         if step[0] == "write":

@@ -1,4 +1,4 @@
-"""Real endpoints that record what happens to them, and bare aioquic peers that misbehave on purpose."""
+"""Real endpoints that record their activity, and plain aioquic peers that misbehave on purpose."""
 
 from __future__ import annotations
 
@@ -28,32 +28,32 @@ ALICE = SiteKey.from_seed(b"certificate fixtures: site alice")
 BOB = SiteKey.from_seed(b"certificate fixtures: site  bob ")
 STRANGER = SiteKey.from_seed(b"certificate fixtures: a stranger")
 CAROL = SiteKey.from_seed(b"a site that runs a real endpoint")
-PATIENCE_S = 20.0  # seconds until a test that waits has failed
+PATIENCE_S = 20.0  # timeout for every wait
 
-# Short where a test waits for the time to pass; the machine may be busy, so not where it waits for an answer.
+# Shorten only the timeouts that tests wait out. Response timeouts stay long because the machine may be busy.
 FAST = EndpointConfig(introduce_s=0.2, duplicate_ping_s=1.0)
 
 
 def identity(key: SiteKey, mesh: bytes = MESH) -> EndpointIdentity:
-    """A fresh TLS identity, as at a start."""
+    """Create a TLS identity, as a node does at startup."""
     return EndpointIdentity.create(mesh, key, 1_760_000_000_000)
 
 
 class Recorder:
-    """Lists that can be waited on: no test sleeps for something to happen."""
+    """Lets tests wait for recorded events without sleeping."""
 
     def __init__(self) -> None:
         self._changed: list[asyncio.Future[None]] = []
 
     def changed(self) -> None:
-        """Something was recorded."""
+        """Wake all waiters."""
         waiting, self._changed = self._changed, []
         for future in waiting:
             if not future.done():
                 future.set_result(None)
 
     async def until(self, condition: Callable[[], bool]) -> None:
-        """Wait until the condition holds, looking whenever something was recorded."""
+        """Wait until the condition holds, rechecking after each recorded event."""
         async with asyncio.timeout(PATIENCE_S):
             while not condition():
                 future = asyncio.get_running_loop().create_future()
@@ -63,7 +63,7 @@ class Recorder:
 
 @dataclass
 class Seen:
-    """One link and everything that came over it."""
+    """A connection and the data received on it."""
 
     link: Link
     control: bytearray = field(default_factory=bytearray)
@@ -73,7 +73,7 @@ class Seen:
 
 @contextmanager
 def mute(endpoint: Endpoint) -> Iterator[None]:
-    """While it is entered, whatever the endpoint sends is lost."""
+    """Drop everything that the endpoint sends within the block."""
     sock = endpoint._socket
     one, many = sock.send, sock.send_all
     sock.send, sock.send_all = lambda data, address: True, lambda flight: []  # type: ignore[method-assign]
@@ -84,14 +84,14 @@ def mute(endpoint: Endpoint) -> Iterator[None]:
 
 
 def cut_off(endpoint: Endpoint) -> None:
-    """The host falls off the network: nothing comes, nothing goes."""
+    """Drop all traffic to and from the endpoint."""
     endpoint._socket.send_all = lambda flight: []  # type: ignore[method-assign]
     endpoint._socket.send = lambda data, address: True  # type: ignore[method-assign]
     endpoint._socket._on_datagrams = lambda batch: None
 
 
 class Station(Recorder):
-    """An endpoint with members, and what it reported."""
+    """An endpoint with a member list that records its connections and notices."""
 
     def __init__(self, members: set[bytes]) -> None:
         super().__init__()
@@ -104,7 +104,7 @@ class Station(Recorder):
         self.take: Callable[[Seen], None] = lambda seen: None
 
     def admit(self, site: bytes, public_key: bytes, alpn: str) -> Admission:
-        """Membership as two sets."""
+        """Decide admission from the `members` and `retired` sets."""
         if site in self.retired:
             return Admission.RETIRED
         if alpn != ALPN_SYNC:
@@ -112,7 +112,7 @@ class Station(Recorder):
         return Admission.MEMBER if site in self.members else Admission.UNKNOWN
 
     def on_link(self, link: Link) -> None:
-        """Record everything."""
+        """Record a new connection and all its activity."""
         seen = Seen(link)
 
         def closed(code: CloseCode | None, reason: str, local: bool) -> None:
@@ -138,7 +138,7 @@ class Station(Recorder):
         self.changed()
 
     async def first(self) -> Seen:
-        """The first link, once there is one."""
+        """Wait for the first connection and return it."""
         await self.until(lambda: bool(self.links))
         return self.links[0]
 
@@ -147,7 +147,7 @@ class Station(Recorder):
         return [kind for kind, _, _ in self.notices]
 
     def of(self, link: Link) -> Seen:
-        """What was recorded about a link."""
+        """Return the recording of a connection."""
         return next(seen for seen in self.links if seen.link is link)
 
 
@@ -161,7 +161,7 @@ async def station(
     own: EndpointIdentity | None = None,
     **changes: Any,
 ) -> AsyncIterator[Station]:
-    """A listening endpoint on loopback."""
+    """Run an endpoint on loopback."""
     here = Station({member.site for member in members})
     here.endpoint = await Endpoint.create(
         "127.0.0.1",
@@ -181,7 +181,7 @@ async def station(
 def bare_configuration(
     fixture: str | None, *, alpn: str = ALPN_SYNC, is_client: bool = True, **changes: Any
 ) -> QuicConfiguration:
-    """aioquic's own configuration with the certificate of a fixture, or with none."""
+    """Return a plain aioquic configuration with the fixture's certificate, if any."""
     configuration = QuicConfiguration(
         is_client=is_client, alpn_protocols=[alpn], verify_mode=ssl.CERT_NONE, idle_timeout=PATIENCE_S, **changes
     )
@@ -191,14 +191,14 @@ def bare_configuration(
 
 
 def present(configuration: QuicConfiguration, pem: bytes) -> None:
-    """Put certificates and key of a fixture file into a configuration."""
+    """Load the certificates and key from a PEM fixture into a configuration."""
     certificates, _, secret = pem.partition(b"-----BEGIN PRIVATE KEY-----")
     configuration.certificate, *configuration.certificate_chain = load_pem_x509_certificates(certificates)
     configuration.private_key = load_pem_private_key(b"-----BEGIN PRIVATE KEY-----" + secret)
 
 
 class Bare(QuicConnectionProtocol, Recorder):
-    """A peer that is nothing but aioquic."""
+    """A plain aioquic peer."""
 
     def __init__(self, quic: QuicConnection, stream_handler: object = None) -> None:
         QuicConnectionProtocol.__init__(self, quic)
@@ -214,7 +214,6 @@ class Bare(QuicConnectionProtocol, Recorder):
             self.transmit()
 
     def quic_event_received(self, event: events.QuicEvent) -> None:
-        """Record it."""
         self.events.append(event)
         if isinstance(event, events.StreamDataReceived):
             self.received.setdefault(event.stream_id, bytearray()).extend(event.data)
@@ -222,11 +221,11 @@ class Bare(QuicConnectionProtocol, Recorder):
 
     @property
     def quic(self) -> QuicConnection:
-        """The connection, to do with as a test likes."""
+        """The underlying connection, for tests to manipulate."""
         return self._quic
 
     def find(self, kind: type[Any]) -> Any:
-        """The first recorded event of a kind."""
+        """Return the first recorded event of this type, or None."""
         return next((event for event in self.events if isinstance(event, kind)), None)
 
     def send(self, stream_id: int, data: bytes, end_stream: bool = False) -> None:
@@ -235,7 +234,7 @@ class Bare(QuicConnectionProtocol, Recorder):
         self.transmit()
 
     def write_crypto(self, epoch: Epoch, data: bytes, *, instead: bool = False) -> None:
-        """Say something in TLS, `instead` of what is queued."""
+        """Write raw TLS data. With `instead`, discard the data already queued."""
         stream = self._quic._crypto_streams[epoch]
         if instead:
             stream.sender = QuicStreamSender(stream_id=None, writable=True)
@@ -247,7 +246,7 @@ class Bare(QuicConnectionProtocol, Recorder):
         await self.until(lambda: self.find(events.HandshakeCompleted) is not None)
 
     async def close_code(self) -> int:
-        """The application close code that the other side gave."""
+        """Wait for the peer to close the connection and return its application close code."""
         await self.until(lambda: self.find(events.ConnectionTerminated) is not None)
         ending = self.find(events.ConnectionTerminated)
         assert ending.frame_type is None, f"no application close: {ending}"

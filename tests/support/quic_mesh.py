@@ -1,4 +1,4 @@
-"""A full mesh of whole nodes over QUIC on loopback, and the bytes of their streams."""
+"""A full mesh of real nodes over QUIC on loopback, with stream traffic measurement."""
 
 from __future__ import annotations
 
@@ -16,12 +16,12 @@ from support.timed_mesh import Carried
 
 SINGLE_EVERY_S = 1.0
 BATCHES = 8
-QUIET_S = 65.0  # seconds until what was gathered has gone out
+QUIET_S = 65.0  # long enough for all deferred frames to be sent
 
 
 @asynccontextmanager
 async def full_mesh(folder: Path, count: int) -> AsyncIterator[list[Node]]:
-    """Nodes that are all linked to each other, with one table."""
+    """Run fully connected nodes that share one table."""
     ports = [free_port() for _ in range(count)]
     async with AsyncExitStack() as stack:
         first = await stack.enter_async_context(Node(folder / "0", config=loopback(port=ports[0], name="node 0")))
@@ -39,13 +39,13 @@ async def full_mesh(folder: Path, count: int) -> AsyncIterator[list[Node]]:
 
 
 async def _knows_all_links(node: Node, count: int) -> bool:
-    """Whether every peer said that it is linked to everybody else."""
+    """Return whether every peer has reported connections to all the others."""
     return [len(heard.links) for heard in node._mesh.peer_states.values()] == [count - 2] * (count - 1)
 
 
 @contextmanager
 def counted() -> Iterator[Callable[[], Carried]]:
-    """Every frame that any node of this process sends meanwhile, greetings of links that stand already excluded."""
+    """Count the frames that all nodes in this process send within the block."""
     readers: dict[tuple[Link, str], FrameReader] = {}
     found = Carried()
     originals = {name: getattr(Link, name) for name in ("send_control", "send_events")}
@@ -71,7 +71,7 @@ def counted() -> Iterator[Callable[[], Carried]]:
 
 
 async def measure_over_quic(folder: Path, count: int, writes: int) -> dict[str, Measured]:
-    """Single writes, one a second, then batches; everything at rest before and after."""
+    """Measure one write per second, then batches. The mesh settles before and after each phase."""
     async with full_mesh(folder, count) as nodes:
         await _rest(nodes)
         results = {}
@@ -107,7 +107,7 @@ async def _last_position(node: Node) -> int:
 
 
 async def _events(node: Node, after: int, size: int) -> list[list[bytes]]:
-    """The events beyond a position of the log, in the order in which they were written, as many to each write."""
+    """Return the events after a log position in write order, in groups of `size`."""
     sql = "SELECT event FROM meshnode_log WHERE position > ? ORDER BY physical, logical"
     log = await node.storage.read(lambda tx: [bytes(row[0]) for row in tx.execute(sql, (after,)).fetchall()])
     return [log[start : start + size] for start in range(0, len(log), size)]

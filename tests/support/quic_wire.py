@@ -1,4 +1,4 @@
-"""Two connections on a path without sockets, in virtual time: a test says what it carries, loses and delays."""
+"""A QUIC client and server on a simulated path in virtual time, with configurable loss and delay."""
 
 from __future__ import annotations
 
@@ -17,17 +17,20 @@ _STREAM = 0
 
 
 class Side:
-    """One end, its address, and what came to it."""
+    """One endpoint, its address and the events that it received."""
 
     def __init__(self, quic: MutualConnection, address: tuple[str, int]) -> None:
         self.quic = quic
         self.address = address
         self.events: list[QuicEvent] = []
-        self.received = 0  # bytes of the stream
+        self.received = 0  # stream bytes
 
 
 class Wire:
-    """`carries` says which datagrams arrive (size, time), `takes` what the interface lets out; 10 ms each way."""
+    """A path with a default delay of 10 ms each way.
+
+    `carries(size, time)` decides whether a datagram arrives, and `takes(size)` whether the interface can send it.
+    """
 
     def __init__(
         self, carries: Callable[[int, float], bool] = lambda size, now: True, *, delay_s: float = 0.01
@@ -35,8 +38,8 @@ class Wire:
         self.now = 1000.0
         self.carries = carries
         self.takes: Callable[[int], bool] = lambda size: True
-        self.sent: list[int] = []  # sizes, by either side
-        self.handshake: list[int] = []  # those of them with a long header
+        self.sent: list[int] = []  # datagram sizes, in both directions
+        self.handshake: list[int] = []  # sizes of long-header datagrams
         self._delay_s = delay_s
         self._numbers = count()
         self._flying: list[tuple[float, int, Side, bytes]] = []
@@ -56,10 +59,10 @@ class Wire:
             configuration=settings, datagram_sizes=DATAGRAM_SIZES, original_destination_connection_id=original
         )
 
-    # --- what a test does
+    # --- Test interface
 
     def send(self, side: Side, size: int) -> None:
-        """Bytes on the client's first stream."""
+        """Send `size` bytes on the client's first stream."""
         side.quic.send_stream_data(_STREAM, bytes(size))
         self._transmit(side)
 
@@ -68,14 +71,14 @@ class Wire:
         self._transmit(side)
 
     def run(self, seconds: float) -> None:
-        """Let so much time pass."""
+        """Advance virtual time."""
         end = self.now + seconds
         while (at := self._next()) is not None and at <= end:
             self._step(at)
         self.now = end
 
     def until(self, condition: Callable[[], bool], within_s: float = 60.0) -> float:
-        """Let time pass until it holds, and say how much that was."""
+        """Advance time until the condition holds and return the elapsed seconds."""
         begun = self.now
         while not condition():
             at = self._next()
@@ -84,7 +87,7 @@ class Wire:
             self._step(at)
         return self.now - begun
 
-    # --- how it works
+    # --- Internals
 
     def _next(self) -> float | None:
         timers = [at for side in (self.client, self.server) if (at := side.quic.get_timer()) is not None]

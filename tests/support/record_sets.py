@@ -1,4 +1,4 @@
-"""Generated sets of records among a few sites, for laws of membership."""
+"""Generated record sets for membership property tests."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ SITES = [site_key(number) for number in range(6)]
 
 @st.composite
 def record_sets(draw: st.DrawFn) -> list[Record]:
-    """Records among six sites, most of them signed by somebody who may at some time."""
+    """Generate records among six sites. Most signers are authorized at some point."""
     site = st.sampled_from(SITES)
     issued = st.integers(0, 12)
     datas = founding(SITES[1], 0)

@@ -1,4 +1,4 @@
-"""Sites by number and records signed by them at a given HLC."""
+"""Numbered test sites, and membership records that they sign at a given HLC."""
 
 from __future__ import annotations
 
@@ -23,7 +23,7 @@ MESH_ID = bytes(range(16))
 
 @cache
 def site_key(number: int) -> SiteKey:
-    """The same key for the same number, everywhere."""
+    """Return the deterministic key of a numbered site."""
     return SiteKey.from_seed(number.to_bytes(32, "big"))
 
 
@@ -31,12 +31,12 @@ FOUNDER = site_key(0)
 
 
 def parsed(data: bytes) -> Record:
-    """A record as the walk takes it."""
+    """Parse a record for membership evaluation."""
     return parse_record_untrusted(split_record_untrusted(data), data)
 
 
 def sealed(signer: SiteKey, body: Body, mesh_id: bytes = MESH_ID) -> bytes:
-    """The exact bytes of one record."""
+    """Sign and encode a record."""
     return seal_record(signer, mesh_id, body)
 
 
@@ -56,5 +56,5 @@ def retirement(signer: SiteKey, subject: SiteKey, issued: int, *, cutoff: int, h
 
 
 def founding(device: SiteKey, issued: int = 1) -> list[bytes]:
-    """What the recovery key signs at the beginning."""
+    """Return the records that the recovery key signs when a mesh is created."""
     return [vouch(FOUNDER, device, issued, "first"), role(FOUNDER, device, issued)]

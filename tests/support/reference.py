@@ -1,4 +1,4 @@
-"""Profile §5 as a plain fold over a set of events: what each row has to be, from the page alone."""
+"""The reference model: each row as a plain fold over a set of events, written from profile §5 alone."""
 
 from __future__ import annotations
 
@@ -7,7 +7,7 @@ from dataclasses import dataclass, field
 from typing import Any, Protocol
 
 Clock = tuple[int, int]
-Rank = tuple[Any, ...]  # (physical, logical, site, event id); the empty one, which every rank beats, stands for none
+Rank = tuple[Any, ...]  # (physical, logical, site, event id); the empty tuple means none and sorts lowest
 Key = tuple[tuple[str, str], ...]
 Cells = tuple[Any, ...]
 
@@ -29,23 +29,23 @@ class Fact:
 
 
 class Table(Protocol):
-    """What the model asks of a SQL table; SQLite itself answers (`support.judge`)."""
+    """The model's interface to a SQL table, implemented with SQLite in `support.judge`."""
 
     @property
-    def columns(self) -> Iterable[str]: ...  # without those of the key
-    def resolves(self, key: Mapping[str, Any]) -> bool: ...  # exactly the key columns, and each keeps its value
-    def takes(self, column: str, value: Any) -> bool: ...  # False where a STRICT type refuses it
-    def shown(self, key: Mapping[str, Any], values: Mapping[str, Any]) -> Cells | None: ...  # None: not allowed
+    def columns(self) -> Iterable[str]: ...  # excluding key columns
+    def resolves(self, key: Mapping[str, Any]) -> bool: ...  # has exactly the key columns; no value is converted
+    def takes(self, column: str, value: Any) -> bool: ...  # False if a STRICT type rejects the value
+    def shown(self, key: Mapping[str, Any], values: Mapping[str, Any]) -> Cells | None: ...  # None if rejected
 
 
 @dataclass(frozen=True)
 class Row:
-    """The clocks of one row and its values; a row that a delete ended has a tombstone alone."""
+    """A row's clocks and values. A deleted row has only a tombstone."""
 
     key: Mapping[str, Any]
     tombstone: Rank = ()
-    upsert: Rank = ()  # of the newest upsert above the tombstone
-    columns: Mapping[str, tuple[Rank, Any]] = field(default_factory=dict)  # what won above the tombstone
+    upsert: Rank = ()  # rank of the newest upsert above the tombstone
+    columns: Mapping[str, tuple[Rank, Any]] = field(default_factory=dict)  # winning writes above the tombstone
 
     def values(self, table: Table) -> dict[str, Any]:
         """A cleared column is null, an unmaterialized one is absent."""
@@ -53,7 +53,7 @@ class Row:
         return {**cleared, **{name: value for name, (_, value) in self.columns.items()}}
 
     def cells(self, table: Table) -> Cells | None:
-        """What the SQL table holds of the row, None where it does not exist or has to be withheld."""
+        """Return the expected SQL row, or None if the row does not exist or must be withheld."""
         return table.shown(self.key, self.values(table)) if self.upsert else None
 
 
@@ -63,9 +63,9 @@ def identity(key: Mapping[str, Any]) -> Key:
 
 
 def rows_of(facts: Iterable[Fact], name: str, table: Table, given: Mapping[Key, Row] = {}) -> dict[Key, Row]:
-    """Every row with clocks, by what was delivered: order, repeats and batches are unknown here.
+    """Compute every row from the delivered events, regardless of order, duplicates and batching.
 
-    `given` is what a horizon froze: rows as they stood, whose events are not among `facts` any more.
+    `given` contains the rows frozen by a horizon, whose events are no longer in `facts`.
     """
     by_row: dict[Key, list[Fact]] = {key: [] for key in given}
     for fact in {fact.event_id: fact for fact in facts}.values():

@@ -1,7 +1,7 @@
-"""One case against the reference model: the plan's steps on an engine, and what the model says of each.
+"""Run a plan on an engine and compare the results with the reference model.
 
-The model is told what happened in its own words: which events there are, how SQLite declares each table, where horizons
-stand. Verdicts are foretold, rows compared as the API and as SQL shows them, and the node checks itself.
+The model knows only the events, the SQLite table definitions and the horizons. The run predicts each verdict, compares
+rows through both the API and SQL, and runs the node's consistency check.
 """
 
 from __future__ import annotations
@@ -32,12 +32,12 @@ from support.reference import Clock, Fact, Key, Rank, Row, identity, rows_of
 
 T = TypeVar("T")
 
-OWN_MS = 6  # the node's own wall clock, in ms after the tests' start: among those of the others
+OWN_MS = 6  # the node's wall clock in ms after the test start time, within the range of the peers' clocks
 _SIGNED: dict[str, Event] = {}
 
 
 class StoppedError(BaseException):
-    """The fault hook raises it: nothing of the node may catch it."""
+    """Raised by the fault hook. It is a BaseException so that the node does not catch it."""
 
 
 def split(table: str) -> tuple[str, str]:
@@ -51,22 +51,22 @@ def _keys(schemas: tuple[Schema, Schema]) -> tuple[tuple[Mapping[str, Any], ...]
 
 
 class Run:
-    """The node, and what the model knows."""
+    """The node under test and the model's state."""
 
     def __init__(self, plan: Plan) -> None:
         self.plan = plan
         self.bench = MemoryBench()
         self.bench.time.now_ms = START_MS + OWN_MS
         self.events: dict[bytes, Event] = {}  # everything that was ever delivered or written
-        self.facts: dict[bytes, Fact] = {}  # what the node kept of it
-        self.tables: dict[str, Judge | None] = {}  # the registered ones; None while there is no table to write to
+        self.facts: dict[bytes, Fact] = {}  # the events that the node retained
+        self.tables: dict[str, Judge | None] = {}  # registered tables; None while missing or unusable
         self.horizons: dict[str, Clock] = dict.fromkeys(TABLES, (0, 0))
         self.given: dict[str, dict[Key, Row]] = {table: {} for table in TABLES}
         self.forgotten: set[tuple[str, Key]] = set()
-        self.cutoff: Clock | None = None  # of site 3
-        self.log_is_whole = True  # nothing was taken out of it
+        self.cutoff: Clock | None = None  # retirement cutoff of site 3
+        self.log_is_whole = True  # no events have been removed
         self._batches: list[list[Event]] = []
-        self.stop: Stop | None = None  # of the next job
+        self.stop: Stop | None = None  # fault to inject into the next job
         for table, at in plan.horizons.items():
             self.horizons[table] = (START_MS + at, 0)
             self.bench.engine.set_horizon(*split(table), Hlc(START_MS + at, 0))
@@ -74,7 +74,7 @@ class Run:
     # --- steps
 
     def go(self, steps: tuple[Step, ...], migrate: Callable[[Step], None]) -> None:
-        """Do all of them, and let every table exist at the end."""
+        """Run the steps, then create any missing tables."""
         for writes, step in batches(steps):
             if writes:
                 self.deliver([self._event(write) for write in writes])
@@ -100,7 +100,7 @@ class Run:
         self.settle()
 
     def attempt(self, work: Callable[[], T]) -> T:
-        """Do it; where a stop was asked for, end the node or its job before that statement, and do it again."""
+        """Run `work`. If a fault is scheduled, abort the job or crash the node at that statement, then retry."""
         if self.stop is None:
             return work()
         left, stays = self.stop
@@ -126,14 +126,14 @@ class Run:
             self.bench.fault = no_fault
 
     def settle(self) -> None:
-        """Let rows follow the schema to the end."""
+        """Process all pending schema changes."""
         while self.attempt(self.bench.engine.follow_schema):
             pass
 
     # --- events
 
     def key(self, table: str, clock: int, row: int) -> Mapping[str, Any]:
-        """Keys of what the table is first, and of what it may become."""
+        """Pick a key for the table's initial schema or for its migration target."""
         keys = _keys(self.plan.schemas[table])[clock % 2]
         return keys[row % len(keys)]
 
@@ -146,7 +146,7 @@ class Run:
         return _SIGNED[spelled]
 
     def deliver(self, events: list[Event]) -> None:
-        """One batch from a peer, whose verdicts are foretold."""
+        """Deliver a batch from a peer and check each verdict against the model."""
         self._batches.append(events)
         self.events.update((event.event_id, event) for event in events)
         found = self.attempt(lambda: self.bench.deliver_verified(events))
@@ -157,7 +157,7 @@ class Run:
         self.deliver(list(self.events.values()))
 
     def _verdicts(self, event: Event) -> tuple[str, ...]:
-        """What may become of an event (profile §6); what is kept is a fact from now on."""
+        """Return the allowed verdicts for an event (profile §6), and record it as a fact if it is retained."""
         table = event.table if event.schema == "main" else f"{event.schema}.{event.table}"
         judge, key, known = self.tables.get(table), event.key or {}, event.event_id in self.facts
         if not self.stands(event.site, (*event.hlc,)):
@@ -175,7 +175,7 @@ class Run:
         return (*maybe, "held" if judge is None else "applied")
 
     def stands(self, site: bytes, hlc: Clock) -> bool:
-        """Whether the signer's events of this clock are acceptable: site 3 may have been retired."""
+        """Return whether the site's events at this HLC are valid. Site 3 may have been retired."""
         return self.cutoff is None or site != site_key(3).site or hlc <= self.cutoff
 
     def is_forgotten(self, table: str, key: Mapping[str, Any]) -> bool:
@@ -186,7 +186,7 @@ class Run:
         self.facts[event.event_id] = fact
 
     def _write(self, table: str, key: Mapping[str, Any], columns: Mapping[str, Any] | None) -> None:
-        """A write of the node itself, which may be refused; its clock is beyond all that the node has seen."""
+        """Attempt a local write. If it is accepted, its HLC must exceed all that the node has seen."""
         newest = max((fact.hlc for fact in self.facts.values()), default=(0, 0))
         with suppress(MeshError):
             change = LocalChange(*split(table), key, columns)
@@ -198,7 +198,7 @@ class Run:
     # --- tables
 
     def create(self, table: str) -> None:
-        """Let there be a table that is registered and can be written to."""
+        """Ensure that the table exists, is usable and is registered."""
         if self.bench.sql("SELECT 1 FROM sqlite_master WHERE name = ?", f"{table}_away"):
             self.bench.sql(f'ALTER TABLE "{table}_away" RENAME TO "{table}"')
             self.look(table)
@@ -209,30 +209,30 @@ class Run:
             self.look(table)
 
     def make(self, table: str, schema: Schema) -> None:
-        """Drop what there is of the table and make it as declared."""
+        """Drop the table and any renamed copy, then create it from `schema`."""
         for name in (table, f"{table}_away"):
             self.bench.sql(f'DROP TABLE IF EXISTS "{name}"')
         for statement in schema.statements(table):
             self.bench.sql(statement)
 
     def look(self, table: str) -> None:
-        """What SQLite says of the table now."""
+        """Reload the table's definition from SQLite."""
         sql = "SELECT sql FROM sqlite_master WHERE tbl_name = ? AND type IN ('table', 'trigger') ORDER BY type"
         statements = tuple(each for (each,) in self.bench.sql(sql, table))
         judge = judge_of(table, statements) if statements else None
         self.tables[table] = judge if judge is not None and judge.usable else None
 
-    # --- what has to hold
+    # --- invariants
 
     def rows(self, table: str) -> dict[Key, Row]:
-        """The table as the model has it."""
+        """Return the rows that the model expects."""
         judge = self.tables[table]
         assert judge is not None
         facts = [fact for fact in self.facts.values() if fact.hlc >= self.horizons[table]]
         return rows_of(facts, table, judge, self.given[table])
 
     def compare(self) -> None:
-        """Every table against the model, as the API and as SQL shows it."""
+        """Compare every table with the model, through both the API and SQL."""
         self.settle()
         for table, judge in self.tables.items():
             assert judge is not None
@@ -248,21 +248,21 @@ class Run:
             assert sorted(map(repr, in_sql)) == sorted(repr(row) for row in cells.values() if row is not None)
 
     def check(self) -> None:
-        """The node against its own log; signatures are not in question here."""
+        """Check the node against its own log, without verifying signatures."""
         found = self.bench.read(check_store, sqlite3, lambda _site: None).differences
         away = [(table, "table") for table, judge in self.tables.items() if judge is None]
         assert [each for each in found if (each.table, each.where) not in away] == []
 
 
 def _look(tx: Tx, schema: str, name: str) -> tuple[dict[Key, list[tuple[str, str]]], tuple[int, int], bytes]:
-    """A table as the API shows it, how many rows it counts, and its digest."""
+    """Return a table's rows, row counts and digest as the API reports them."""
     table = queries.Table(tx, schema, name)
     rows = {identity(row.key): _typed(row.columns) for row in table.rows()}
     return rows, queries.row_counts(tx, table.destination), table.digest()[0]
 
 
 def _digest_of(rows: Iterable[Row], judge: Judge) -> bytes:
-    """Profile §13, by another implementation of CBOR, whose order of names is that of §2."""
+    """Compute the table digest (profile §5.8) independently with cbor2, whose key order matches §2."""
     pairs = {cbor2.dumps(row.key, canonical=True): [row.key, _stored(row, judge)] for row in rows}
     return blake3(cbor2.dumps([pairs[key] for key in sorted(pairs)], canonical=True)).digest()
 
@@ -272,14 +272,14 @@ def _stored(row: Row, judge: Judge) -> dict[str, Any]:
 
 
 def _typed(columns: Mapping[str, Any]) -> list[tuple[str, str]]:
-    """1, 1.0 and True are told apart."""
+    """Use reprs so that 1, 1.0 and True compare unequal."""
     return sorted((name, repr(value)) for name, value in columns.items())
 
 
 def below(rows: Iterable[Row], horizon: Clock, stays: Callable[[bytes, Clock], bool]) -> dict[Key, Row]:
-    """What a horizon froze of rows: the clocks below it, without those of events that are not acceptable any more.
+    """Return the row state frozen by a horizon: the clocks below it, excluding those of revoked events.
 
-    A row whose newest upsert was taken back exists as long as a value of it stands.
+    A row whose newest upsert was revoked still exists as long as one of its values remains.
     """
 
     def frozen(rank: Rank) -> bool:

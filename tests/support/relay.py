@@ -1,6 +1,6 @@
-"""A relay of UDP datagrams in user space that loses, delays and changes its port, all from one seed.
+"""A user-space UDP relay with seeded packet loss, delay and port rebinding.
 
-netem is not in every kernel; this is where a test's weather comes from. Whoever dials its address reaches `target`.
+It replaces netem, which not every kernel has. Datagrams sent to the relay are forwarded to `target`.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ HOST = "127.0.0.1"
 
 @dataclass
 class Weather:
-    """May be changed while it runs."""
+    """Network conditions, which can be changed while the relay runs."""
 
-    loss: float = 0.0  # of datagrams, each way
+    loss: float = 0.0  # fraction of datagrams dropped, each way
     delay_s: float = 0.0  # each way
-    carries: int = 65_535  # bytes of a datagram
+    carries: int = 65_535  # maximum datagram size in bytes
 
 
 class Relay:
-    """One dialer on one side, `target` on the other."""
+    """Forwards datagrams between one client and `target`."""
 
     def __init__(self, target: Address, weather: Weather, seed: int) -> None:
         self.weather = weather
@@ -40,12 +40,12 @@ class Relay:
 
     @property
     def port(self) -> int:
-        """Where it is dialed."""
+        """The port that the client connects to."""
         return int(self._front.get_extra_info("sockname")[1])
 
     @property
     def back_port(self) -> int:
-        """Where the target sees the dialer."""
+        """The source port that the target sees."""
         return int(self._back.get_extra_info("sockname")[1])
 
     async def open(self) -> None:
@@ -53,7 +53,7 @@ class Relay:
         self._back = await self._bind(self._from_target)
 
     async def rebind(self) -> None:
-        """As a NAT that forgot its mapping: another port from here on, and whatever comes to the old one is lost."""
+        """Simulate NAT rebinding: switch to a new source port and drop traffic to the old one."""
         old, self._back = self._back, await self._bind(self._from_target)
         old.close()
 
@@ -100,7 +100,7 @@ class _Protocol(asyncio.DatagramProtocol):
 
 @asynccontextmanager
 async def relay(port: int, weather: Weather | None = None, *, seed: int = 1) -> AsyncIterator[Relay]:
-    """One in front of a port on loopback."""
+    """Run a relay in front of a loopback port."""
     opened = Relay((HOST, port), weather or Weather(), seed)
     await opened.open()
     try:

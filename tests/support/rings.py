@@ -1,4 +1,4 @@
-"""Keyrings for the package `keyring`: one in a file that tests look into, and one that is locked for good."""
+"""Test backends for the `keyring` package: file-backed, permanently locked, and non-persistent."""
 
 from __future__ import annotations
 
@@ -13,12 +13,12 @@ FILE_VARIABLE = "MESHNODE_TEST_KEYRING"
 
 
 def ring(name: str, file: Path) -> dict[str, str]:
-    """The environment in which a forked command, which has `support` in its path, finds this keyring."""
+    """Return the environment that selects this backend in a forked command, which can import `support`."""
     return {"PYTHON_KEYRING_BACKEND": f"support.rings.{name}", FILE_VARIABLE: str(file)}
 
 
 class FileRing(KeyringBackend):
-    """Keeps everything in one file of JSON."""
+    """Stores passwords in a JSON file."""
 
     priority = 1.0
 
@@ -43,7 +43,7 @@ class FileRing(KeyringBackend):
 
 
 class LockedRing(KeyringBackend):
-    """Refuses everything."""
+    """Raises KeyringLocked on every operation."""
 
     priority = 1.0
 
@@ -58,7 +58,7 @@ class LockedRing(KeyringBackend):
 
 
 class ForgetfulRing(KeyringBackend):
-    """Takes everything and keeps nothing."""
+    """Accepts passwords but does not store them."""
 
     priority = 1.0
 

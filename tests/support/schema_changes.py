@@ -1,4 +1,4 @@
-"""What an application may do to a schema of the tables t, twin, other and words: beside the table t, and to it."""
+"""Schema changes to the tables t, twin, other and words, grouped by whether they affect the rows of t."""
 
 from __future__ import annotations
 

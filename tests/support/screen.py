@@ -1,4 +1,4 @@
-"""A screen without a person: an X server for the windows of one test."""
+"""A headless X server for one test."""
 
 from __future__ import annotations
 
@@ -10,7 +10,7 @@ from contextlib import contextmanager
 
 @contextmanager
 def screen(width: int = 1920, height: int = 1080) -> Iterator[str]:
-    """Its name, for DISPLAY; the server picks a free one, listens on no network, and is gone at the end."""
+    """Run Xvfb on a free display, with TCP disabled, and yield the value for DISPLAY."""
     reading, writing = os.pipe()
     command = [
         "Xvfb",
@@ -27,7 +27,7 @@ def screen(width: int = 1920, height: int = 1080) -> Iterator[str]:
     try:
         os.close(writing)
         with os.fdopen(reading) as told:
-            number = told.readline().strip()  # it tells as soon as windows may come; nothing where it could not start
+            number = told.readline().strip()  # written once Xvfb is ready; empty if it failed to start
         assert number, "Xvfb did not start"
         yield f":{number}"
     finally:

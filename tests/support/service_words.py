@@ -1,4 +1,4 @@
-"""How systemd and a C program of Windows read what a service's file says, written again from their manuals."""
+"""Command line parsers for systemd and Windows service definitions, reimplemented from their manuals."""
 
 from __future__ import annotations
 
@@ -6,7 +6,7 @@ import re
 
 
 def systemd_words(line: str) -> list[str]:
-    """The words of a line as systemd.syntax(7) says, character by character, with specifiers resolved as `%%`."""
+    """Split a line according to systemd.syntax(7). The only specifier allowed is `%%`."""
     words: list[str] = []
     word: str | None = None
     quote = ""
@@ -31,7 +31,7 @@ def systemd_words(line: str) -> list[str]:
 
 
 def windows_words(line: str) -> list[str]:
-    """CommandLineToArgvW, but for the program's own name: of slashes before a quote every second one counts."""
+    """Split arguments (not the program name) like CommandLineToArgvW, which halves backslashes before a quote."""
     words, at = [], 0
     while at < len(line):
         while at < len(line) and line[at] in " \t":

@@ -1,8 +1,8 @@
-"""A hostile host on the LAN: floods it with announcements, and counts what comes to the port that they name.
+"""A hostile host on the test LAN that floods it with announcements and counts datagrams to the announced ports.
 
-`python -m support.spoofer OPTIONS` (its own address, the tag, and of a member site, name and an old attestation) says
-`started`; a line on stdin begins the flood, another one ends it. Then it says how many it sent, and how many datagrams
-came to where strangers are said to be, and to where the member is.
+`python -m support.spoofer OPTIONS` takes its own address, the mesh tag, and a member's site, name and old attestation.
+It prints `started`. One line on stdin starts the flood and another stops it. It then prints the number of announcements
+sent and the datagrams received on the non-member and member ports.
 """
 
 from __future__ import annotations
@@ -25,12 +25,12 @@ GROUP = ("224.0.0.251", 5353)
 TYPE = "_meshnode._udp.local"
 A, PTR, TXT, SRV = 1, 12, 16, 33
 FLUSH, IN = 0x8001, 1
-RATE = 1000  # announcements a second
+RATE = 1000  # announcements per second
 TTL_S = 4500
-MANY = 130  # addresses in one datagram, which may have 8,966 bytes
-PREPARED = 5000  # different ones
-LIE_PORT = 5999  # where strangers say they are, and a member's attestation does not
-MEMBER_PORT = 4747  # where it does
+MANY = 130  # addresses per datagram, within the limit of 8,966 bytes
+PREPARED = 5000  # distinct announcements
+LIE_PORT = 5999  # announced for non-members; does not match the member's attestation
+MEMBER_PORT = 4747  # matches the member's attestation
 
 
 def name_bytes(name: str) -> bytes:
@@ -62,7 +62,7 @@ def texts(site: bytes, tag: str, attestation: bytes) -> list[bytes]:
 
 
 def lies(options: dict[str, Any], chance: random.Random) -> Iterator[bytes]:
-    """Endlessly different announcements, each kind in turn."""
+    """Yield distinct forged announcements forever, cycling through the kinds."""
     tag, here = options["mesh_tag"], options["address"]
     strangers = [SiteKey.from_seed(chance.randbytes(32)) for _ in range(500)]
     number = 0
@@ -71,18 +71,18 @@ def lies(options: dict[str, Any], chance: random.Random) -> Iterator[bytes]:
         stranger = chance.choice(strangers)
         attestation = seal_record(stranger, bytes(16), EndpointAttestation(LIE_PORT, bytes(8), number))
         site = chance.randbytes(16)
-        # A site nobody knows, with a well-formed attestation of somebody else nobody knows.
+        # Unknown sites, with a well-formed attestation and with a random one.
         yield announcement(f"s{number}", LIE_PORT, [here], texts(stranger.site, tag, attestation))
         yield announcement(f"r{number}", LIE_PORT, [here], texts(site, tag, chance.randbytes(150)))
-        # A member's attestation of an earlier start: at a port that it does not name, and at hosts of ours.
+        # A member's old attestation, replayed with the wrong port and with this host's address.
         told = texts(bytes.fromhex(options["site"]), tag, bytes.fromhex(options["attestation"]))
         yield announcement(f"m{number}", LIE_PORT, [here], told)
         yield announcement(f"h{number}", MEMBER_PORT, [here], told)
-        # A TXT record that fills the datagram, and as many addresses as go in.
+        # A TXT record that fills the datagram, then as many addresses as fit.
         yield announcement(f"t{number}", LIE_PORT, [here], [chance.randbytes(255) for _ in range(30)])
         many = [f"10.{chance.randrange(256)}.{chance.randrange(256)}.{last}" for last in range(MANY)]
         yield announcement(f"a{number}", LIE_PORT, [here, *many], texts(stranger.site, tag, attestation))
-        # The member's own records once more, and further addresses of its host to be read with its own.
+        # Replay the member's SRV record, with extra addresses to be merged with its real ones.
         host = f"meshnode-{options['site']}.local"
         service = record(f"{options['label']}.{TYPE}", SRV, struct.pack(">HHH", 0, 0, MEMBER_PORT) + name_bytes(host))
         yield response([service, *(record(host, A, chance.randbytes(4), IN) for _ in range(MANY))])
@@ -90,7 +90,7 @@ def lies(options: dict[str, Any], chance: random.Random) -> Iterator[bytes]:
 
 
 def ear(port: int) -> socket.socket:
-    """A socket that counts who comes."""
+    """Open a non-blocking socket for counting incoming datagrams."""
     listening = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     listening.setblocking(False)
     listening.bind(("", port))
@@ -98,7 +98,7 @@ def ear(port: int) -> socket.socket:
 
 
 def mouth(address: str) -> socket.socket:
-    """A socket that speaks to the group as a responder does."""
+    """Open a socket that sends to the multicast group like an mDNS responder."""
     speaking = socket.socket(socket.AF_INET, socket.SOCK_DGRAM)
     for option in (socket.SO_REUSEADDR, socket.SO_REUSEPORT):
         speaking.setsockopt(socket.SOL_SOCKET, option, 1)
@@ -109,7 +109,7 @@ def mouth(address: str) -> socket.socket:
 
 
 def heard(listening: socket.socket) -> int:
-    """How many datagrams came."""
+    """Drain the socket and return the number of datagrams."""
     count = 0
     with contextlib.suppress(BlockingIOError):
         while True:
@@ -119,7 +119,7 @@ def heard(listening: socket.socket) -> int:
 
 
 def flood(speaking: socket.socket, prepared: list[bytes]) -> tuple[int, float]:
-    """Send until a line comes on stdin; returns how many, and in how many seconds."""
+    """Send until a line arrives on stdin. Return the count and the elapsed seconds."""
     started, sent = time.monotonic(), 0
     while not select.select([sys.stdin], [], [], max(0.0, sent / RATE - (time.monotonic() - started)))[0]:
         speaking.sendto(prepared[sent % len(prepared)], GROUP)

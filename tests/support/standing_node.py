@@ -1,8 +1,8 @@
-"""A node in a process of its own, with `notes`, whose writer stands still between two lines on standard input.
+"""A node process with a `notes` table. Lines on stdin alternately block and release its writer.
 
     python tests/support/standing_node.py HOME
 
-Says `PORT INVITE` when it is up, and a word after each line that it reads.
+It prints `PORT INVITE` once it is up, and `stands` or `goes` after each line.
 """
 
 from __future__ import annotations
@@ -27,7 +27,7 @@ async def main(home: Path) -> None:
         while await asyncio.to_thread(sys.stdin.readline):
             go.clear()
             standing = asyncio.create_task(node.storage.write(lambda _engine: go.wait()))
-            await asyncio.sleep(0)  # it is queued
+            await asyncio.sleep(0)  # let the task queue its job
             print("stands", flush=True)
             await asyncio.to_thread(sys.stdin.readline)
             go.set()

@@ -1,4 +1,4 @@
-"""The store jobs of a session and the inputs that answer them, run in place: the reference for a driver's jobs."""
+"""Run a session's store jobs synchronously and build their replies: the reference for session drivers."""
 
 from __future__ import annotations
 
@@ -23,19 +23,19 @@ Reply: TypeAlias = Callable[[Session, int], list[Effect]]
 
 @dataclass(frozen=True, slots=True)
 class Lane:
-    """What the jobs of one link share."""
+    """State shared by the jobs of one connection."""
 
     context: Context
     peer: bytes
-    offered: PeerFilter = field(default_factory=PeerFilter)  # what the peer may get: known once its hello was read
+    offered: PeerFilter = field(default_factory=PeerFilter)  # what the peer may receive; set from its hello
 
 
 def run_job(
     lane: Lane, job: Job, checked: Mapping[int, Sequence[VerificationResult]] | None = None
 ) -> tuple[Reply, CommitResult | None]:
-    """Run one job; all of it is on disk when this returns. Raises what ends the link.
+    """Run one job and commit its changes. An exception means that the connection must close.
 
-    `checked`: what `verify_untrusted` found of a `Commit` before it was queued.
+    `checked` contains the `verify_untrusted` results computed before a `Commit` was queued.
     """
     if isinstance(job, Commit):
         committed = inbox.receive(

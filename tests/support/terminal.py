@@ -1,4 +1,4 @@
-"""Runs the `meshnode` program at a terminal of its own, and types what it asks for."""
+"""Run the `meshnode` program in a pseudo-terminal and answer its prompts."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from pathlib import Path
 
 TIMEOUT_S = 60.0
 
-# A session without a terminal gets the first one that it opens: then Ctrl-C is a signal, and `/dev/tty` is there.
+# The first terminal that a session opens becomes its controlling terminal, which enables Ctrl-C and `/dev/tty`.
 _AT = (
     "import os, sys; os.close(os.open(os.ttyname(0), os.O_RDWR))\n"
     "os.execv(sys.executable, [sys.executable, '-m', 'meshnode', *sys.argv[1:]])"
@@ -20,7 +20,7 @@ _AT = (
 
 
 def at_terminal(*arguments: str, home: Path, typed: Sequence[tuple[str, bytes]]) -> tuple[int, str]:
-    """Run to the end, typing each answer once its question is shown; the exit code, and all that was shown."""
+    """Run a command, typing each answer when its prompt appears. Return the exit code and all output."""
     master, slave = os.openpty()
     command = [sys.executable, "-c", _AT, "--home", str(home), *arguments]
     process = subprocess.Popen(command, stdin=slave, stdout=slave, stderr=slave, start_new_session=True)
@@ -32,7 +32,7 @@ def at_terminal(*arguments: str, home: Path, typed: Sequence[tuple[str, bytes]])
             assert ready, f"nothing more was shown after: {shown}"
             try:
                 data = os.read(master, 4096)
-            except OSError:  # the program ended and nobody else has the terminal
+            except OSError:  # the program exited and closed the terminal
                 data = b""
             if not data:
                 break

@@ -1,6 +1,6 @@
-"""A mesh of nodes on memory links in virtual time, and what its links carry: the same figures at every run.
+"""A mesh on in-memory connections in virtual time, with deterministic traffic counts.
 
-Nothing takes time but waiting: all that is under way is run to its end, then the clock goes to the next timer.
+Work takes no time: all pending steps run to completion, then the clock jumps to the next timer.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from meshnode.sync.effects import SendControl, SendEvents
 from meshnode.wire.frames import FEATURES
 from support.pair import MESH_ID, End, Node, Wire, mesh, settle
 
-_HEAD = 4  # bytes of a frame's length
+_HEAD = 4  # size of the length prefix
 _GREETINGS = ("hello", "introduce", "open")
 
 
@@ -41,19 +41,19 @@ class Carried:
     bytes: Counter[str] = field(default_factory=Counter)
 
     def add(self, frame: bytes) -> None:
-        """One frame's CBOR."""
+        """Count one CBOR-encoded frame."""
         tag = cbor.decode_untrusted(frame)["t"]  # type: ignore[index,call-overload]
         self.frames[tag] += 1
         self.bytes[tag] += len(frame) + _HEAD
 
     @property
     def total(self) -> int:
-        """All bytes but those of greetings."""
+        """Total bytes, excluding connection setup frames."""
         return sum(size for tag, size in self.bytes.items() if tag not in _GREETINGS)
 
 
 class TimedMesh:
-    """Nodes joined by some links."""
+    """Nodes connected in the given pairs."""
 
     def __init__(
         self, folder: Path, count: int, pairs: Iterable[tuple[int, int]], *, features: tuple[str, ...] = FEATURES
@@ -63,20 +63,20 @@ class TimedMesh:
 
     @property
     def now_ms(self) -> int:
-        """The one clock of all nodes."""
+        """The clock that all nodes share."""
         return self.nodes[0].time.now_ms
 
     @property
     def ends(self) -> list[End]:
-        """Both ends of every link that stands."""
+        """Both ends of every open connection."""
         return [end for wire in self.wires.values() if not wire.is_cut for end in (wire.left, wire.right)]
 
     def rest(self) -> None:
-        """Run all that is under way; no time passes."""
+        """Run all pending steps without advancing time."""
         settle(list(self.wires.values()))
 
     def run(self, ms: int) -> None:
-        """Let time pass, every timer at its moment."""
+        """Advance time, firing each timer when it is due."""
         until = self.now_ms + ms
         while True:
             self.rest()
@@ -89,12 +89,12 @@ class TimedMesh:
                 end.timer()
 
     def forget_sent(self) -> None:
-        """Count from here on."""
+        """Reset the traffic counts."""
         for end in self.ends:
             end.effects.clear()
 
     def carried(self) -> Carried:
-        """What all links carried in both directions."""
+        """Return the traffic on all connections, in both directions."""
         found = Carried()
         for end in self.ends:
             for kind in (SendControl, SendEvents):
@@ -110,7 +110,7 @@ class TimedMesh:
 
 
 def write_batch(node: Node, rows: Sequence[str], title: Callable[[str], str]) -> list[Event]:
-    """Author one row after the other in a single transaction, and tell the sessions once."""
+    """Write the rows in one transaction and notify the sessions once."""
     events: list[Event] = []
 
     def work(tx: Tx) -> list[ValidationResult]:

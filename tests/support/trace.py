@@ -1,4 +1,4 @@
-"""Reads what `strace -f -yy -ttt` wrote: calls with the moments at which they began and ended, in order."""
+"""Parse `strace -f -yy -ttt` output into an ordered list of system calls."""
 
 from __future__ import annotations
 
@@ -16,18 +16,18 @@ _RESULT = re.compile(r"= (?P<result>-?\d+)(?: .*)?$")
 
 @dataclass(slots=True)
 class Call:
-    """One system call; `began` and `ended` are places in the order of the trace."""
+    """One system call. `began` and `ended` are line numbers in the trace."""
 
     name: str
-    path: str  # of a file, or what `-yy` says of a socket: `UDP:[…]`
-    at: float  # seconds since the Unix epoch, when it began
+    path: str  # a file path, or the `-yy` description of a socket: `UDP:[…]`
+    at: float  # start time, in seconds since the Unix epoch
     began: int
     ended: int = -1
     result: int = -1
 
 
 def command(output: Path) -> list[str]:
-    """What to put before a program to trace it; the other calls run at full speed."""
+    """Return the command prefix that traces `CALLS`. Other system calls run at full speed."""
     return [
         "strace",
         "-f",
@@ -44,7 +44,7 @@ def command(output: Path) -> list[str]:
 
 
 def calls(lines: Iterable[str]) -> Iterator[Call]:
-    """Every call that ended, in the order in which they began."""
+    """Return the completed calls in start order."""
     open_calls: dict[str, Call] = {}
     found: list[Call] = []
     for number, line in enumerate(lines):

@@ -1,4 +1,4 @@
-"""The `meshnode` program with other limits, so that a test need not wait for those that people have.
+"""Run `meshnode` with overridden limits, so that tests need not wait for the default timeouts.
 
 python tests/support/tuned.py '{"SILENCE_S": 3}' --home HOME up
 """

@@ -1,4 +1,4 @@
-"""Reads the vector files beside the tests, and the notation that they write values in."""
+"""Load the test vector files and decode their value notation."""
 
 from __future__ import annotations
 
@@ -10,13 +10,13 @@ DIRECTORY = Path(__file__).parent.parent / "vectors"
 
 
 def load(name: str) -> dict[str, Any]:
-    """One vector file by its name without `.json`."""
+    """Load a vector file by name, without the `.json` suffix."""
     loaded: dict[str, Any] = json.loads((DIRECTORY / f"{name}.json").read_text(encoding="utf-8"))
     return loaded
 
 
 def value_of(noted: list[Any]) -> Any:
-    """The value behind `["int", "1"]`, `["map", [[key, value], …]]` and the like."""
+    """Decode notation such as `["int", "1"]` or `["map", [[key, value], …]]`."""
     kind, *rest = noted
     match kind:
         case "null":
@@ -37,10 +37,10 @@ def value_of(noted: list[Any]) -> Any:
 
 
 def site_keys() -> dict[bytes, bytes]:
-    """Site id to public key of the five sites that the vectors use."""
+    """Return the public keys of the five vector sites, by site id."""
     return {bytes.fromhex(site["site_id"]): bytes.fromhex(site["public_key"]) for site in load("identity")["sites"]}
 
 
 def seeds() -> dict[bytes, bytes]:
-    """Site id to seed of the same sites."""
+    """Return the seeds of the vector sites, by site id."""
     return {bytes.fromhex(site["site_id"]): bytes.fromhex(site["seed"]) for site in load("identity")["sites"]}

@@ -1,4 +1,4 @@
-"""The program's verbs called in this process: no start-up to wait for, and no loop may run meanwhile."""
+"""Run CLI commands in-process to avoid startup time. No event loop may be running."""
 
 from __future__ import annotations
 
@@ -11,7 +11,7 @@ from support.command import Result
 
 
 def call(home: Path, *arguments: str) -> Result:
-    """Run one verb in a home to its end."""
+    """Run a command in `home` and return its result."""
     out, err = io.StringIO(), io.StringIO()
     with contextlib.redirect_stdout(out), contextlib.redirect_stderr(err):
         code = main(["--home", str(home), *arguments])
@@ -19,7 +19,7 @@ def call(home: Path, *arguments: str) -> Result:
 
 
 def done(home: Path, *arguments: str) -> Result:
-    """The same for a verb that is to succeed."""
+    """Run a command and assert that it succeeds."""
     result = call(home, *arguments)
     assert result.code == 0, (arguments, result)
     return result

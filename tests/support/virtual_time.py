@@ -25,7 +25,7 @@ class _Jumping(selectors.SelectSelector):
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
-    """Without input from outside, which virtual time would not wait for."""
+    """An event loop for code without external I/O, which virtual time would not wait for."""
 
     def __init__(self) -> None:
         self._jumping = _Jumping()
@@ -36,6 +36,6 @@ class VirtualLoop(asyncio.SelectorEventLoop):
 
 
 def run_virtually(work: Coroutine[Any, Any, T]) -> T:
-    """As `asyncio.run`, at once."""
+    """Run a coroutine like `asyncio.run`, but in virtual time."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(work)
