@@ -55,7 +55,7 @@ async def _founded(home: Home) -> None:
 
 
 def build(folder: Path, events: int, rows: int) -> None:
-    """Write the home, once."""
+    """Create the home unless it already exists."""
     home = Home(folder)
     if not home.founded:
         home.prepare()
@@ -65,7 +65,7 @@ def build(folder: Path, events: int, rows: int) -> None:
     file = database_of(home, key)
     engine = Engine.open(file.writer(), environment(file), key)
     with closing(engine):
-        engine.context.db._connection.execute("PRAGMA synchronous = OFF")  # nobody pulls the plug on a measurement
+        engine.context.db._connection.execute("PRAGMA synchronous = OFF")  # benchmark setup needs no durability
         for name in TABLES:
             engine.register_table(TableSpec("main", name, {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER"}))
         with file.reader().snapshot() as tx:
@@ -82,7 +82,7 @@ def _change(number: int, rows: int) -> LocalChange:
 
 
 def _environment() -> dict[str, str]:
-    """With compiled modules kept, as an installed program has them."""
+    """Return an environment that caches bytecode, as an installed program does."""
     kept = {name: value for name, value in os.environ.items() if name != "PYTHONDONTWRITEBYTECODE"}
     return {**kept, "PYTHONPATH": str(ROOT)}
 
@@ -102,7 +102,7 @@ def _once(folder: Path, verb: tuple[str, ...]) -> tuple[float, float]:
 
 
 def measure(folder: Path, verbs: dict[str, tuple[str, ...]], rounds: int) -> dict[str, tuple[float, float]]:
-    """The least seconds of the rounds of each verb, by the clock and of a processor; the verbs take turns."""
+    """Return each command's best wall and CPU time over interleaved rounds."""
     taken: dict[str, list[tuple[float, float]]] = {name: [] for name in verbs}
     for _ in range(rounds):
         for name, verb in verbs.items():

@@ -28,10 +28,10 @@ from meshnode import Config, Home, Node, join
 from meshnode.cli.main import main as meshnode
 from meshnode.runtime.bootstrap import create_mesh
 
-ROWS = 100_000  # of a bulk write
-SINGLE = 2_000  # writes in a transaction each
+ROWS = 100_000  # rows per bulk write
+SINGLE = 2_000  # writes, each in its own transaction
 ROUNDS = 7
-WRITES = 60  # that are followed to the other node
+WRITES = 60  # writes whose replication latency is measured
 IDLE_S = 10.0
 CREATE = "CREATE TABLE notes (id TEXT PRIMARY KEY, title TEXT, body TEXT, done INTEGER, at REAL)"
 
@@ -39,7 +39,7 @@ Work = Callable[[sqlite3.Connection], None]
 
 
 def row(number: int) -> tuple[str, str, str, int, float]:
-    """One row as an application might have it."""
+    """Build a typical application row."""
     return f"row-{number:08}", f"title {number}", "some text of a note, not long", number % 2, number * 1.5
 
 
@@ -73,7 +73,7 @@ WORKS: dict[str, Work] = {
 
 
 def cost(app: sqlite3.Connection, work: Work) -> float:
-    """Seconds of one kind of write."""
+    """Return the duration of one kind of write, in seconds."""
     begun = time.perf_counter()
     work(app)
     seconds = time.perf_counter() - begun
@@ -82,7 +82,7 @@ def cost(app: sqlite3.Connection, work: Work) -> float:
 
 
 def database(path: Path) -> Path:
-    """An application's database without rows."""
+    """Create an empty application database."""
     with closing(sqlite3.connect(path)) as app:
         app.execute("PRAGMA journal_mode = WAL")
         app.execute(CREATE)
@@ -91,20 +91,20 @@ def database(path: Path) -> Path:
 
 
 def adopt(home: Path, path: Path) -> None:
-    """As the verb does."""
+    """Adopt the database as `meshnode adopt` does."""
     with contextlib.redirect_stdout(io.StringIO()):
         assert meshnode(["--home", str(home), "adopt", str(path)]) == 0
 
 
 async def founded(home: Path) -> None:
-    """A home with a mesh of its own."""
+    """Create a home with a new mesh."""
     place = Home(home, Config())
     place.prepare()
     await create_mesh(place, name="bench")
 
 
 def one_round(folder: Path) -> dict[str, list[float]]:
-    """Seconds of each kind of write, plain, with idle triggers and adopted: in turn, so a slow moment strikes all."""
+    """Time each kind of write on plain, empty-trigger and adopted tables, interleaved so that load affects all."""
     asyncio.run(founded(folder / "home"))
     paths = [database(folder / f"{name}.db") for name in ("plain", "idle", "adopted")]
     adopt(folder / "home", paths[2])
@@ -118,7 +118,7 @@ def one_round(folder: Path) -> dict[str, list[float]]:
 
 
 def measure_costs(folder: Path) -> None:
-    """Medians of the ratios within each round."""
+    """Return the medians of the per-round ratios."""
     rounds = [one_round(folder / str(number)) for number in range(ROUNDS)]
     for name in WORKS:
         found = [each[name] for each in rounds]
@@ -128,7 +128,7 @@ def measure_costs(folder: Path) -> None:
 
 
 async def measure_latency(folder: Path) -> None:
-    """From the commit of one application to a row that another one reads, and then a while of nothing."""
+    """Measure the time from one application's commit to the other's read, then the idle cost."""
     ports = [free_port(), free_port()]
     homes, apps = [folder / "a", folder / "b"], [database(folder / "a.db"), database(folder / "b.db")]
     async with Node(homes[0], config=loopback(port=ports[0], name="a")) as a:

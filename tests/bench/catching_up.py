@@ -18,7 +18,7 @@ from support.nodes import PATIENCE_S, Process, free_port, pair_of_homes
 
 
 async def measure(folder: Path, rows: int, *, live: bool) -> CatchUp:
-    """One run, in fresh homes."""
+    """Run once with new homes."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     async with (

@@ -32,13 +32,13 @@ from meshnode.net.quic.endpoint import Admission, Endpoint, Link
 
 MIB = 1024 * 1024
 _CHUNK = 64 * 1024
-_AHEAD = 1 * MIB  # unacknowledged bytes up to which ours goes on writing, as a node bounds what is in flight
-_WARM_UP = 1 * MIB  # through the stream before the clock starts: handshake, size of datagrams, congestion window
+_AHEAD = 1 * MIB  # limit on unacknowledged bytes, as in a real node
+_WARM_UP = 1 * MIB  # sent before timing, to get past the handshake, MTU discovery and slow start
 
 
 @dataclass(frozen=True, slots=True)
 class Goodput:
-    """One run: megabytes a second, and seconds of processor per gigabyte at either end."""
+    """One run's megabytes per second, and CPU seconds per gigabyte at each end."""
 
     mb_per_s: float
     sender_cpu_s_per_gb: float
@@ -51,10 +51,10 @@ def _cpu_s() -> float:
 
 
 async def _serve_bare(_: int) -> None:
-    """aioquic's own server; after every count of bytes that a stream announces, one byte and the processor time."""
+    """Run aioquic's own server. It answers each announced byte count with one byte and its CPU time."""
 
     async def count(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        with suppress(asyncio.IncompleteReadError):  # the client has done
+        with suppress(asyncio.IncompleteReadError):  # the client has finished
             while True:
                 left = int.from_bytes(await reader.readexactly(8), "big")
                 while left:
@@ -89,7 +89,7 @@ async def _send_bare(port: int, size: int) -> Goodput:
 
 
 async def _serve_ours(_: int) -> None:
-    """One endpoint of ours that does the same."""
+    """Serve the same protocol as `_serve_bare` on a meshnode endpoint."""
 
     def on_link(link: Link) -> None:
         left = 0
@@ -167,7 +167,7 @@ async def _run(role: str, what: str, *words: str) -> asyncio.subprocess.Process:
 
 
 async def goodput(what: str, size: int) -> Goodput:
-    """One run of `size` bytes through `bare` or `ours`, in two fresh processes."""
+    """Send `size` bytes through `bare` or `ours`, using two new processes."""
     server = await _run("serve", what)
     assert server.stdout is not None
     port = (await server.stdout.readline()).decode().strip()
@@ -178,7 +178,7 @@ async def goodput(what: str, size: int) -> Goodput:
 
 
 async def compare(size: int, runs: int) -> dict[str, Goodput]:
-    """The medians of both, `runs` of each in turn."""
+    """Alternate `runs` runs of both implementations and return their medians."""
     seen: dict[str, list[Goodput]] = {"bare": [], "ours": []}
     for _ in range(runs):
         for what, of_one in seen.items():
@@ -187,7 +187,7 @@ async def compare(size: int, runs: int) -> dict[str, Goodput]:
 
 
 def median(runs: list[Goodput]) -> Goodput:
-    """Figure by figure."""
+    """Return the median of each field."""
     columns = zip(*(asdict(run).values() for run in runs), strict=True)
     return Goodput(*(statistics.median(column) for column in columns))
 

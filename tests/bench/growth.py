@@ -37,7 +37,7 @@ TABLE = TableSpec(
 
 
 def _events(bench: Bench, first: int, count: int, rows: int) -> list[bytes]:
-    """Writes of site 2, each to one column more than the key needs, in the order of their clocks."""
+    """Generate writes by site 2 in clock order."""
     return [
         bench.event(
             2,
@@ -70,7 +70,7 @@ def _apply(bench: Bench, data: list[bytes]) -> tuple[float, float]:
 
 
 def _built(folder: Path, size: int, rows: int) -> Bench:
-    """A database with that many events in its log, closed."""
+    """Build and close a database with the given number of events."""
     folder.mkdir()
     bench = Bench(folder, durable=True)
     bench.engine.register_table(TABLE)
@@ -81,7 +81,7 @@ def _built(folder: Path, size: int, rows: int) -> Bench:
 
 
 def _measured(bench: Bench, size: int, count: int, rows: int) -> tuple[float, float]:
-    """Further events into a copy of the database."""
+    """Measure applying more events to a copy of the database."""
     with tempfile.TemporaryDirectory(dir=bench.path.parent.parent) as folder:
         copy = Path(folder) / bench.path.name
         shutil.copyfile(bench.path, copy)

@@ -32,9 +32,9 @@ from support.nodes import COLUMNS, KEY, PATIENCE_S, TABLE, Process, free_port, n
 from meshnode import BlockingNode, Home, MeshError, Node, Where
 from meshnode.node.local import open_local
 
-BOUND_MS = 20.0  # what no call may exceed
+BOUND_MS = 20.0  # limit for any single call
 TICK_S = 0.001
-ROWS_AT_ONCE = 5000  # of what the other node holds, in one transaction
+ROWS_AT_ONCE = 5000  # rows per transaction when loading the other node
 
 
 @dataclass
@@ -48,17 +48,17 @@ class Row:
 
 @dataclass(slots=True)
 class Lag:
-    """What was seen of the loop."""
+    """Event loop measurements."""
 
     late_ms: list[float] = field(default_factory=list)
     busy_ms: list[float] = field(default_factory=list)
-    slow: Counter[str] = field(default_factory=Counter)  # callbacks of more than the bound given
-    gc_ms: list[float] = field(default_factory=list)  # of full collections, which hold the interpreter's lock
-    calls: Counter[str] = field(default_factory=Counter)  # of the API
+    slow: Counter[str] = field(default_factory=Counter)  # callbacks that exceeded the threshold
+    gc_ms: list[float] = field(default_factory=list)  # durations of full collections, which hold the GIL
+    calls: Counter[str] = field(default_factory=Counter)  # API calls made
 
 
 def watch_callbacks(lag: Lag, slow_ms: float) -> None:
-    """Take the processor time of each callback of every loop of this process."""
+    """Record the CPU time of every event loop callback in this process."""
     run = events.Handle._run
 
     def timed(handle: Any) -> Any:
@@ -76,7 +76,7 @@ def watch_callbacks(lag: Lag, slow_ms: float) -> None:
 
 
 def watch_collections(lag: Lag) -> None:
-    """Take how long each full garbage collection holds every thread up."""
+    """Record how long each full garbage collection pauses all threads."""
     begun = [0.0]
 
     def told(phase: str, info: dict[str, int]) -> None:
@@ -99,7 +99,7 @@ def _named(handle: Any) -> str:
 
 
 def stolen_s() -> float:
-    """Seconds of the cores that the host of a virtual machine gave to others, on Linux: what is late then is its."""
+    """Return the CPU steal time on Linux, which shows delays caused by the hypervisor."""
     try:
         return int(Path("/proc/stat").read_text().split(maxsplit=9)[8]) / os.sysconf("SC_CLK_TCK")
     except (OSError, IndexError, ValueError):
@@ -107,7 +107,7 @@ def stolen_s() -> float:
 
 
 async def sample(lag: Lag) -> None:
-    """How late a timer is."""
+    """Sample timer overshoot."""
     while True:
         begun = time.perf_counter()
         await asyncio.sleep(TICK_S)
@@ -115,7 +115,7 @@ async def sample(lag: Lag) -> None:
 
 
 def calls_of(node: Node) -> dict[str, Callable[[], Awaitable[Any]]]:
-    """Every method that a program may call at any time, and what it is called with."""
+    """Return every API method that can be called at any time, with its arguments."""
     rows, mine = node.table(TABLE, Row), node.table("mine", Row)
     return {
         "status": node.status,
@@ -156,7 +156,7 @@ async def _some(items: AsyncIterator[Any], most: int) -> None:
 
 
 async def call_everything(node: Node, lag: Lag) -> None:
-    """One after the other, and again."""
+    """Call the API methods in a loop."""
     while True:
         for name, call in calls_of(node).items():
             with suppress(MeshError):
@@ -165,7 +165,7 @@ async def call_everything(node: Node, lag: Lag) -> None:
 
 
 async def bootstrap(node: Node, rows: int, lag: Lag, *, quiet: bool) -> None:
-    """Until the node has so many events."""
+    """Wait until the node has the given number of events."""
     await node.add_table("mine", KEY, COLUMNS)
     calling = asyncio.create_task(asyncio.sleep(0) if quiet else call_everything(node, lag))
     async with asyncio.timeout(20 * PATIENCE_S):
@@ -176,7 +176,7 @@ async def bootstrap(node: Node, rows: int, lag: Lag, *, quiet: bool) -> None:
 
 
 async def measure(folder: Path, rows: int, lag: Lag, *, quiet: bool, freeze: bool, blocking: bool) -> float:
-    """One bootstrap; returns how long it took."""
+    """Run one initial sync and return its duration."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     async with open_local(Home.load(homes[0]), writing=True) as source:
@@ -204,7 +204,7 @@ async def measure(folder: Path, rows: int, lag: Lag, *, quiet: bool, freeze: boo
 
 
 def shown(name: str, values: list[float]) -> str:
-    """Where some milliseconds lie."""
+    """Format a distribution of millisecond values."""
     ordered = sorted(values) or [0.0]
     at = {share: ordered[min(int(len(ordered) * share), len(ordered) - 1)] for share in (0.5, 0.99, 0.999)}
     over = sum(value > BOUND_MS for value in ordered)

@@ -25,7 +25,7 @@ from meshnode.bench.workload import write_rows
 
 
 async def _bulk(both: Pair, rows: int) -> dict[str, float]:
-    """Both nodes run and are linked."""
+    """Measure a bulk load between two connected nodes."""
     a, b = both.a, both.b
     await b.linked(1)
     assert (await a.client.wait(timeout_s=TIMEOUT_S)).complete
@@ -43,7 +43,7 @@ async def _bulk(both: Pair, rows: int) -> dict[str, float]:
 
 
 async def measure(folder: Path, rows: int, writes: int) -> dict[str, dict[str, float]]:
-    """All three."""
+    """Run all three scenarios."""
     async with pair(folder) as both:
         await both.b.start()
         result = {"bulk": await _bulk(both, rows)}

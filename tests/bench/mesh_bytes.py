@@ -24,7 +24,7 @@ from meshnode.wire.frames import FEATURE_OFFER, FEATURES
 
 
 def _figures(measured: Measured) -> dict[str, object]:
-    """Ratios from the strictest to the loosest, and what they are made of."""
+    """Return the ratios, strictest first, and the underlying counts."""
     return {
         "over the events, until at rest": measured.over_events(),
         "over the events, while writing": measured.over_events(measured.carried),

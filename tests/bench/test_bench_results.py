@@ -61,7 +61,7 @@ WHOLE = Figures(
 
 def test_ratios_use_figures_from_the_same_run() -> None:
     found = ratios(WHOLE)
-    assert found.pop("apply_to_verify") == pytest.approx(15 / 19)  # of the verify that was measured in turn with it
+    assert found.pop("apply_to_verify") == pytest.approx(15 / 19)  # relative to the interleaved verify run
     assert found.pop("catchup_to_verify") == pytest.approx(0.5)
     assert found.pop("memory_mb_per_peer") == pytest.approx(0.4)
     assert found == pytest.approx(

@@ -43,12 +43,12 @@ async def found_by(folder: Path, *names: str) -> Figures:
 
 
 def left_in(folder: Path) -> list[Path]:
-    """What a run forgot to take away."""
+    """Return the files that a run left behind."""
     return list(folder.iterdir())
 
 
 def positive(figure: Figure | None) -> bool:
-    """Whether every number of it is; CPU alone may be less than what is counted of it."""
+    """Return whether all figures are positive. CPU time may be too small to measure."""
     assert figure is not None
     numbers = {name: value for name, value in msgspec.structs.asdict(figure).items() if "cpu" not in name}
     return all(value > 0 for value in numbers.values())
@@ -77,7 +77,7 @@ async def test_two_nodes(tmp_path: Path) -> None:
     assert (found.ceilings, found.goodput) == (None, None)
 
 
-async def test_a_node_and_its_peers(tmp_path: Path) -> None:
+async def test_multi_peer_scenarios(tmp_path: Path) -> None:
     found = await found_by(tmp_path, "fan-out", "idle")
     assert positive(found.fan_out)
     assert positive(found.idle)

@@ -33,7 +33,7 @@ BATCH = 2_000
 
 
 def _fill(path: Path, events: int, rows: int) -> None:
-    """Writes of the node itself, as fast as they go."""
+    """Fill the log with local writes as quickly as possible."""
     home = Home.load(path)
     key = home.site_key()
     file = database_of(home, key)
@@ -49,7 +49,7 @@ def _fill(path: Path, events: int, rows: int) -> None:
 
 
 def _copy(source: Path, target: Path) -> None:
-    """What the first holds, as if the second had received all of it; the stream between them stands behind it."""
+    """Copy the first node's data to the second, and advance the stream as if it had been delivered."""
     with closing(sqlite3.connect(target / "meshnode.db", isolation_level=None)) as connection:
         connection.execute("ATTACH ? AS a", (str(source / "meshnode.db"),))
         connection.execute("BEGIN")
@@ -103,7 +103,7 @@ async def _both(homes: tuple[Path, Path], ports: tuple[int, int]) -> AsyncIterat
 async def _measure(folder: Path, events: int, rows: int) -> None:
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
-    async with _both(homes, ports) as (a, _):  # both streams begin
+    async with _both(homes, ports) as (a, _):  # initializes both streams
         await a.client.put(TABLE, {"id": "first"}, {"title": "first"})
         assert (await a.client.wait(timeout_s=PATIENCE_S)).complete
     begun = time.perf_counter()

@@ -27,9 +27,9 @@ from meshnode.cli.completion.words import completion_words
 from meshnode.cli.help.command_tree import build_command_tree
 
 SHELLS = ("bash", "zsh", "fish")
-WAITING_S = 3.0  # what waits at all waits for longer, five seconds
+WAITING_S = 3.0  # below the five seconds that a blocked call would take
 HOSTILE = "a $(touch PWNED)`touch PWNED`;touch PWNED & 'x' \"y\" \\ *"
-# It answers what completion asks, and writes down what else it was called with.
+# The stub answers completion queries and logs all other invocations.
 PROGRAM = """\
 #!{python}
 import json, os, runpy, sys
@@ -53,13 +53,13 @@ PREPARE = {
 
 @cache
 def known() -> dict[str, Entry]:
-    """What the parsers know, by the words of each command."""
+    """Return the words that the parser accepts, by command."""
     return {entry.name: entry for entry in entries(build_command_tree())}
 
 
 @pytest.fixture
 def folder(tmp_path: Path) -> Path:
-    """With the scripts, and a program of that name."""
+    """A folder with the completion scripts and a stub `meshnode` program."""
     (tmp_path / "bin").mkdir()
     (tmp_path / "bin" / "meshnode").write_text(PROGRAM.format(python=sys.executable))
     (tmp_path / "bin" / "meshnode").chmod(0o755)
@@ -76,11 +76,11 @@ def source() -> str:
     return str(Path(__file__).parents[2])
 
 
-# --- everything that the parsers know
+# --- commands and options
 
 
 def completed_by_bash(folder: Path, lines: Sequence[Sequence[str]]) -> list[list[str]]:
-    """What bash offers for the last word of each line."""
+    """Return bash's completions for the last word of each line."""
     (folder / "script").write_text(script("bash"))
     ask = """\
 source ./script
@@ -244,7 +244,7 @@ def test_reading_candidates_imports_few_modules() -> None:
     assert len([name for name in loaded if name.startswith("meshnode.")]) < 20
 
 
-# --- as somebody types
+# --- interactive shells
 
 
 @pytest.mark.parametrize("shell", SHELLS)
@@ -260,7 +260,7 @@ def test_peer_chosen_name_is_inserted_as_one_word_and_never_run(shell: str, fold
 
 
 def as_typed(shell: str, folder: Path, lines: Sequence[str]) -> list[list[str]]:
-    """How the program was called by lines that were typed into a shell at a terminal."""
+    """Type lines into an interactive shell and return the resulting invocations."""
     ours, theirs = pty.openpty()
     tty.setraw(ours)
     process = subprocess.Popen(
@@ -288,7 +288,7 @@ def as_typed(shell: str, folder: Path, lines: Sequence[str]) -> list[list[str]]:
 
 
 def shown(terminal: int, wanted: bytes) -> None:
-    """Read what a shell writes until this comes."""
+    """Read the shell's output until the given text appears."""
     text = b""
     while wanted not in text:
         assert select.select([terminal], [], [], TIMEOUT_S)[0], text.decode(errors="replace")

@@ -22,7 +22,7 @@ def test_every_vector_passes(name: str) -> None:
     assert result.passed > 0
 
 
-def test_all_ten_files_are_there() -> None:
+def test_all_ten_vector_files_exist() -> None:
     assert len(FILES) == 10
 
 

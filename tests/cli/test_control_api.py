@@ -292,7 +292,7 @@ async def test_bad_requests_give_a_clear_error(
     await exchange.close()
 
 
-async def test_a_long_wait_is_cut_into_short_ones(
+async def test_a_long_wait_is_split_into_short_requests(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(requests, "WAIT_SLICE_S", 0.01)

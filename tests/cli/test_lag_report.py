@@ -119,7 +119,7 @@ def test_a_few_groups_have_a_line_and_the_others_are_counted() -> None:
 
 
 class LateNode(MemoryNode):
-    """Its only peer is behind."""
+    """A node whose only peer is behind."""
 
     async def peers(self) -> list[PeerView]:
         return [replace(PEER, linked=True, groups_behind=1, groups=[group("behind", 4_000, name="a\x1b[0m")])]

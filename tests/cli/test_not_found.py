@@ -10,7 +10,7 @@ from meshnode.cli.main import main
 from meshnode.cli.registry import COMMANDS
 
 ID = "0" * 32
-LINES: dict[str, tuple[str, ...]] = {  # by verb; every verb that names something
+LINES: dict[str, tuple[str, ...]] = {  # one entry for every command that takes a name
     "table": ("class nope private",),
     "adopt": ("absent.db", "app.db --table nope"),
     "release": ("absent.db",),
@@ -47,7 +47,7 @@ NAMES_NOTHING = frozenset(("init", "up", "discover", "policy", "peers", "members
     "clock",
     *("bench", "doctor", "metrics", "wait", "check", "demo", "nearby", "dashboard", "service", "completion", "help"),
 }
-NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # what they name is on the network, or asked of a running node
+NEEDS_OTHERS = frozenset({"join", "pair", "verify"})  # these need the network or a running node
 
 
 def test_every_command_is_covered() -> None:

@@ -29,7 +29,7 @@ pytestmark = pytest.mark.usefixtures("cheap_passphrases")
 
 
 async def said(*arguments: str, home: Path, line: str = SAID, env: Mapping[str, str] | None = None) -> Result:
-    """A command that reads the passphrase on its standard input."""
+    """Run a command with the passphrase on stdin."""
     return await meshnode(*arguments, *FD, home=home, stdin=line.encode() + b"\n", env=env)
 
 
@@ -44,7 +44,7 @@ async def test_protected_home_opens_only_with_its_passphrase(tmp_path: Path) -> 
     made = await founded(home)
     keys = NodeHome(home).site_key_path, NodeHome(home).recovery_key_path
     assert all(is_protected(key) and b"ENCRYPTED PRIVATE KEY" in key.read_bytes() for key in keys)
-    assert "same key" not in made.out  # the words of the recovery key are for a terminal
+    assert "same key" not in made.out  # recovery words are printed only on a terminal
     assert (await said("table", "add", "notes", "--key", "id:TEXT", "--column", "t:TEXT", home=home)).code == 0
     assert (await said("put", "notes", "id=1", "t=x", home=home)).code == 0
     assert (await meshnode("rows", "notes", home=home)).code == 0  # reading needs no key
@@ -85,14 +85,14 @@ async def test_running_node_asks_once_and_commands_never_ask(tmp_path: Path) -> 
 
 
 async def test_recovery_key_signs_from_a_protected_file(tmp_path: Path) -> None:
-    """While a node runs too: it reads the file, and is told what opens it."""
+    """This also works with a running node, which is given the passphrase and reads the file itself."""
     home, key = tmp_path / "n", tmp_path / "safe.key"
     await founded(home)
     NodeHome(home).recovery_key_path.rename(key)
     role = ("role", "desk", "member", "--recovery", str(key))
     refused = await said(*role, home=home)
     assert (refused.code, "--recovery-passphrase-fd N" in refused.err) == (1, True), refused
-    both = f"{SAID}\n{SAID}\n".encode()  # each flag takes its line
+    both = f"{SAID}\n{SAID}\n".encode()  # each flag reads one line
     alone = await meshnode(*role, *FD, "--recovery-passphrase-fd", "0", home=home, stdin=both)
     assert (alone.code, "the recovery key" in alone.out) == (0, True), alone
     assert (await said("identity", "unprotect", home=home)).code == 0
@@ -104,7 +104,7 @@ async def test_recovery_key_signs_from_a_protected_file(tmp_path: Path) -> None:
         assert SAID not in refused.err + alone.out + done.out
 
 
-async def test_the_recovery_key_signs_from_its_words_as_well(tmp_path: Path) -> None:
+async def test_recovery_words_can_sign_too(tmp_path: Path) -> None:
     home, file = tmp_path / "n", tmp_path / "words"
     assert (await meshnode("init", "--name", "desk", home=home)).code == 0
     words = encode_mnemonic(NodeHome(home).recovery_key().seed)
@@ -123,7 +123,7 @@ async def test_the_recovery_key_signs_from_its_words_as_well(tmp_path: Path) -> 
     assert (done.code, "the recovery key" in done.out) == (0, True), done
 
 
-async def test_a_command_takes_the_passphrase_once_however_often_it_opens_the_home(tmp_path: Path) -> None:
+async def test_a_command_reads_the_passphrase_only_once(tmp_path: Path) -> None:
     home = tmp_path / "n"
     assert (await said("init", "--passphrase", "--encrypt", home=home)).code == 0
     left = await said("leave", "--yes", home=home)
@@ -141,7 +141,7 @@ async def test_passphrase_can_be_changed_and_removed(tmp_path: Path) -> None:
     os.close(write)
     changed = await meshnode("identity", "protect", *FD, "--new-passphrase-fd", "0", home=home, stdin=b"")
     assert (changed.code, "passphrase is empty" in changed.err) == (2, True)
-    both = f"{SAID}\n{OTHER}\n".encode()  # each flag takes its line
+    both = f"{SAID}\n{OTHER}\n".encode()  # each flag reads one line
     changed = await meshnode("identity", "protect", *FD, "--new-passphrase-fd", "0", home=home, stdin=both)
     assert changed.code == 0, changed
     os.close(read)
@@ -182,13 +182,13 @@ async def test_keyring_avoids_the_prompt(tmp_path: Path) -> None:
     site = keyring_entry_name(NodeHome(home).site_key_path)
     assert json.loads(file.read_text()) == {f"meshnode/{site}": SAID}
     assert (await meshnode("invite", home=home, env=env)).code == 0
-    assert (await said("invite", home=home)).code == 0  # the passphrase does it too
+    assert (await said("invite", home=home)).code == 0  # the passphrase still works
     without = await meshnode("invite", home=home, env=ring("LockedRing", file))
     assert (without.code, "dismissed" in without.err, "--passphrase-fd" in without.err) == (1, True, True)
     file.unlink()
     lost = await meshnode("invite", home=home, env=env)
     assert (lost.code, "no longer has" in lost.err) == (1, True)
-    assert (await said("identity", "protect", "--keyring", home=home, env=env)).code == 2  # it needs a new one
+    assert (await said("identity", "protect", "--keyring", home=home, env=env)).code == 2  # needs a new passphrase
     stdin = f"{SAID}\n{OTHER}\n".encode()
     again = ("identity", "protect", "--keyring", *FD, "--new-passphrase-fd", "0")
     assert (await meshnode(*again, home=home, env=env, stdin=stdin)).code == 0
@@ -275,7 +275,7 @@ async def test_interrupted_protect_can_be_repeated(tmp_path: Path, monkeypatch: 
         assert (home.site_key(), home.recovery_key()) == keys
 
 
-# Ends the process where a key is about to get its name, as a power cut would.
+# Simulates a power loss just before a key file gets its final name.
 DIES = """
 import os, sys
 from pathlib import Path
@@ -287,7 +287,7 @@ getattr(protecting, sys.argv[2])(home.Home(sys.argv[1], passphrase="correct hors
 
 @pytest.mark.parametrize("what", [("unprotect",), ("protect", OTHER)])
 @pytest.mark.parametrize("then", ["protect", "up"])
-async def test_a_key_that_was_being_written_is_not_left_behind(tmp_path: Path, what: list[str], then: str) -> None:
+async def test_a_partly_written_key_is_removed(tmp_path: Path, what: list[str], then: str) -> None:
     home = NodeHome(tmp_path / "n", passphrase=SAID)
     async with Node(home, config=loopback()):
         pass

@@ -78,7 +78,7 @@ def test_cells_take_the_type_of_their_column() -> None:
         (b"a,\xff,1", "byte 0xff in column 'title'"),
     ],
 )
-def test_a_bad_row_is_named_with_its_line_and_the_next_is_read(row: bytes, says: str) -> None:
+def test_a_bad_row_is_reported_with_its_line_and_skipped(row: bytes, says: str) -> None:
     found = read(b"id,title,n\nfirst,t,1\n" + row + b"\nlast,t,2\n")
     assert [each.row is None for each in found] == [False, True, False]
     assert says in found[1].problem
@@ -160,7 +160,7 @@ def test_jsonl_keys_name_the_columns_and_null_clears() -> None:
         (b'{"id": "a", "n": ' + b"1" * 5000 + b"}", "invalid JSON"),
     ],
 )
-def test_a_bad_object_is_named_with_its_line_and_the_next_is_read(line: bytes, says: str) -> None:
+def test_a_bad_object_is_reported_with_its_line_and_skipped(line: bytes, says: str) -> None:
     found = read(b'{"id": "first"}\n' + line + b'\n{"id": "last"}\n', "jsonl")
     assert [each.row is None for each in found] == [False, True, False]
     assert says in found[1].problem

@@ -48,7 +48,7 @@ def test_name_cannot_imitate_another(unseen: int) -> None:
     assert shown.isascii()
 
 
-def test_a_crash_leaves_no_core_with_the_keys_in_it() -> None:
+def test_a_crash_leaves_no_core_dump_with_keys() -> None:
     before = resource.getrlimit(resource.RLIMIT_CORE)
     resource.setrlimit(resource.RLIMIT_CORE, (before[1], before[1]))
     try:
@@ -58,7 +58,7 @@ def test_a_crash_leaves_no_core_with_the_keys_in_it() -> None:
         resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
-def test_a_view_of_an_invite_does_not_show_it() -> None:
+def test_an_invite_view_hides_the_secret() -> None:
     assert INVITE not in repr(InviteView(invite=INVITE, expires_ms=1))
 
 

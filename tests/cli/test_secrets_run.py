@@ -29,7 +29,7 @@ FOLDER = "a-folder-with-a-name-so-long-that-no-unix-socket-fits-in-it-" * 2  # s
 
 
 def forms(secret: bytes) -> Iterator[bytes]:
-    """How a program may let bytes slip out: as they are, or in the text forms that people use, in lower case."""
+    """Return the forms in which a secret could leak: raw bytes and common text encodings, lower-cased."""
     yield secret
     yield secret.hex().encode()
     for text in (base64.b64encode(secret), base64.urlsafe_b64encode(secret), base64.b32encode(secret)):
@@ -38,7 +38,7 @@ def forms(secret: bytes) -> Iterator[bytes]:
 
 
 def told(secrets: Mapping[str, bytes], places: Mapping[str, bytes]) -> list[str]:
-    """Which secret shows where."""
+    """Return which secrets appear in which outputs."""
     return [
         f"the {name} in {place}"
         for name, secret in secrets.items()
@@ -48,7 +48,7 @@ def told(secrets: Mapping[str, bytes], places: Mapping[str, bytes]) -> list[str]
 
 
 def of_process(pid: int) -> bytes:
-    """What others on the machine, or the same user, can see of a process."""
+    """Return the process information that is visible to other local processes."""
     return b"".join(Path(f"/proc/{pid}/{what}").read_bytes() for what in ("cmdline", "environ", "comm"))
 
 
@@ -67,7 +67,7 @@ def test_detector_finds_every_encoding_of_a_secret(form: int) -> None:
 
 
 class Run:
-    """What is said in one run, by where."""
+    """The output of one run, by source."""
 
     def __init__(self) -> None:
         self.places: dict[str, bytes] = {}
@@ -80,7 +80,7 @@ class Run:
         return result
 
     async def up(self, home: Path, name: str, *arguments: str, stdin: bytes = b"") -> None:
-        """A node in an interpreter of its own, so that its command line is that of a person."""
+        """Start a node in a new interpreter, so that its command line is realistic."""
         node = await start_afresh("up", *QUIET, *arguments, home=home)
         self.running.append(node)
         assert node.stdin is not None
@@ -105,7 +105,7 @@ class Run:
 
 
 async def test_full_run_leaks_no_secret(tmp_path: Path) -> None:
-    """With passphrases that cost what they cost: the nodes are in interpreters of their own."""
+    """Uses the real KDF cost, because the nodes run in new interpreters."""
     run = Run()
     a, b, safe = tmp_path / FOLDER / "a", tmp_path / "b", tmp_path / "safe.key"
     line = SAID.encode() + b"\n"
@@ -116,13 +116,13 @@ async def test_full_run_leaks_no_secret(tmp_path: Path) -> None:
         await run.up(a, "desk", *FD, stdin=line)
         token = json.loads(known.token_path.read_text())["token"]
         await run.verb(a, "table", "add", TABLE, "--key", "id:TEXT", "--column", "title:TEXT")
-        invite = (await meshnode("invite", home=a)).out.strip()  # this one is meant to be told
+        invite = (await meshnode("invite", home=a)).out.strip()  # this output is meant to contain the invite
         joining = await start_afresh("join", "-", "--yes", "--name", "lap", home=b)
         run.places["the process that joins"] = of_process(joining.pid)
         out, err = await joining.communicate(invite.encode() + b"\n")
         assert joining.returncode == 0, err
         run.places["join"] = out + err
-        await run.verb(tmp_path / "c", "join", invite, "--yes", "--timeout", "5", code=1)  # it is used
+        await run.verb(tmp_path / "c", "join", invite, "--yes", "--timeout", "5", code=1)  # already used
         await run.verb(tmp_path / "c", "join", invite[:-2], "--yes", code=1)
         await run.verb(b, "table", "add", TABLE, "--key", "id:TEXT", "--column", "title:TEXT")
         await run.up(b, "lap")
@@ -155,7 +155,7 @@ async def test_full_run_leaks_no_secret(tmp_path: Path) -> None:
 
 
 async def test_nodes_with_known_tls_keys_leak_no_secret(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
-    """They live in memory alone, so this is looked at in one process, with every library at its loudest."""
+    """TLS keys exist only in memory, so this runs in-process with all loggers at their most verbose."""
     caplog.set_level(logging.DEBUG)
     for name in ("quic", "asyncio", "zeroconf", "meshnode"):
         caplog.set_level(logging.DEBUG, name)

@@ -77,7 +77,7 @@ def windows() -> Windows:
 
 
 def runnable(word: str) -> str:
-    """Without what systemd allows in no program's path."""
+    """Remove the characters that systemd forbids in a program path."""
     return re.sub(r"[\\'\"]", "_", word)
 
 
@@ -133,7 +133,7 @@ def test_a_program_that_systemd_would_not_run_is_refused(path: str) -> None:
 
 
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
-    """It looks for the program, so it finds a hostile path only if it unquotes it to what was meant."""
+    """systemd checks that the program exists, so a hostile path passes only if it was quoted correctly."""
     units = []
     for number, word in enumerate(HOSTILE):
         folder = tmp_path / f"{number}{runnable(word)}"
@@ -151,7 +151,7 @@ def test_systemd_accepts_the_units(tmp_path: Path) -> None:
 
 
 def verified(*units: Path) -> str:
-    """What `systemd-analyze --user verify` says of our units: it looks at what they need of the system as well."""
+    """Return what `systemd-analyze --user verify` reports for our units. It also checks their dependencies."""
     environment = {**os.environ, "XDG_RUNTIME_DIR": str(units[0].parent)}
     command = ["systemd-analyze", "--user", "--man=no", "verify", *map(str, units)]
     ran = subprocess.run(command, capture_output=True, text=True, env=environment)

@@ -51,7 +51,7 @@ async def test_node_reports_readiness_and_stops_promptly(tmp_path: Path) -> None
 
 
 async def told(listening: socket.socket) -> str:
-    """The next datagram."""
+    """Receive the next datagram."""
     return (await asyncio.wait_for(asyncio.get_running_loop().sock_recv(listening, 4096), TIMEOUT_S)).decode()
 
 

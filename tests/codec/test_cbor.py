@@ -70,7 +70,7 @@ def test_no_tag_is_ever_interpreted(tag: int, content: str) -> None:
 
 
 def test_shared_references_cannot_multiply() -> None:
-    # Each level names the one before ten times: a decoder that follows them would walk 10^7 values.
+    # Each level refers to the previous one ten times, so following the references would visit 10^7 values.
     data = bytes.fromhex("88") + b"".join(
         bytes.fromhex("d81c8a") + (bytes.fromhex("d81d") + bytes([level - 1]) if level else b"\x00") * 10
         for level in range(8)

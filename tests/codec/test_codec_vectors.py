@@ -22,7 +22,7 @@ RECORDS = vectors.load("records")
 EVENTS = vectors.load("events")
 
 EVENT_FRAMES = {"open", "batch", "records", "answered"}
-# What is decided without a store: anything later is the apply path's.
+# The verdicts that need no store. The apply tests cover the rest.
 OPENING_VERDICTS = {"dropped:malformed", "dropped:unknown-signer", "dropped:bad-signature"}
 
 

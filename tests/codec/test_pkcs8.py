@@ -68,7 +68,7 @@ def test_a_damaged_file_never_yields_a_different_key(at: int, instead: bytes) ->
 
 
 @pytest.mark.usefixtures("cheap_passphrases")
-def test_no_flipped_bit_opens_as_another_key() -> None:
+def test_a_flipped_bit_never_yields_a_different_key() -> None:
     sealed = seal_seed(SEED, b"open", salt=SALT, iv=IV)
     for at, bit in product(range(len(sealed)), range(8)):
         damaged = bytearray(sealed)

@@ -23,7 +23,7 @@ from meshnode.control.app import control_app, document_bytes
 from meshnode.control.responses import INTERNAL
 from meshnode.control.routes import ROUTES, Route
 
-MESSAGE_CHARACTERS: Final = 5000  # of any error, however long what it is about: a path has 4096 at most
+MESSAGE_CHARACTERS: Final = 5000  # limit for any error message; a path has at most 4096 characters
 LONG: Final = "x" * 20_000
 DEEP: Final = {"a": {"a": {"a": [[[[[[{}]]]]]]}}}
 TEXTS: Final = (
@@ -53,11 +53,11 @@ NUMBERS: Final = (
 OTHERS: Final = (None, True, False, [], {}, [[]], [{}], DEEP, {"$bytes": ""}, {"$bytes": "zz"}, {"$bytes": 1}, {"": 1})
 ANY: Final = st.one_of(st.sampled_from(TEXTS), st.sampled_from(NUMBERS), st.sampled_from(OTHERS), st.text(max_size=8))
 ENDLESS: Final = ("changes", "follow-notices", "conflict-changes", "project")
-EXAMPLES: Final = 12  # of each operation
+EXAMPLES: Final = 12  # per operation
 
 
 async def _left_in(*_: object) -> LeaveView:
-    """Asked to leave, the node would be no member any more."""
+    """Exclude `leave`, which would end the node's membership."""
     return LeaveView(site="00" * 16, short="00" * 4, name="a", cutoff=(0, 0))
 
 
@@ -65,7 +65,7 @@ ANSWERS: Final = {"leave": _left_in}
 
 
 def fitting(kind: Any) -> st.SearchStrategy[Any]:
-    """What has the type, more or less: the rest of it is what an operation has to find out."""
+    """Generate values of roughly the right type. Further validation is the operation's job."""
     if get_origin(kind) is None and hasattr(kind, "__value__"):
         return fitting(kind.__value__)
     if isinstance(kind, type) and issubclass(kind, msgspec.Struct):
@@ -88,7 +88,7 @@ def fitting(kind: Any) -> st.SearchStrategy[Any]:
 
 
 def asking(kind: type[msgspec.Struct]) -> st.SearchStrategy[dict[str, Any]]:
-    """Arguments: most of them fit, some do not, and those that may be left out often are."""
+    """Generate arguments that are mostly valid, often omitting optional ones."""
     needed = {each.encode_name for each in msgspec.structs.fields(kind) if each.required}
     each = {
         field.encode_name: st.one_of(fitting(field.type), fitting(field.type), fitting(field.type), ANY)
@@ -101,7 +101,7 @@ def asking(kind: type[msgspec.Struct]) -> st.SearchStrategy[dict[str, Any]]:
 
 
 async def answered(node: Node, method: str, operation: Route, arguments: Mapping[str, Any]) -> Answer:
-    """What it is answered with, without a socket; a stream without an end is stopped after another answer."""
+    """Call an operation without a socket and return its response. Endless streams are cut short."""
     stopping, begun, told = asyncio.Event(), asyncio.Event(), b""
     head: Message = {}
     bodies = iter([json.dumps(arguments).encode() if method == "POST" else b""])
@@ -109,7 +109,7 @@ async def answered(node: Node, method: str, operation: Route, arguments: Mapping
     async def receive() -> Message:
         for body in bodies:
             return {"type": "http.request", "body": body, "more_body": False}
-        return await asyncio.Future()  # nobody hangs up
+        return await asyncio.Future()  # the client never disconnects
 
     async def send(message: Message) -> None:
         nonlocal told, head
@@ -137,7 +137,7 @@ def _one(answer: Answer) -> Any:
 
 
 def wrong(answer: Answer, operation: Route) -> str:
-    """What is not as it has to be, besides the document."""
+    """Return the problems that the OpenAPI document does not cover."""
     failure = (answer.lines or [{}])[-1] if operation.streams else _one(answer)
     if not (isinstance(failure, dict) and set(failure) == {"error", "message", "code"}):
         return "" if answer.status == 200 else f"{answer.status} without an error"
@@ -149,7 +149,7 @@ def wrong(answer: Answer, operation: Route) -> str:
 
 @pytest.fixture(scope="module")
 def asked(tmp_path_factory: pytest.TempPathFactory) -> Iterator[tuple[asyncio.Runner, Node]]:
-    """A node with a row, and the loop that it is in."""
+    """A node with one row, and its event loop."""
     with pytest.MonkeyPatch.context() as patch, asyncio.Runner() as runner:
         patch.setattr(requests, "WAIT_SLICE_S", 0.0)
         patch.chdir(tmp_path_factory.mktemp("here"))

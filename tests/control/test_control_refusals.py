@@ -45,7 +45,7 @@ async def api(node: MemoryNode, tmp_path: Path) -> AsyncIterator[Api]:
 
 
 def said(answer: Answer) -> tuple[int, str]:
-    """Status and name of a typed error."""
+    """Return the status and name of a typed error."""
     return answer.status, JUDGE.failure(answer)
 
 
@@ -116,7 +116,7 @@ async def test_unknown_nested_fields_are_refused(api: Api) -> None:
 async def test_wrong_content_type_is_refused(api: Api) -> None:
     for content_type in (None, "text/plain", "application/x-www-form-urlencoded", "application/jsonl"):
         assert said(await api.ask("POST", "/v1/status", b"{}", content_type=content_type)) == (415, "UsageError")
-        assert (await api.ask("POST", "/v1/status", content_type=content_type)).status == 200  # there is none
+        assert (await api.ask("POST", "/v1/status", content_type=content_type)).status == 200  # no body
     assert (await api.ask("POST", "/v1/status", b"{}", content_type="Application/JSON; charset=utf-8")).status == 200
 
 
@@ -149,7 +149,7 @@ async def test_many_large_requests_at_once_share_one_budget() -> None:
         with pytest.raises(RefusedError) as refused:
             bodies.take(1)
         assert said(_answered(refused.value)) == (503, "BusyError")
-    bodies.take(1)  # what the first one had was given back
+    bodies.take(1)  # the first request's budget was released
 
 
 def _answered(error: Exception) -> Answer:
@@ -199,7 +199,7 @@ async def test_connection_count_is_limited(api: Api, monkeypatch: pytest.MonkeyP
         assert b"200" in await reader.readline()
     assert said(await api.send()) == (503, "BusyError")
     held.pop()[1].close()
-    await lost.acquire()  # the one that was turned away
+    await lost.acquire()  # the rejected connection
     await lost.acquire()
     assert (await api.send(STATUS)).status == 200
     held.pop()[1].close()
@@ -248,7 +248,7 @@ async def test_internal_error_in_a_stream_is_its_last_line(api: Api, monkeypatch
 async def test_error_with_invalid_unicode_is_returned(
     api: Api, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(logging.getLogger("meshnode"), "propagate", False)  # no report can carry what it logs
+    monkeypatch.setattr(logging.getLogger("meshnode"), "propagate", False)  # test reports cannot encode this log line
     node.failure = FileNotFoundError(os.fsdecode(b"\xff"))
     assert said(await api.post("status", {})) == (500, "MeshError")
 
@@ -276,7 +276,7 @@ async def test_loopback_requires_the_token() -> None:
 
 
 async def _direct(app: ASGIApp, authorization: str = "") -> Answer:
-    """A ping, without a socket."""
+    """Send a ping without a socket."""
     told: list[Message] = []
 
     async def send(message: Message) -> None:
@@ -313,7 +313,7 @@ async def test_shutdown_does_not_wait_for_incomplete_requests(
             reader, writer = await asyncio.open_unix_connection(str(home.socket_path))
             writer.write(sent)
             held.append((reader, writer))
-        assert (await Api(home.socket_path).send(STATUS)).status == 200  # what was sent before is here
+        assert (await Api(home.socket_path).send(STATUS)).status == 200  # earlier requests have now arrived
     for sent, (reader, writer) in zip(UNFINISHED, held, strict=True):
         ends = await reader.read()
         assert (b" 503 " in ends and b"TransportError" in ends) == (b"\r\n\r\n" in sent), ends

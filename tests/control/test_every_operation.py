@@ -21,11 +21,11 @@ from meshnode.control.server import ControlServer
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
 
-KEY = "7a" * 32  # a public key that nobody has the private half of
+KEY = "7a" * 32  # a public key with no known private key
 
 
 class Asker:
-    """Asks by POST, and by GET where that is possible, and remembers what was asked."""
+    """Calls operations by POST, and by GET where supported, and records which were called."""
 
     def __init__(self, api: Api) -> None:
         self.judge = Judge(json.loads(document_bytes()))
@@ -33,7 +33,7 @@ class Asker:
         self._api = api
 
     async def __call__(self, name: str, /, *, lines: int = 0, **arguments: Any) -> Any:
-        """The answer, which is no error."""
+        """Call an operation that must succeed and return its result."""
         operation = ROUTES[f"/v1/{name}"]
         answer = await self._api.post(name, arguments, lines=lines)
         assert answer.status == 200, (name, answer)
@@ -48,7 +48,7 @@ class Asker:
         return found
 
     async def fails(self, name: str, /, **arguments: Any) -> tuple[int, str]:
-        """The status and name of the error that it is answered with."""
+        """Call an operation that must fail and return the status and error name."""
         answer = await self._api.post(name, arguments)
         self.judge.check("POST", f"/v1/{name}", answer)
         failure = answer.lines[-1]
@@ -59,7 +59,7 @@ class Asker:
 
 @asynccontextmanager
 async def two_nodes(folder: Path) -> AsyncIterator[tuple[Node, Node, Asker]]:
-    """Linked, and the first one answers over its socket."""
+    """Run two connected nodes. The first serves its control socket."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     async with (
@@ -96,7 +96,7 @@ async def test_every_operation_answers_as_documented(tmp_path: Path) -> None:
         await _pairing(ask)
         await _members(ask)
         missing = {each.name for each in ROUTES.values()} - ask.asked
-    assert missing == {"decide", "nearby-answer", "resume"}  # those need another person, or a copy: see below
+    assert missing == {"decide", "nearby-answer", "resume"}  # need another device or a copy; see below
 
 
 async def _rows(ask: Asker) -> None:
@@ -136,7 +136,7 @@ async def _conflicts(b: Node, ask: Asker) -> None:
         await ask("set-online", online=True)
     async with asyncio.timeout(PATIENCE_S):
         while not (await ask("wait", timeout_s=5))["complete"]:
-            pass  # a loaded machine takes longer than one such call may last
+            pass  # on a busy machine one call may time out
     found = await ask("conflict-changes", since=0, lines=2)
     assert {each["table"] for each in found} == {TABLE}
     first, second = await ask("conflicts", table=TABLE)
@@ -233,6 +233,6 @@ async def test_every_operation_fails_as_documented(tmp_path: Path) -> None:
         assert {status for status, _ in found.values()} == {400}, found
         for operation in ROUTES.values():
             assert await ask.fails(operation.name, unheard=1) == (400, "UsageError")
-        assert await ask.fails("changes", table="nowhere") == (200, "NotFoundError")  # its stream had begun
+        assert await ask.fails("changes", table="nowhere") == (200, "NotFoundError")  # the stream had already started
         assert await ask.fails("verify", peer="nobody") == (200, "NotFoundError")
         assert await ask.fails("import-events", file=str(tmp_path / "none")) == (200, "NotFoundError")

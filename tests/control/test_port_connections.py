@@ -20,7 +20,7 @@ def open_files() -> int:
 
 
 async def test_idle_connections_are_evicted_and_time_out() -> None:
-    """Else anybody on this machine could take all descriptors of the node: no control socket, no settings, no links."""
+    """Otherwise any local user could exhaust the descriptors needed for control, settings and peers."""
     port, most = free_port(), 8
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(connection, "CONNECTIONS", most)
@@ -29,7 +29,7 @@ async def test_idle_connections_are_evicted_and_time_out() -> None:
             before = open_files()
             slow = [await asyncio.open_connection("127.0.0.1", port) for _ in range(4 * most)]
             for _, writer in slow:
-                writer.write(HEAD + b"X: ")  # and no more
+                writer.write(HEAD + b"X: ")  # never finished
             reader, writer = await asyncio.open_connection("127.0.0.1", port)
             writer.write(HEAD + b"\r\n")
             assert (await reader.readline()).split()[1] == b"200"

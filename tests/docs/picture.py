@@ -22,18 +22,18 @@ from meshnode.cli.demo.scenario import Scenario
 from meshnode.cli.demo.screen import Screen, summary
 
 PICTURE = Path(__file__).parents[2] / "docs" / "images" / "demo.svg"
-COLUMNS = 92  # of the terminal
+COLUMNS = 92  # terminal width
 VARYING = (
     (r"\b[0-9a-f]{32}\b", "digest"),
     (r"\b[0-9a-f]{8}\b", "site"),
     (r"\d+\.\d s", "seconds"),
-    (r"\d+", "number"),  # process ids, how far a write had come, how many zones there are this year
+    (r"\d+", "number"),  # process ids, write progress and the number of time zones
 )
 _FONT = re.compile(r"\s*@font-face \{.*?\}", re.DOTALL)
 
 
 def drawn() -> str:
-    """Run the demo, and draw what it prints; nothing in the picture is loaded from elsewhere."""
+    """Run the demo and render its output as a self-contained SVG."""
     console = Console(file=io.StringIO(), width=COLUMNS, record=True, highlight=False)
     console.print("[green]$[/green] meshnode demo")
     with tempfile.TemporaryDirectory(prefix="meshnode-demo-") as folder:
@@ -43,7 +43,7 @@ def drawn() -> str:
 
 
 def words(picture: str) -> list[str]:
-    """What stands in it, word by word, without what another run has others of."""
+    """Return the words in the image, masking those that vary between runs."""
     shown = " ".join("".join(text.itertext()) for text in ElementTree.fromstring(picture).iter() if _is_text(text))
     shown = shown.replace("\N{NO-BREAK SPACE}", " ")
     for pattern, name in VARYING:

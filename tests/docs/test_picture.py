@@ -12,7 +12,7 @@ import pytest
 ROOT = Path(__file__).parents[2]
 
 
-def test_the_demo_looks_as_its_picture_does(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_demo_output_matches_its_picture(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.syspath_prepend(ROOT / "tests" / "docs")
     import picture
 

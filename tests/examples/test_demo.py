@@ -14,7 +14,7 @@ KEPT = ("laptop", "phone", "nas")
 
 
 async def run(*command: str) -> tuple[int | None, str, str]:
-    """A program to its end: exit code, standard output, standard error."""
+    """Run a program and return its exit code, stdout and stderr."""
     process = await asyncio.create_subprocess_exec(
         sys.executable, *command, stdout=asyncio.subprocess.PIPE, stderr=asyncio.subprocess.PIPE
     )
@@ -35,10 +35,10 @@ async def test_the_demo_converges_and_says_so_in_one_line(tmp_path: Path) -> Non
     assert result["converged"] is True
     assert len(result["nodes"]) == len(KEPT)
     assert len({node["state_digest"] for node in result["nodes"]}) == 1
-    assert result["rows"] > 300  # the whole zone table but for what the story deletes
+    assert result["rows"] > 300  # the whole time zone table, minus the rows that the demo deletes
     assert result["events"] > result["rows"]
     assert (len(result["killed"]), result["seconds"] > result["cut_seconds"] > 0) == (1, True)
-    for name in KEPT:  # the homes are nodes like any other
+    for name in KEPT:  # the demo leaves ordinary homes
         status = (await meshnode("status", "--output", "json", home=tmp_path / "kept" / name)).json
         assert (status["running"], status["name"], status["rows"]) == (False, name, result["rows"])
     again = await meshnode("demo", "--keep", str(tmp_path / "kept"), home=tmp_path)

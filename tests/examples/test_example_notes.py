@@ -15,12 +15,12 @@ from support.nodes import free_port
 from support.screen import screen
 
 PATIENCE_S = 60.0
-NEVER_FREED: list[tk.Tk] = []  # Tcl ends the process where a garbage collection on another thread frees one
+NEVER_FREED: list[tk.Tk] = []  # Tcl aborts if garbage collection frees a window on another thread
 
 
 @pytest.fixture
 def windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callable[[str], Any]]:
-    """Opens the window of a device; all are closed at the end, on the thread that they belong to."""
+    """A factory for device windows, which are closed on their own thread at teardown."""
     monkeypatch.syspath_prepend(Path(__file__).parents[2] / "examples")
     notes_tk = importlib.import_module("notes_tk")
     opened: list[Any] = []
@@ -46,22 +46,22 @@ def windows(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Callabl
 
 
 def until(window: tk.Tk, holds: Callable[[], object]) -> None:
-    """Let every window of this thread work off its events until it is so."""
+    """Process the events of this thread's windows until the condition holds."""
     deadline = time.monotonic() + PATIENCE_S
     while not holds():
         assert time.monotonic() < deadline
-        window.tk.dooneevent()  # waits for the next, of which each window's timer makes fifty a second
+        window.tk.dooneevent()  # blocks briefly: each window's timer fires 50 times per second
 
 
 def press(window: tk.Misc, text: str) -> None:
-    """The button that begins so."""
+    """Press the button whose label has this prefix."""
     buttons = [each for each in _below(window) if isinstance(each, ttk.Button) and each["text"].startswith(text)]
     assert len(buttons) == 1, (text, [each["text"] for each in _below(window) if isinstance(each, ttk.Button)])
     buttons[0].invoke()
 
 
 def write(field: tk.Widget, text: str) -> None:
-    """Key for key."""
+    """Type text one key at a time."""
     field.focus_force()
     field.update()
     for letter in text:
@@ -78,7 +78,7 @@ def text(window: Any) -> str:
 
 
 def shown(window: Any, kind: str) -> Any:
-    """The sheet of this class that covers it, if one does."""
+    """Return the window's open sheet of this class, if any."""
     return next((each for each in window.winfo_children() if type(each).__name__ == kind), None)
 
 
@@ -93,7 +93,7 @@ def test_two_windows_pair_and_stay_in_sync(windows: Callable[[str], Any]) -> Non
     press(desk, "Begin")
     until(desk, lambda: hasattr(desk, "node"))
     press(desk, "New")
-    desk.show([])  # a result from before may be under way
+    desk.show([])  # a stale result may still be in flight
     write(desk.heading, "Milk")
     until(desk, lambda: titles(desk) == ["Milk"])
 
@@ -114,7 +114,7 @@ def test_two_windows_pair_and_stay_in_sync(windows: Callable[[str], Any]) -> Non
     write(lap.text, "two")
     until(desk, lambda: text(desk) == "two")
 
-    for window, letter in ((desk, "a"), (lap, "b")):  # neither knows of the other's
+    for window, letter in ((desk, "a"), (lap, "b")):  # concurrent edits
         window.node.set_online(False)
         write(window.text, letter)
     for window in (desk, lap):

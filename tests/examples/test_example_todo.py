@@ -50,13 +50,13 @@ class Page:
         raise AssertionError("the server hung up")
 
     async def until(self, *tasks: list[Any]) -> list[str]:
-        """Follow the changes until title and done are so; the ids."""
+        """Follow changes until the titles and done flags match, and return the ids."""
         return await asyncio.to_thread(self._until, list(tasks))
 
 
 @asynccontextmanager
 async def served(todo: Any) -> AsyncIterator[Page]:
-    """The example on a free port."""
+    """Run the example on a free port."""
     with socket.create_server(("127.0.0.1", 0)) as listening:
         server = uvicorn.Server(uvicorn.Config(todo.app, log_config=None, timeout_graceful_shutdown=1))
         serving = asyncio.create_task(server.serve([listening]))

@@ -29,7 +29,7 @@ def alone(path: Path) -> bool:
     return list(path.parent.iterdir()) == [path]
 
 
-def test_a_snapshot_is_kept_as_it_was_written_and_its_mode_is_private(path: Path) -> None:
+def test_a_snapshot_is_stored_verbatim_with_private_permissions(path: Path) -> None:
     path.chmod(0o644)
     done = replace_settings(path, "# new\nname = 'a'  # b")
     assert (done.before, done.after.config) == (Config(port=1), Config(name="a"))

@@ -126,7 +126,7 @@ def test_invalid_text_is_not_edited() -> None:
     ],
     ids=[str(number) for number in range(13)],
 )
-def test_values_of_a_command_line_have_the_type_of_their_setting(setting: str, text: str, value: object) -> None:
+def test_command_line_values_are_converted_to_the_settings_type(setting: str, text: str, value: object) -> None:
     parsed = parsed_value(setting, text)
     assert (parsed, type(parsed)) == (value, type(value))
 

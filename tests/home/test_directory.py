@@ -82,7 +82,7 @@ def test_an_unused_folder_is_made_private(tmp_path: Path, settings: str | None) 
 
 
 @pytest.mark.parametrize("damage", [b"", b"\x00", b"\xa1\x01\x01", bytes(5000)])
-def test_a_damaged_key_file_is_named_and_its_content_is_not(home: Home, damage: bytes) -> None:
+def test_a_damaged_key_file_is_reported_without_its_content(home: Home, damage: bytes) -> None:
     home.write_site_key(SEED)
     home.site_key_path.write_bytes(damage)
     with pytest.raises(IdentityError, match=r"site\.key"):
@@ -153,7 +153,7 @@ def test_settings_are_read_and_written(home: Home) -> None:
         (f"trusted_ssids = {['x'] * 65}", "at most 64 names, not 65"),
     ],
 )
-def test_a_bad_setting_is_one_clear_line(text: str, says: str) -> None:
+def test_an_invalid_setting_gives_a_one_line_error(text: str, says: str) -> None:
     with pytest.raises(ConfigError, match=says) as caught:
         parse_config(text, "config.toml")
     assert str(caught.value).startswith("config.toml: ")

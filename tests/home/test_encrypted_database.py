@@ -261,7 +261,7 @@ async def test_another_device_has_another_key(tmp_path: Path, when: str) -> None
 
 
 def taken(folder: Path, file: Path, *, encrypt: bool = False) -> Home:
-    """Import as the verb does."""
+    """Import as the CLI command does."""
     home = Home(folder, passphrase=WORD, encrypt=encrypt)
     home.prepare()
     import_device(home, file)

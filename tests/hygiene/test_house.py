@@ -23,7 +23,7 @@ def trees() -> Iterator[tuple[Path, ast.Module]]:
         yield module, ast.parse(module.read_text(encoding="utf-8"))
 
 
-def test_every_module_says_what_it_is_in_its_first_line() -> None:
+def test_every_module_starts_with_a_docstring() -> None:
     silent = [module for module, tree in trees() if not (ast.get_docstring(tree) or "").strip()]
     late = [module for module in MODULES if not module.read_text(encoding="utf-8").startswith('"""')]
     assert (silent, late) == ([], [])
@@ -40,7 +40,7 @@ def test_functions_fit_a_screen() -> None:
     assert functions == []
 
 
-def test_no_module_keeps_state() -> None:
+def test_no_module_has_mutable_global_state() -> None:
     """Mutable module-level values must be upper-case constants, and `global` is not allowed."""
     kept = []
     for module, tree in trees():
@@ -72,7 +72,7 @@ def test_private_names_of_aioquic_stay_in_one_module() -> None:
 
 
 @pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", "docs", ".ci", "."])
-def test_the_project_speaks_of_itself_alone(folder: str) -> None:
+def test_no_file_mentions_local_machine_paths(folder: str) -> None:
     files = (ROOT / folder).iterdir() if folder == "." else (ROOT / folder).rglob("*")
     foreign = [
         str(file)
@@ -85,7 +85,7 @@ def test_the_project_speaks_of_itself_alone(folder: str) -> None:
     assert foreign == []
 
 
-def test_no_sql_numbers_its_placeholders() -> None:
+def test_sql_uses_no_numbered_placeholders() -> None:
     """Python 3.12 deprecates `?1` with a sequence of values, and Python 3.14 refuses it."""
     numbered = [module for module in MODULES if re.search(r"[ (,=]\?[0-9]", module.read_text(encoding="utf-8"))]
     assert numbered == []

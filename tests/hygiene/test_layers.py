@@ -13,7 +13,7 @@ ROOT = Path(__file__).parents[2]
 HEAVY = ("aioquic", "cryptography", "cbor2", "pycose", "rich", "segno", "starlette", "uvicorn", "zeroconf", "sqlite3")
 
 
-def test_imports_go_down_only() -> None:
+def test_imports_respect_the_layers() -> None:
     """Run the linter in a subprocess, because it disables the loggers of its own process."""
     code = "import sys; from importlinter.cli import lint_imports; sys.exit(lint_imports(no_cache=True))"
     found = subprocess.run([sys.executable, "-c", code], cwd=ROOT, capture_output=True, text=True)
@@ -28,11 +28,11 @@ def imported_with(module: str) -> set[str]:
 @pytest.mark.parametrize(
     "module", ["meshnode", "meshnode.cli.main", "meshnode.cli.connect", "meshnode.cli.commands.tables.put"]
 )
-def test_the_start_of_a_verb_imports_nothing_heavy(module: str) -> None:
+def test_command_startup_imports_nothing_heavy(module: str) -> None:
     assert not set(HEAVY) & imported_with(module)
 
 
-def test_a_verb_that_opens_the_store_itself_imports_no_network() -> None:
+def test_offline_commands_import_no_network_code() -> None:
     assert not {"aioquic", "cryptography", "rich", "starlette", "zeroconf"} & imported_with("meshnode.node.local")
 
 

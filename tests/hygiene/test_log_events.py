@@ -25,7 +25,7 @@ def calls() -> Iterator[tuple[str, ast.Call]]:
                 yield module.name, node
 
 
-def test_nothing_is_logged_past_the_list() -> None:
+def test_all_logging_goes_through_log_events() -> None:
     past = [
         f"{module}:{call.lineno}"
         for module, call in calls()
@@ -37,7 +37,7 @@ def test_nothing_is_logged_past_the_list() -> None:
     assert past == []
 
 
-def test_every_name_of_the_list_is_said_somewhere_and_no_other() -> None:
+def test_logged_events_match_the_enum() -> None:
     said: Counter[str] = Counter()
     for module, call in calls():
         at = AT.get((module, ast.unparse(call.func)), 2 if ast.unparse(call.func) == "log_event" else None)
@@ -46,5 +46,5 @@ def test_every_name_of_the_list_is_said_somewhere_and_no_other() -> None:
     assert set(said) - {"event"} == {f"LogEvent.{event.name}" for event in LogEvent}
 
 
-def test_a_name_is_that_of_its_constant() -> None:
+def test_event_values_match_their_constant_names() -> None:
     assert [event.value for event in LogEvent] == [event.name.lower().replace("_", "-") for event in LogEvent]

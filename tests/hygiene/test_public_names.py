@@ -97,18 +97,18 @@ def reached() -> dict[str, str]:
     return found
 
 
-def test_every_class_that_a_public_call_mentions_is_public() -> None:
+def test_every_class_in_a_public_signature_is_exported() -> None:
     hidden = {name: where for name, where in reached().items() if name not in meshnode.__all__}
     assert hidden == {}
 
 
-def test_the_list_is_in_order_and_every_name_is_told_to_type_checkers() -> None:
+def test_exports_are_sorted_and_visible_to_type_checkers() -> None:
     assert meshnode.__all__ == sorted(set(meshnode.__all__))
     told = inspect.getsource(meshnode).partition("\n__all__")[0]
     assert [name for name in meshnode.__all__ if f" {name}" not in told] == []
 
 
-def test_the_package_alone_loads_nothing_of_the_node() -> None:
+def test_importing_the_package_loads_no_submodules() -> None:
     code = "import sys; before = set(sys.modules); import meshnode; print(*sorted(set(sys.modules) - before))"
     shown = subprocess.run([sys.executable, "-c", code], check=True, capture_output=True, text=True).stdout.split()
     assert [each for each in shown if each.startswith("meshnode")] == ["meshnode"]

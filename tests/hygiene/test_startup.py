@@ -47,13 +47,13 @@ def loaded_by(code: str) -> set[str]:
     ],
     ids=["without-a-node", "with-a-node", "dashboard", "a-node-before-its-dashboard-was-opened"],
 )
-def test_a_verb_that_reads_loads_what_it_needs(loads: str, unused: set[str]) -> None:
+def test_read_commands_import_only_what_they_need(loads: str, unused: set[str]) -> None:
     # A stale name is never loaded, so it would pass unnoticed. An alias has no origin.
     assert [name for name in unused if not getattr(find_spec(name), "origin", None)] == []
     assert loaded_by(loads) & unused == set()
 
 
-def test_lists_are_read_without_the_writing_side(tmp_path: Path) -> None:
+def test_list_commands_do_not_import_the_write_path(tmp_path: Path) -> None:
     home = str(tmp_path / "n")
     assert main(["--home", home, "init"]) == 0
     verbs = "('events', 'notices', 'conflicts')"

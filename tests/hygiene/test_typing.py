@@ -14,7 +14,7 @@ ROOT = Path(__file__).parents[2]
 USES = ROOT / "tests" / "typing" / "uses.py"
 
 
-def test_programs_are_checked_as_they_should_be() -> None:
+def test_mypy_reports_exactly_the_expected_errors() -> None:
     """Reuse the cache of the earlier mypy run, so that only these files are analysed."""
     told, errors, _ = api.run(
         [
@@ -38,7 +38,7 @@ def test_programs_are_checked_as_they_should_be() -> None:
     assert len(wanted) > 10
 
 
-def test_every_public_name_says_what_it_is() -> None:
+def test_every_public_name_has_a_docstring() -> None:
     silent = []
     for name in meshnode.__all__:
         value = getattr(meshnode, name)

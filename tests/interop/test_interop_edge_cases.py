@@ -223,7 +223,7 @@ async def test_a_repeated_request_is_answered(tmp_path: Path) -> None:
             await link.answered(what="site", site=peer.site.site)
 
 
-async def test_a_lost_answer_to_a_joiner_is_given_again(tmp_path: Path) -> None:
+async def test_a_lost_reply_to_a_joiner_is_resent(tmp_path: Path) -> None:
     from support.foreign_pairing import pair, pairing
 
     async with running(tmp_path) as here:
@@ -267,7 +267,7 @@ async def test_own_events_are_not_resent_as_new_after_a_genesis_rewind(tmp_path:
             assert [event["row_key"]["id"] for event in events] == ["theirs"]
 
 
-async def test_the_node_refuses_to_speak_for_another_recipient(tmp_path: Path) -> None:
+async def test_an_ack_for_another_peers_stream_changes_nothing(tmp_path: Path) -> None:
     """An ack that belongs to another peer's stream changes nothing here."""
     async with running(tmp_path) as here:
         peer, other = await here.member(), await here.member()

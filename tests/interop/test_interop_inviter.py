@@ -76,7 +76,7 @@ WRONG: dict[str, Callable[[Inviter], object]] = {
 
 
 @pytest.mark.parametrize("wrong", WRONG)
-async def test_an_inviter_that_cannot_prove_itself_is_not_joined(tmp_path: Path, wrong: str) -> None:
+async def test_joining_fails_if_the_inviters_proof_is_invalid(tmp_path: Path, wrong: str) -> None:
     async with joining(tmp_path) as (_, _, inviter, task):
         await inviter.hello()
         inviter.open()

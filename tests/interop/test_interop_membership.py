@@ -42,7 +42,7 @@ async def turned_away(here: Here, peer: Foreigner, *shown: bytes) -> int:
         return (await link.wire.end())[0]
 
 
-async def test_a_backdated_vouch_of_a_stolen_authority_lets_nobody_in(tmp_path: Path) -> None:
+async def test_a_backdated_vouch_by_a_stolen_authority_admits_no_device(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         thief, member = await here.member("thief"), await here.member("member")
         mesh = thief.mesh
@@ -111,7 +111,7 @@ async def test_a_junior_authority_cannot_affect_a_senior_one(tmp_path: Path) -> 
         assert (await members(here))[junior.site.site.hex()] == ("authority", True)
 
 
-async def test_a_flood_of_records_by_one_member_is_bounded_and_keeps_nobody_out(tmp_path: Path) -> None:
+async def test_a_record_flood_by_one_member_is_bounded_and_blocks_no_other(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         flooder, other = await here.member("flooder"), await here.member("other")
         mesh, step = flooder.mesh, 256

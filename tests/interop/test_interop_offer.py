@@ -196,7 +196,7 @@ async def test_malformed_offer_frames_close_the_connection(tmp_path: Path) -> No
             peer.last, peer.epoch = None, random_bytes(8)
 
 
-async def test_an_ack_that_does_not_fit_the_offer_ends_the_link(tmp_path: Path) -> None:
+async def test_an_ack_that_does_not_match_the_offer_closes_the_connection(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         author = await here.member("author")
         await brought(here, author, "one")

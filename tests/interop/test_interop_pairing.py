@@ -31,7 +31,7 @@ async def tries_of(here: Here, invite_id: str) -> int:
     return stored.tries
 
 
-async def test_a_peer_of_the_plain_profile_is_confirmed_too(tmp_path: Path) -> None:
+async def test_approval_works_with_a_base_profile_peer(tmp_path: Path) -> None:
     """It knows nothing of questions: it waits, and the answer comes."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
@@ -132,7 +132,7 @@ async def opened(here: Here) -> int:
     return int((await here.node.nearby_open()).addresses[0].rpartition(":")[2])
 
 
-async def test_a_foreign_guest_is_let_in(tmp_path: Path) -> None:
+async def test_an_independent_guest_is_admitted(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         port = await opened(here)
         peer = Foreigner.create()
@@ -200,7 +200,7 @@ async def test_other_connections_do_not_evict_the_comparing_guest(tmp_path: Path
             await guest.hear("near-welcome", "mesh", "founder", "records", "port")
 
 
-async def test_a_foreign_host_lets_a_device_in(tmp_path: Path) -> None:
+async def test_an_independent_host_admits_a_device(tmp_path: Path) -> None:
     peer = found()
     certificate = certificate_for(peer.site, NO_MESH)
     seen: asyncio.Queue[CodeComparison] = asyncio.Queue()
@@ -269,7 +269,7 @@ async def test_a_relayed_handshake_shows_no_code(tmp_path: Path) -> None:
         assert await here.node.peers() == []
 
 
-async def test_a_guest_that_reveals_what_it_did_not_commit_to_learns_no_nonce(tmp_path: Path) -> None:
+async def test_a_guest_that_breaks_its_commitment_learns_no_nonce(tmp_path: Path) -> None:
     """Or it could choose its own nonce after the host's, and with it the digits."""
     async with running(tmp_path) as here:
         port = await opened(here)

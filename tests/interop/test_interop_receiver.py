@@ -371,7 +371,7 @@ async def test_records_in_any_order_make_a_member(tmp_path: Path) -> None:
             assert await here.title("a") == "relayed"
 
 
-async def test_readers_and_the_retired_write_nothing(tmp_path: Path) -> None:
+async def test_readers_and_retired_sites_cannot_write(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         peer = await here.member()
         founder, mesh = here.recovery(), peer.mesh

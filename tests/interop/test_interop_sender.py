@@ -28,7 +28,7 @@ def keys_of(link: Link, frames: list[Got]) -> list[str]:
     return [event["row_key"]["id"] for event in link.events_in(frames)]
 
 
-async def test_hello_says_who_the_node_is(tmp_path: Path) -> None:
+async def test_hello_identifies_the_node(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -241,7 +241,7 @@ async def test_an_index_beyond_the_frame_is_a_protocol_error(tmp_path: Path, ind
             assert (await link.wire.end())[0] == 1
 
 
-async def test_after_a_nak_the_node_sends_again_from_there(tmp_path: Path) -> None:
+async def test_the_node_resends_from_the_frame_named_in_a_nak(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -258,7 +258,7 @@ async def test_after_a_nak_the_node_sends_again_from_there(tmp_path: Path) -> No
             await quiet(link)
 
 
-async def test_a_nak_for_what_was_settled_gets_a_new_epoch_at_genesis(tmp_path: Path) -> None:
+async def test_a_nak_for_a_settled_frame_starts_a_new_epoch_at_genesis(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -271,7 +271,7 @@ async def test_a_nak_for_what_was_settled_gets_a_new_epoch_at_genesis(tmp_path: 
             assert keys_of(link, await link.took_until("batch")) == ["a"]
 
 
-async def test_a_nak_for_what_was_never_staged_gets_a_new_epoch_at_the_settled_cursor(tmp_path: Path) -> None:
+async def test_a_nak_for_an_unstaged_frame_starts_a_new_epoch_at_the_settled_cursor(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
         await here.put("a")
         peer = await here.member()
@@ -338,7 +338,7 @@ async def test_a_peer_gets_its_own_events_only_on_request(tmp_path: Path) -> Non
             assert [event for got in answer for event in got.frame.get("events", [])] == [mine]
 
 
-async def test_requests_bring_events_again(tmp_path: Path) -> None:
+async def test_requested_events_are_resent(tmp_path: Path) -> None:
     async with running(tmp_path, "more", "s.notes") as here:
         await here.put("a")
         await here.put("b", table="more")

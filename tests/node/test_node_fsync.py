@@ -1,7 +1,7 @@
-"""Durable means fsync: no ack leaves before the WAL with its frame is on disk (NEOTH commit contract, profile §8).
+"""No ack is sent before its frame is fsynced to the WAL (NEOTH commit contract, profile §8).
 
-The receiver runs under strace and is otherwise idle; the sender gives it one frame at a time. Clocks of the trace and
-of this process are the same, so the calls of each frame are those between its write and its settlement.
+The receiver runs under strace and is otherwise idle, and the sender sends one frame at a time. The trace and the test
+share a clock, so a frame's system calls are those between its write and its settlement.
 """
 
 from __future__ import annotations

@@ -1,6 +1,6 @@
-"""Five processes that write all the time and are killed at random: what was acknowledged is everywhere in the end.
+"""Five processes write continuously and are killed at random. Every acknowledged write reaches every node.
 
-`MESHNODE_CASES=9` makes it a whole minute, `MESHNODE_SEED` another one.
+`MESHNODE_CASES=9` extends the run to a minute, and `MESHNODE_SEED` selects a different run.
 """
 
 from __future__ import annotations

@@ -46,13 +46,13 @@ def first_failure(likely: tuple[int, ...]) -> Outcome | None:
     return None
 
 
-def test_every_fault_is_planted_and_every_checker_sees_one() -> None:
+def test_every_fault_is_planted_and_every_checker_catches_one() -> None:
     assert SEEN_BY.keys() == FAULTS.keys() | FURTHER.keys()
     assert {kind.__name__ for kind in CHECKERS} <= {name for names, _ in SEEN_BY.values() for name in names}
 
 
 @pytest.mark.parametrize("name", SEEN_BY)
-def test_a_planted_fault_is_seen(name: str) -> None:
+def test_a_planted_fault_is_caught(name: str) -> None:
     checkers, likely = SEEN_BY[name]
     with {**FAULTS, **FURTHER}[name]():
         outcome = first_failure(likely)

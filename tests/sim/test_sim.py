@@ -21,7 +21,7 @@ ROOT = Path(__file__).parents[2]
 SHOWN = 5  # failures shown in full
 
 
-def test_the_fixed_seeds_hold() -> None:
+def test_the_fixed_seeds_pass() -> None:
     outcomes = list(run_seeds(FIXED))
     assert sorted(each.seed for each in outcomes) == sorted(FIXED)
     happened = sum((each.happened for each in outcomes), Counter[str]())
@@ -52,7 +52,7 @@ def test_a_seed_replays_exactly(seed: int) -> None:
     assert "rest" in traces.pop()
 
 
-def test_the_command_that_a_failure_tells_replays_that_seed() -> None:
+def test_the_command_in_a_failure_report_replays_its_seed() -> None:
     """The command works from the repository root."""
     command = shlex.split(Outcome(3, "Settled", "something").text.splitlines()[-1])
     assert command[0] == "python"
@@ -60,6 +60,6 @@ def test_the_command_that_a_failure_tells_replays_that_seed() -> None:
     assert ran.stdout.splitlines()[-1] == f"seed 3: {run_seed(3).steps} steps, {run_seed(3).events} events"
 
 
-def test_a_run_tells_where_it_fails() -> None:
+def test_a_run_reports_where_it_fails() -> None:
     outcome = run_seed(1)
     assert (outcome.failure, outcome.events > 10, outcome.steps > 100) == ("", True, True)

@@ -301,7 +301,7 @@ def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
     assert only(Advance, effects).room == WINDOW_FRAMES - 2
 
 
-def test_a_matching_hello_resends_what_is_unsettled_and_settles_nothing() -> None:
+def test_a_matching_hello_resends_unsettled_frames_and_settles_nothing() -> None:
     frames = (staged(1), staged(2))
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session = Session(GREETING, PEER)
@@ -353,7 +353,7 @@ def test_any_other_ack_is_a_protocol_error_that_changes_nothing(forged: dict[str
     assert jobs(effects) == []
 
 
-def test_a_nak_sends_again_from_what_is_expected() -> None:
+def test_a_nak_resends_from_the_expected_frame() -> None:
     frames = [staged(no) for no in (1, 2, 3)]
     session = resumed(*frames)
     job = only(Resend, session.control_untrusted(wire(Nak(epoch=EPOCH, expected=2, reason="gap")), NOW))
@@ -419,7 +419,7 @@ def test_acks_that_come_while_a_job_runs_are_settled_together() -> None:
     assert [each.no for each in only(Advance, session.advanced(AdvanceResult(1, (), False), NOW)).settled] == [2, 3]
 
 
-def test_a_new_filter_discards_what_is_staged() -> None:
+def test_a_new_filter_discards_staged_frames() -> None:
     state = LinkState(OutboundStream(EPOCH, 0, b"", (staged(1).staged,), 0), None)
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
     assert only(NewEpoch, session.resent(None, NOW)) == NewEpoch(EPOCH, "settled")
@@ -713,7 +713,7 @@ def test_open_for_the_current_epoch_changes_nothing() -> None:
     assert session.next_inbound == 3
 
 
-def test_another_epoch_replaces_what_was_queued_of_the_one_before() -> None:
+def test_a_new_epoch_discards_queued_frames_of_the_previous_one() -> None:
     session = receiving()
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
     session.events_untrusted(batch(2) + wire(Open(epoch=NEXT_EPOCH, next=1)) + batch(1, NEXT_EPOCH), NOW)
@@ -730,7 +730,7 @@ def test_a_peer_that_ignores_the_window_is_stopped() -> None:
     assert closes(session.events_untrusted(batch(WINDOW_FRAMES + 1), NOW)) == CloseCode.LIMIT
 
 
-def test_bytes_arrive_in_any_portions() -> None:
+def test_bytes_may_arrive_in_any_chunks() -> None:
     session = receiving()
     data = wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1)
     effects = [effect for byte in data for effect in session.events_untrusted(bytes([byte]), NOW)]
@@ -809,7 +809,7 @@ def test_a_new_epoch_resets_the_live_cursor() -> None:
     assert (job.live_after, job.live_room) == (0, LIVE_FRAMES)
 
 
-def test_labels_are_cut_to_what_a_frame_may_carry() -> None:
+def test_labels_are_truncated_to_the_frame_limit() -> None:
     session = resumed()
     (bye,) = controls(session.send_bye(CloseCode.DONE, "ü" * 100))
     assert isinstance(bye, Bye)

@@ -216,7 +216,7 @@ def test_the_ack_of_an_offer_settles_it_with_what_is_wanted() -> None:
         (A_BATCH, BATCH, {"wanted": (0,)}),
     ],
 )
-def test_an_ack_that_does_not_fit_its_frame_ends_the_link_and_settles_nothing(
+def test_a_mismatched_ack_closes_the_connection_and_settles_nothing(
     each: Staged, data: bytes, changes: dict[str, Any]
 ) -> None:
     effects = in_flight(each, data).control_untrusted(ack(each, **changes), NOW)

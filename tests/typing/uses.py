@@ -1,4 +1,4 @@
-"""What programs write: type-checked under --strict by tests/hygiene/test_typing.py, where `error:` says it must not."""
+"""API usage that tests/hygiene/test_typing.py checks with mypy --strict. `error:` marks the expected errors."""
 
 from __future__ import annotations
 

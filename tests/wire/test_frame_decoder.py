@@ -274,7 +274,7 @@ def test_bad_deflate(packed: Any) -> None:
         decode_events_untrusted(deflated(packed), DEFLATE)
 
 
-def test_deflate_in_place_of_events_not_beside_them() -> None:
+def test_a_batch_cannot_have_both_deflated_and_plain_events() -> None:
     with pytest.raises(ProtocolError):
         decode_events_untrusted(deflated(pack(b"\x80"), events=[]), DEFLATE)
 

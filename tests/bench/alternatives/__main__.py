@@ -24,12 +24,12 @@ from pathlib import Path
 from tests.bench.alternatives.driving import Result, run
 
 HERE, ROOT = Path(__file__).parent, Path(__file__).parents[3]
-SCRIPTS = "meshnode-alternatives"  # folder beside `node_modules`: Node looks for packages from a script's own place
+SCRIPTS = "meshnode-alternatives"  # next to `node_modules`, because Node resolves packages relative to the script
 
 
 @dataclass(frozen=True, slots=True)
 class Alternative:
-    """One peer: the modules or packages that it needs, as they are installed, and how it differs."""
+    """A system under comparison: its dependencies, how to install them, and how it differs."""
 
     script: str
     modules: tuple[str, ...]
@@ -39,7 +39,7 @@ class Alternative:
 
     @property
     def in_node(self) -> bool:
-        """Whether it is a script for Node."""
+        """Whether the peer is a Node script."""
         return self.script.endswith(".mjs")
 
 
@@ -82,7 +82,7 @@ ALTERNATIVES = {
 
 
 def missing(each: Alternative, python: str, node: str | None, npm: Path | None) -> str | None:
-    """The command that installs what it lacks; None where it can run."""
+    """Return the command that installs missing dependencies, or None if there are none."""
     if each.in_node:
         have = npm is not None and all((npm / "node_modules" / name).is_dir() for name in each.modules)
         if have and node is not None:
@@ -93,12 +93,12 @@ def missing(each: Alternative, python: str, node: str | None, npm: Path | None) 
         )
     imports = f"import {', '.join(each.modules)}"
     found = subprocess.run([python, "-c", imports], capture_output=True, env=_environment(), check=False)
-    # One after the other: libp2p asks for an older zeroconf than this project does, and uses none here.
+    # Install separately: libp2p requires an older zeroconf than meshnode, but does not use it here.
     return None if found.returncode == 0 else "; ".join(f"{python} -m pip install {name}" for name in each.packages)
 
 
 def measured(each: Alternative, options: argparse.Namespace, folder: Path) -> Result:
-    """Run it in a folder of its own."""
+    """Run one system in its own folder."""
     command = [options.python, str(HERE / each.script)]
     if each.in_node:
         scripts = options.npm / SCRIPTS
@@ -144,7 +144,7 @@ def _print(rows: Sequence[dict[str, object]]) -> None:
 
 
 def main() -> None:
-    """Run what is installed, and print."""
+    """Run the installed systems and print the results."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--python", default=sys.executable)
     parser.add_argument("--node", default=shutil.which("node"))

@@ -21,18 +21,18 @@ from typing import Any
 from meshnode.bench.nodes import free_port
 from meshnode.bench.results import percentile
 
-LIMIT_S = 300.0  # for any one step
+LIMIT_S = 300.0  # timeout per step
 
 
 @dataclass(frozen=True, slots=True)
 class Result:
-    """What one peer did."""
+    """The measurements of one system."""
 
     author_per_s: float
     catch_up_per_s: float
     live_median_ms: float
     live_p99_ms: float
-    peak_mb: float  # of B
+    peak_mb: float  # peak memory of B
     bytes_per_change: float  # in B's folder after the catch-up
 
 
@@ -46,13 +46,13 @@ class Peer:
     _held: list[dict[str, Any]] = field(default_factory=list)
 
     def say(self, word: str) -> None:
-        """One word."""
+        """Send a one-word command."""
         assert self.process.stdin is not None
         self.process.stdin.write(word.encode() + b"\n")
         self.process.stdin.flush()
 
     def get(self, name: str) -> dict[str, Any]:
-        """The next object that has this field."""
+        """Return the next JSON object that has this field."""
         assert self.process.stdout is not None
         end, descriptor = time.monotonic() + LIMIT_S, self.process.stdout.fileno()
         while True:
@@ -67,7 +67,7 @@ class Peer:
             self._rest += chunk
 
     def end(self) -> float:
-        """Have it end; the most memory that it had, in megabytes."""
+        """Stop the process and return its peak memory in megabytes."""
         with suppress(OSError):
             self.say("quit")
         end = time.monotonic() + 20.0
@@ -83,7 +83,7 @@ class Peer:
 
 
 def run(command: Sequence[str], folder: Path, environment: dict[str, str], changes: int) -> Result:
-    """All of it, once; TimeoutError or EOFError where the peer does not do its part."""
+    """Run the benchmark once. Raises TimeoutError or EOFError if a peer hangs or exits."""
     port, started = str(free_port()), list[Peer]()
     with (folder / "stderr.txt").open("wb") as stderr:
 

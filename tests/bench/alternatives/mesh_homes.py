@@ -16,7 +16,7 @@ ADDRESS = f"127.0.0.1:{PORT}"
 
 
 async def both() -> Home:
-    """A's home; B's is in B's folder then."""
+    """Create both homes and return A's. B's is placed in B's folder."""
     home = await create_founder_home(Path(FOLDER) / "home")
     (other,) = await create_member_homes(home, [Path(FOLDER).parent / "b" / "home"], ADDRESS)
     for each in (home, other):
@@ -26,5 +26,5 @@ async def both() -> Home:
 
 
 def own() -> Home:
-    """B's home."""
+    """Return B's home."""
     return Home.load(Path(FOLDER) / "home")

@@ -18,7 +18,7 @@ N = int(os.environ.get("N", "10000"))
 KEYS = N // 2
 LIVE = int(os.environ.get("LIVE", "200"))  # single writes, GAP_S apart
 GAP_S = 0.02
-BATCH = 500  # changes of one commit
+BATCH = 500  # changes per commit
 
 now, now_ns = time.monotonic, time.monotonic_ns
 ROLE, FOLDER, PORT = sys.argv[1:4] if len(sys.argv) > 3 else ("", "", "0")
@@ -27,7 +27,7 @@ _ALPHABET = "abcdefghijklmnopqrstuvwxyz    "
 
 
 def body(number: int) -> str:
-    """90 characters, the same in every language."""
+    """Return 90 characters, identical in the Python and JavaScript peers."""
     x = (number * 2654435761 + 12345) & 0x7FFFFFFF
     out = []
     for _ in range(90):
@@ -37,7 +37,7 @@ def body(number: int) -> str:
 
 
 def row(number: int) -> dict[str, Any]:
-    """What change `number` writes."""
+    """Return the values that change `number` writes."""
     return {
         "i": number,
         "title": f"note {number}",
@@ -48,22 +48,22 @@ def row(number: int) -> dict[str, Any]:
 
 
 def key(number: int) -> str:
-    """Which row it writes."""
+    """Return the key of the row that a change writes."""
     return f"r{number % KEYS:05}"
 
 
 def workload() -> list[tuple[str, dict[str, Any]]]:
-    """All changes, made before any clock runs."""
+    """Build all changes before timing starts."""
     return [(key(number), row(number)) for number in range(N)]
 
 
 def stamped(number: int) -> dict[str, Any]:
-    """A live write, which carries when it was made."""
+    """Build a live write that carries its creation time."""
     return {**row(number), "title": str(now_ns())}
 
 
 def check(found: Iterable[tuple[str, dict[str, Any]]]) -> None:
-    """Every row is there, as it was written last."""
+    """Assert that every row has its latest values."""
     wanted = {key(number): row(number) for number in range(N - KEYS, N)}
     count = 0
     for name, values in found:
@@ -74,17 +74,17 @@ def check(found: Iterable[tuple[str, dict[str, Any]]]) -> None:
 
 
 def emit(**values: Any) -> None:
-    """Tell the driver."""
+    """Send a JSON line to the driver."""
     print(json.dumps(values), flush=True)
 
 
 def wait_for(word: str) -> None:
-    """Until the driver says it."""
+    """Wait for a command from the driver."""
     while (line := sys.stdin.readline()).strip() != word:
         if not line or line.strip() == "quit":
             raise SystemExit(0)
 
 
 def maxrss_kb() -> int:
-    """The most memory of this process so far."""
+    """Return this process's peak memory."""
     return resource.getrusage(resource.RUSAGE_SELF).ru_maxrss

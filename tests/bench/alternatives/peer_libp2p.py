@@ -1,4 +1,4 @@
-"""py-libp2p: one stream (TCP, noise, yamux) under this project's own engine; the same events, just as durable."""
+"""py-libp2p: meshnode's engine over one stream (TCP, noise, yamux), with the same events and durability."""
 
 from __future__ import annotations
 
@@ -31,14 +31,13 @@ ANYWHERE = [multiaddr.Multiaddr("/ip4/127.0.0.1/tcp/0")]
 
 
 def engine_of(home: Home) -> Engine:
-    """The engine over the home's database."""
+    """Open the engine on the home's database."""
     key_of_site = home.site_key()
     file = database_of(home, key_of_site)
     return Engine.open(file.writer(), environment(file), key_of_site)
 
 
 async def read_exactly(stream: Any, size: int) -> bytes:
-    """So many bytes."""
     data = b""
     while len(data) < size:
         part = await stream.read(size - len(data))
@@ -49,7 +48,7 @@ async def read_exactly(stream: Any, size: int) -> bytes:
 
 
 async def read_batch(stream: Any) -> list[bytes]:
-    """Events, each with its length."""
+    """Read a batch of length-prefixed events."""
     (size,) = struct.unpack("<I", await read_exactly(stream, 4))
     data, at, found = await read_exactly(stream, size), 0, []
     while at < size:
@@ -60,20 +59,20 @@ async def read_batch(stream: Any) -> list[bytes]:
 
 
 async def send_batch(stream: Any, events: list[bytes]) -> None:
-    """The same."""
+    """Send a batch of length-prefixed events."""
     data = b"".join(struct.pack("<H", len(each)) + each for each in events)
     await stream.write(struct.pack("<I", len(data)) + data)
 
 
 async def told(word: str) -> None:
-    """Until the driver says it."""
+    """Wait for a command from the driver."""
     while (line := (await trio.to_thread.run_sync(sys.stdin.readline)).strip()) != word:
         if line == "quit" or not line:
             os._exit(0)
 
 
 async def author(home: Home) -> None:
-    """Writes all, then serves it, then the live writes."""
+    """Write the workload, serve it, then make the live writes."""
     engine, changes = engine_of(home), workload()
 
     def write(part: list[tuple[str, dict[str, Any]]]) -> list[bytes]:
@@ -91,7 +90,7 @@ async def author(home: Home) -> None:
         for start in range(0, N, BATCH):
             await send_batch(stream, events[start : start + BATCH])
             if start >= 4 * BATCH:
-                await read_exactly(stream, 1)  # its ack of an earlier one
+                await read_exactly(stream, 1)  # the ack of an earlier batch
         arrived.set()
         await trio.sleep_forever()
 
@@ -111,7 +110,7 @@ async def author(home: Home) -> None:
 
 
 async def receiver(home: Home) -> None:
-    """Connects when it is told to, and follows."""
+    """Connect on the driver's command and receive all changes."""
     engine, site, late = engine_of(home), bytes.fromhex(INFO["site"]), list[float]()
     context = engine.context
 

@@ -1,4 +1,4 @@
-"""Loro: a map of maps; its updates go into an append-only file on each side, never synced, and over plain TCP."""
+"""Loro: a map of maps. Updates go over plain TCP and into an append-only file on each side, without fsync."""
 
 from __future__ import annotations
 
@@ -31,37 +31,35 @@ from peer import (
 
 
 def put(rows: Any, name: str, values: dict[str, Any]) -> None:
-    """One row."""
     inner = rows.get_or_create_container(name, LoroMap())
     for column, value in values.items():
         inner.insert(column, value)
 
 
 class Log:
-    """Updates, handed to the operating system."""
+    """An update log that is written without fsync."""
 
     def __init__(self) -> None:
         self._file = (Path(FOLDER) / "updates.log").open("ab", buffering=0)
 
     def add(self, data: bytes) -> None:
-        """One more."""
         self._file.write(struct.pack("<I", len(data)) + data)
 
 
 def send(link: socket.socket, data: bytes) -> None:
-    """With its length before it."""
+    """Send a length-prefixed frame."""
     link.sendall(struct.pack("<I", len(data)) + data)
 
 
 def frames(link: socket.socket) -> Iterator[bytes]:
-    """What the other end sent."""
+    """Yield the frames received from the peer."""
     stream = link.makefile("rb", 1 << 20)
     while len(head := stream.read(4)) == 4:
         yield stream.read(struct.unpack("<I", head)[0])
 
 
 def author() -> None:
-    """Writes all, then serves it, then the live writes."""
+    """Write the workload, serve it, then make the live writes."""
     doc, changes, log = LoroDoc(), workload(), Log()
     rows, pending = doc.get_map("rows"), list[bytes]()
     _kept = doc.subscribe_local_update(lambda data: (pending.append(bytes(data)), True)[1])
@@ -98,7 +96,7 @@ def author() -> None:
 
 
 def receiver() -> None:
-    """Connects when it is told to, and follows."""
+    """Connect on the driver's command and receive all changes."""
     doc, log = LoroDoc(), Log()
     rows = doc.get_map("rows")
     emit(up=1, rss_kb=maxrss_kb())

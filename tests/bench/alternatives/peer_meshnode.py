@@ -31,12 +31,12 @@ from meshnode.node.local import open_local
 
 
 async def told(word: str) -> None:
-    """Until the driver says it."""
+    """Wait for a command from the driver."""
     await asyncio.to_thread(wait_for, word)
 
 
 async def author() -> None:
-    """Writes all, then serves it, then the live writes."""
+    """Write the workload, serve it, then make the live writes."""
     home = await both()
     changes = [RowChange(key={"id": name}, columns=values) for name, values in workload()]
     async with open_local(home, writing=True) as node:
@@ -59,7 +59,7 @@ async def author() -> None:
 
 
 async def receiver() -> None:
-    """Connects when it is told to, and follows."""
+    """Connect on the driver's command and receive all changes."""
     home = own()
     config = Config(name="b", listen="127.0.0.1", port=free_port(), mdns_enabled=False, peers=[ADDRESS])
     async with Node(home, config=config, freeze=True) as node:
@@ -85,7 +85,7 @@ async def receiver() -> None:
 
 
 async def follow(node: Node, late: list[float]) -> None:
-    """When each live write is told here."""
+    """Record the arrival of each live write."""
     async for change in node.changes():
         late.append((now_ns() - int(str(change.columns["title"]))) / 1e6)
         if len(late) == LIVE:

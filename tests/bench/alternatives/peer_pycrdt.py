@@ -33,7 +33,7 @@ from websockets.exceptions import ConnectionClosed
 
 
 class Channel:
-    """What pycrdt asks of one."""
+    """The channel interface that pycrdt requires."""
 
     path = "bench"
 
@@ -50,25 +50,23 @@ class Channel:
             raise StopAsyncIteration from None
 
     async def send(self, data: bytes) -> None:
-        """One message, unless the other has gone."""
+        """Send a message unless the peer has disconnected."""
         try:
             await self._socket.send(data)
         except ConnectionClosed:
             return
 
     async def recv(self) -> bytes:
-        """One message."""
         return await self._socket.recv()
 
 
 class Store(SQLiteYStore):
-    """In this peer's folder."""
+    """A store in this peer's folder."""
 
     db_path = f"{FOLDER}/y.db"
 
 
 def put(rows: Any, name: str, values: dict[str, Any]) -> None:
-    """One row."""
     inner = rows.get(name)
     if inner is None:
         rows[name] = Map(dict(values))
@@ -78,12 +76,12 @@ def put(rows: Any, name: str, values: dict[str, Any]) -> None:
 
 
 async def told(word: str) -> None:
-    """Until the driver says it."""
+    """Wait for a command from the driver."""
     await asyncio.to_thread(wait_for, word)
 
 
 async def author() -> None:
-    """Writes all, then serves it, then the live writes."""
+    """Write the workload, serve it, then make the live writes."""
     doc, changes, pending = Doc(), workload(), list[bytes]()
     doc["rows"] = rows = Map()
     kept = doc.observe(lambda event: pending.append(event.update))
@@ -127,7 +125,7 @@ async def author() -> None:
 
 
 async def receiver() -> None:
-    """Connects when it is told to, and follows."""
+    """Connect on the driver's command and receive all changes."""
     doc, updates, late = Doc(), asyncio.Queue[bytes](), list[float]()
     doc["rows"] = rows = Map()
     doc.observe(lambda event: updates.put_nowait(event.update))

@@ -23,7 +23,7 @@ from meshnode.home.directory import Home
 
 @pytest.fixture(scope="module")
 def paired(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """Homes `a`, the founder, and `b`, that met once, while they paired."""
+    """Create homes `a` and `b`, which have connected only for pairing."""
     folder = tmp_path_factory.mktemp("paired")
     asyncio.run(pair_of_homes(folder, (free_port(), free_port())))
     return folder
@@ -45,7 +45,7 @@ def states(home: Path) -> list[dict[str, Any]]:
 
 
 def names(folder: Path) -> list[str]:
-    """Every bundle there, whole or not."""
+    """List the bundle files, including partial ones."""
     return [each.name for each in folder.iterdir() if "bundle" in each.name]
 
 
@@ -122,7 +122,7 @@ async def test_through_standard_output_and_input(homes: tuple[Path, Path]) -> No
 async def test_bundles_work_through_running_nodes(
     homes: tuple[Path, Path], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The file is named to the node, which reads and writes it; its links hear of what came in."""
+    """The node reads and writes the file itself, and notifies its peers of imported events."""
     a, b = homes
     file = tmp_path / "stick.bundle"
     async with Node(a, config=loopback(name="a")) as left, Node(b, config=loopback(name="b")) as right:

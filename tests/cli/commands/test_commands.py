@@ -136,7 +136,7 @@ async def test_rows_as_table_json_and_jsonl(home: Home, node: MemoryNode) -> Non
     assert none.json == []
 
 
-async def test_import_writes_the_good_rows_and_names_the_bad(home: Home, node: MemoryNode, tmp_path: Path) -> None:
+async def test_import_writes_valid_rows_and_reports_invalid_ones(home: Home, node: MemoryNode, tmp_path: Path) -> None:
     file = tmp_path / "notes.csv"
     file.write_text("id,title,done\n" + "".join(f"n{number},t,1\n" for number in range(1200)) + "x,t,many\ny,bad,1\n")
     node.refuse = "bad"
@@ -228,9 +228,9 @@ async def test_vouch_role_retire_leave(home: Home, node: MemoryNode, tmp_path: P
     assert (given.json["role"], given.json["by"]) == ("reader", str(Path.cwd() / key)), "a node may run elsewhere"
     assert "is now a reader" in (await meshnode("role", PEER.short, "reader", home=home.path)).out
     complains(await meshnode("role", PEER.short, "owner", home=home.path), 2, "invalid choice")
-    for named in ("bench", SITE, SITE[:8].upper()):  # the only one that may say so
+    for named in ("bench", SITE, SITE[:8].upper()):  # the only authority
         complains(await meshnode("role", named, "reader", home=home.path), 2, "--yes")
-    complains(await meshnode("role", "BENCH", "reader", home=home.path), 1, "'bench'?")  # a name is exact
+    complains(await meshnode("role", "BENCH", "reader", home=home.path), 1, "'bench'?")  # names are case-sensitive
     assert (await meshnode("role", "bench", "member", "--yes", home=home.path)).code == 0
     complains(await meshnode("role", PEER.short, "reader", "--recovery", "nothing", home=home.path), 1, "is missing")
     retired = await meshnode("retire", PEER.short, "--at", "2026-11-30", "--yes", "--output", "json", home=home.path)
@@ -319,7 +319,7 @@ async def test_invalid_config_gives_a_one_line_error(home: Home) -> None:
     complains(await meshnode("status", home=home.path), 2, "did you mean 'port'")
 
 
-async def test_a_home_without_a_node_says_how_to_make_one(tmp_path: Path) -> None:
+async def test_uninitialized_home_error_explains_how_to_create_a_node(tmp_path: Path) -> None:
     complains(await meshnode("status", home=tmp_path / "none"), 1, "meshnode init")
 
 

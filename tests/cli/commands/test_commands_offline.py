@@ -97,7 +97,7 @@ async def test_status_watch_and_wait(home: Path) -> None:
 
 
 async def test_wait_asks_a_node_that_starts_meanwhile(home: Path) -> None:
-    """As after `meshnode up &`: whoever waits need not know when it is up."""
+    """After `meshnode up &`, the caller need not know when the node is ready."""
     waiting = await start("wait", "--live", "--timeout", "3", home=home)
     assert waiting.stderr is not None
     assert b"waiting for a node" in await waiting.stderr.readline()
@@ -142,7 +142,7 @@ async def test_invalid_table_gives_a_one_line_error(home: Path, arguments: list[
     assert says in result.err
 
 
-async def test_the_policy_is_written_to_the_settings_and_kept_by_the_store(home: Path) -> None:
+async def test_policy_is_saved_in_the_config_and_the_store(home: Path) -> None:
     assert (await meshnode("policy", "set", "scope", "main.notes", home=home)).code == 0
     assert (await meshnode("policy", "set", "replay_budget_days", "7", home=home)).code == 0
     assert (await meshnode("table", "class", "notes", "raw", home=home)).code == 0
@@ -213,6 +213,6 @@ async def test_write_to_a_forgotten_row_suggests_undo(home: Path) -> None:
 
 
 def run_sql(database: Path, statement: str) -> None:
-    """What an application does with the same file."""
+    """Run SQL on the database as an application would."""
     with closing(sqlite3.connect(database, isolation_level=None)) as connection:
         connection.execute(statement)

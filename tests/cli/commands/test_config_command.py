@@ -27,7 +27,7 @@ def home(tmp_path: Path) -> Path:
 
 
 def said(home: Path, capsys: pytest.CaptureFixture[str], *words: str) -> tuple[int, str, str]:
-    """Run it in this process: no node is in question."""
+    """Run the command in-process, without a node."""
     code = main(["--home", str(home), "config", *words])
     return code, *capsys.readouterr()
 
@@ -123,7 +123,7 @@ async def test_concurrent_changes_are_all_kept(home: Path) -> None:
 
 
 async def test_reload_is_confirmed_only_by_a_matching_digest(home: Path) -> None:
-    """The node here takes what it is told and writes no file, as one of another home would."""
+    """The fake node accepts changes without writing the file, like a node of a different home."""
     node = MemoryNode()
     async with ControlServer(node, Home(home, Config())):
         changed = await meshnode("config", "set", "port", "9", "--output", "json", home=home)

@@ -29,7 +29,7 @@ cat "${{1#file://}}" >> "{seen}"
 
 
 def answers(url: str) -> int:
-    """What a plain client is told there."""
+    """Return the response that a plain HTTP client gets."""
     host, _, path = url.removeprefix("http://").partition("/")
     connection = http.client.HTTPConnection(host, timeout=60)
     try:
@@ -111,7 +111,7 @@ async def test_configured_port_is_used_or_reported_as_unavailable(home: Home) ->
 
 
 async def test_the_next_node_takes_the_same_port_unless_another_program_has_it(home: Home) -> None:
-    """A page left open finds the restarted node where it was; of what was kept nothing else comes."""
+    """An open page finds the restarted node on the same port. The saved port has no other effect."""
 
     async def opened() -> str:
         port = DashboardPort(MemoryNode(), 0, login_page_path(home.path), home.dashboard_port_path)

@@ -64,7 +64,7 @@ async def test_help_names_the_checks_and_the_exit_codes() -> None:
 
 
 async def test_missing_healthy_and_damaged_homes(tmp_path: Path) -> None:
-    """Never a traceback, no secret, and each has its exit code."""
+    """Each case has its own exit code and prints no traceback or secret."""
     path = tmp_path / "n"
     nothing = await meshnode("doctor", home=path)
     assert (nothing.code, nothing.err) == (1, "")

@@ -92,10 +92,10 @@ def test_verify_reports_invalid_events(home: Path) -> None:
     ]
     assert found.err.splitlines()[-1] == "3 events checked: 3 invalid"
     assert "event at position 3: bad-signature" in found.err
-    assert call(home, "events").code == 1  # what is no event is no event without a look at signatures too
+    assert call(home, "events").code == 1  # a malformed event is detected even without signature checks
 
 
-async def test_a_running_node_answers_the_same(tmp_path: Path) -> None:
+async def test_a_running_node_gives_the_same_output(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=Config(listen="127.0.0.1", mdns_enabled=False)) as node:
         await node.add_table("notes", key={"id": "TEXT"}, columns={"title": "TEXT", "raw": "BLOB"})
         await node.put("notes", {"id": "n1"}, {"title": "Milk", "raw": b"\x00"})
@@ -112,7 +112,7 @@ async def test_a_running_node_answers_the_same(tmp_path: Path) -> None:
 
 
 def test_pages_are_bounded_and_miss_nothing(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A filter that nothing passes looks at a bounded part of the log a page, and says where to go on."""
+    """With a filter that matches nothing, each page scans a bounded part of the log and returns a cursor."""
     monkeypatch.setattr(search, "SCAN_ROWS", 4)
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)

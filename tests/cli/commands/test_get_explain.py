@@ -23,7 +23,7 @@ KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "done": "INTEGER", "raw": "BLOB
 
 
 async def fill(node: Node) -> None:
-    """A row with an explicit null, one that was deleted and written again, one deleted, one that is withheld."""
+    """Write four rows: one with an explicit null, one recreated, one deleted and one withheld."""
     await node.add_table("notes", KEY, COLUMNS)
     await node.put("notes", {"id": "null"}, {"title": None})
     await node.put("notes", {"id": "again"}, {"title": "Milk"})
@@ -36,7 +36,7 @@ async def fill(node: Node) -> None:
         await node.add_table("strict", {}, {})
         await node.put("strict", {"id": "default"}, {"b": 1})
         await node.put("strict", {"id": "withheld"}, {"b": -1})
-        database.executescript(  # what a node refuses to write itself it withholds where it was written already
+        database.executescript(  # the node would reject this write, but withholds a row that was already written
             "DROP TABLE strict; "
             "CREATE TABLE strict (id TEXT PRIMARY KEY NOT NULL, a NOT NULL DEFAULT 'd', b CHECK (b > 0))"
         )
@@ -45,7 +45,7 @@ async def fill(node: Node) -> None:
 
 
 async def holds(node: Operations) -> None:
-    """What everybody is shown of these rows, whichever way they ask."""
+    """Assert the row states that every interface must report."""
     null = RowView(key={"id": "null"}, columns={"title": None}, unmaterialized=["done", "raw"])
     again_columns = {"title": None, "done": None, "raw": b"\x00"}
     again = RowView(key={"id": "again"}, columns=again_columns, cleared=["title", "done"])
@@ -101,7 +101,7 @@ async def test_every_interface_distinguishes_the_three_states_across_a_restart(t
 
 @pytest.fixture
 async def home(tmp_path: Path) -> Path:
-    """A home with these rows; no node runs."""
+    """A stopped home with the rows from `fill`."""
     async with Node(tmp_path / "n", config=loopback(name="desk")) as node:
         await fill(node)
     return tmp_path / "n"

@@ -41,7 +41,7 @@ async def test_acknowledged_notice_reappears_when_it_recurs(tmp_path: Path) -> N
         assert await node.notices(kind="quota") == []
         with pytest.raises(NotFoundError, match="no notice 99"):
             await node.acknowledge([next(iter(await node.notices())).id, 99])
-        assert kinds(await node.notices()) == ["twin"]  # all of them, or none
+        assert kinds(await node.notices()) == ["twin"]  # acknowledging is all or nothing
         await surface(node, "quota", "second")
         (again,) = await node.notices(kind="quota")
         assert (again.id, again.count, again.sample, again.acknowledged) == (quota.id, 2, "second", False)

@@ -19,7 +19,7 @@ ASKS = InvitedView(state="asks", who=LAP)
 
 
 def complains(result: Result, code: int, says: str) -> None:
-    """The last line says so."""
+    """Assert that the last line of output contains the error."""
     assert result.code == code
     assert "Traceback" not in result.err
     last = result.err.strip().splitlines()[-1]
@@ -122,7 +122,7 @@ async def test_host_shows_the_pairing_code(home: Home, node: MemoryNode) -> None
     assert lines[1] == "Other devices may not find it by name (discovery: off)."
     assert lines[2] == "On that device: `meshnode pair 83561adb`, or `meshnode pair 192.0.2.1:4748`"
     assert lines[3] == "'lap' (site abababab) joined."
-    assert node.near.state == "closed"  # whatever came of it
+    assert node.near.state == "closed"  # regardless of the outcome
 
 
 @pytest.mark.parametrize("word", [b"n\n", b""])

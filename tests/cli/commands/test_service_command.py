@@ -15,7 +15,7 @@ from support.command import Result, meshnode
 from meshnode.home.directory import Home
 from meshnode.home.lock import try_lock
 
-# It writes down how it was called, and answers by the first line of `answers` that names a word of the call.
+# The fake tool logs its arguments, and responds with the first line of `answers` that matches one of them.
 TOOL = r"""#!/bin/sh
 here=$(dirname "$0")
 printf '%s\n' "${0##*/} $*" >> "$here/calls"
@@ -29,7 +29,7 @@ exit 0
 
 
 class Tools:
-    """`systemctl`, `launchctl` and `schtasks` of a test, and a person's folder."""
+    """Fake `systemctl`, `launchctl` and `schtasks` programs, and a user's home directory."""
 
     def __init__(self, folder: Path) -> None:
         self._folder = folder
@@ -41,7 +41,7 @@ class Tools:
         self.answer()
 
     def answer(self, *lines: str) -> None:
-        """From here on: `WORD|CODE|WHAT IT SAYS`."""
+        """Set the responses, each in the form `WORD|CODE|OUTPUT`."""
         (self._folder / "answers").write_text("".join(f"{line}\n" for line in lines))
 
     @property
@@ -50,7 +50,7 @@ class Tools:
         return {"PATH": path, "HOME": str(self.person), "XDG_CONFIG_HOME": "", "PYTHONPATH": "", "USERNAME": "ada"}
 
     def calls(self) -> list[str]:
-        """Since the last time."""
+        """Return the calls made since the last check."""
         file = self._folder / "calls"
         found = file.read_text().splitlines() if file.exists() else []
         file.unlink(missing_ok=True)

@@ -19,7 +19,7 @@ ADD_NOTES = ("table", "add", "notes", "--key", "id:TEXT", "--column", "title:TEX
 
 
 async def up(home: Path, *arguments: str) -> Running:
-    """A node that is up and answers."""
+    """Start a node and wait until it responds."""
     process = await start("up", "--no-mdns", "--listen", "127.0.0.1", *arguments, home=home)
     assert process.stderr is not None
     async with asyncio.timeout(TIMEOUT_S):
@@ -29,7 +29,7 @@ async def up(home: Path, *arguments: str) -> Running:
 
 
 async def ended(process: Running, number: signal.Signals) -> int | None:
-    """Its exit code after a signal."""
+    """Send a signal and return the exit code."""
     process.send_signal(number)
     async with asyncio.timeout(TIMEOUT_S):
         await process.communicate()
@@ -52,7 +52,7 @@ async def test_up_creates_a_mesh_and_serves_commands(tmp_path: Path) -> None:
     assert await ended(node, signal.SIGTERM) == 0
     async with asyncio.timeout(TIMEOUT_S):
         await watching.communicate()
-    assert watching.returncode == 0  # the changes ended with the node
+    assert watching.returncode == 0  # `watch` exits when the node stops
     assert not (home / "control.sock").exists()
     alone = await meshnode("get", "notes", "id=n1", "--output", "json", home=home)
     assert alone.json == {"id": "n1", "title": "Milk"}

@@ -1,4 +1,4 @@
-"""One browser for the tests of a module; each test has a context of its own."""
+"""Fixtures: one browser per test module. Each test gets its own browser context."""
 
 from __future__ import annotations
 

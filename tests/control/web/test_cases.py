@@ -81,7 +81,7 @@ def test_notice_links_to_its_device_and_table() -> None:
 
 
 def test_every_notice_kind_has_help() -> None:
-    ordinary = {"done", "duplicate", "reserved", "shutting-down"}  # ends of links that need none
+    ordinary = {"done", "duplicate", "reserved", "shutting-down"}  # normal close codes need no help
     assert NOTICE_KINDS - KINDS.keys() == ordinary
     assert KINDS["retired"].todo
 

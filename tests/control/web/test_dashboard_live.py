@@ -30,7 +30,7 @@ from meshnode.util.notifier import ChangeNotifier
 
 @contextmanager
 def opened(served: Served, stream_of: str = "mesh") -> Iterator[http.client.HTTPResponse]:
-    """A page's stream."""
+    """Open a page's event stream."""
     host, _, way_in = served.way_in().removeprefix("http://").partition("/")
     with (
         closing(http.client.HTTPConnection(host, timeout=60)) as entering,
@@ -46,7 +46,7 @@ def opened(served: Served, stream_of: str = "mesh") -> Iterator[http.client.HTTP
 
 
 def events(stream: http.client.HTTPResponse) -> Iterator[tuple[str, str]]:
-    """Each event with its data."""
+    """Yield each event with its data."""
     name, data = "", []
     while line := stream.readline().decode():
         field, _, value = line.rstrip("\n").partition(": ")
@@ -92,7 +92,7 @@ def test_stream_count_is_limited(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_slow_client_gets_only_the_latest_state() -> None:
-    """The first send does not return: meanwhile a thousand wakes, and then one event of the state by then."""
+    """A thousand wake-ups while the first send is blocked result in one event with the latest state."""
     hub, state, sent = Hub(large_mesh(1), asyncio.Event()), [0], []
     awake, stalled, latest = asyncio.Event(), asyncio.Event(), asyncio.Event()
 
@@ -121,7 +121,7 @@ async def test_slow_client_gets_only_the_latest_state() -> None:
     awake.set()
     async with asyncio.timeout(60):
         await latest.wait()
-    assert len(sent) == 4  # the head, the wait before a new connection, the first state and the last
+    assert len(sent) == 4  # headers, reconnect delay, first state and last state
     hub.stopping.set()
     await stream
 
@@ -243,7 +243,7 @@ def test_failed_source_is_resubscribed(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 async def test_identical_streams_share_one_rendering() -> None:
-    """Else sixteen open pages of one kind draw each change sixteen times, and writes wait for that."""
+    """Otherwise sixteen identical pages would render each change sixteen times and delay writes."""
     hub, drawn = Hub(MeshInMemory(), asyncio.Event()), [0]
 
     async def html() -> str:
@@ -254,10 +254,10 @@ async def test_identical_streams_share_one_rendering() -> None:
         return set(await asyncio.gather(*(hub.html(fragment, first=first) for _ in range(16))))
 
     shared = LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html, ("count", "page"))
-    assert (await looks(shared, first=True), drawn) == ({"0"}, [16])  # each page may be of another moment
+    assert (await looks(shared, first=True), drawn) == ({"0"}, [16])  # pages may have loaded at different times
     hub.wake(RefreshTrigger.CHANGES)
     assert (await looks(shared), drawn) == ({"1"}, [17])
-    hub.wake(RefreshTrigger.TICK)  # nothing that it shows
+    hub.wake(RefreshTrigger.TICK)  # irrelevant to this page
     assert (await looks(shared), drawn) == ({"1"}, [17])
     other = LiveFragment("count", frozenset({RefreshTrigger.CHANGES}), html, ("count", "page", ("table", "notes")))
     assert (await looks(other), drawn) == ({"1"}, [18])

@@ -18,8 +18,8 @@ from meshnode.control.web import live
 from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.pages.events import EVENTS
 
-FLOOD, BATCH = 3000, 250  # changes, and how many of them at once
-NODES_PER_EVENT = 80  # of the DOM: cells, chips and texts
+FLOOD, BATCH = 3000, 250  # total changes, changes per batch
+NODES_PER_EVENT = 80  # DOM nodes: cells, chips and text
 COUNT_NODES = "document.querySelectorAll('*').length"
 SCRIPT = "<script>document.title='owned'</script>"
 HEX = re.compile("^[0-9a-f]{64}$")
@@ -114,7 +114,7 @@ def test_narrow_layout_does_not_overflow_or_wrap_names(browser: Browser, served:
 
 
 def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, served: Served) -> None:
-    """As an hour of writes, at speed: nodes of the DOM, bytes and messages of the stream, memory of the node."""
+    """Simulate an hour of writes, and bound the DOM size, the stream traffic and the node's memory."""
     node = served.node
     with visiting(browser, served) as (page, _):
         session = page.context.new_cdp_session(page)
@@ -146,13 +146,13 @@ def test_open_page_stays_bounded_under_thousands_of_writes(browser: Browser, ser
         expect(page.locator("#events tbody tr")).to_have_count(EVENTS)
         assert max(messages) < 150_000
         for early, late in zip(received, received[2:], strict=False):
-            assert late - early > 2 * live.MIN_INTERVAL_S * 0.8  # two a second at most, as they arrive
+            assert late - early > 2 * live.MIN_INTERVAL_S * 0.8  # at most two updates per second
         assert held[-1] - held[2] < 4_000_000
 
 
 def test_event_counter_counts_arrivals_between_samples() -> None:
     arrivals = EventCounter()
-    assert arrivals.look(500, 10.0) == 0  # whoever looks for the first time has seen nothing come
+    assert arrivals.look(500, 10.0) == 0  # the first sample has no baseline
     assert arrivals.look(900, 10.1) == 0
     assert arrivals.look(1500, 10.5) == 1000
     assert arrivals.look(1500, 10.6) == 1000

@@ -49,7 +49,7 @@ def asks(node: Crowd, name: str = "phone") -> None:
 
 
 @pytest.mark.parametrize(("width", "scheme"), [(360, "light"), (360, "dark"), (1600, "light"), (1600, "dark")])
-def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser, width: int, scheme: str) -> None:
+def test_page_passes_the_audit_at_every_width_and_in_both_themes(browser: Browser, width: int, scheme: str) -> None:
     node, options = crowd(6), {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
     node.said["warnings"] = ["the recovery key still lies beside the node: move `/x` off this device"]
     with Served(node) as served, visiting(browser, served, **options) as (page, _):
@@ -58,14 +58,14 @@ def test_it_passes_the_audit_at_every_width_and_in_both_schemes(browser: Browser
         page.get_by_role("button", name="Create invite").click()
         expect(page.get_by_role("img", name="QR code of the invite")).to_be_visible()
         asks(node)
-        node.becomes.clear()  # that one holds another invite
+        node.becomes.clear()  # that candidate has a different invite
         expect(page.get_by_role("heading", name="Allow phone to join?")).to_be_visible()
         expect(page.locator(".digits")).to_have_text("034 917")
         expect(page.locator("#invite-text")).to_be_visible()
         expect(page.locator("tbody tr")).to_have_count(7)
         assert violations(page) == []
         assert not overflows(page)
-        page.evaluate("dispatchEvent(new Event('pagehide'))")  # a page that the browser keeps to go back to
+        page.evaluate("dispatchEvent(new Event('pagehide'))")  # the page enters the back-forward cache
         expect(page.locator("#invite-text")).to_have_count(0)
 
 
@@ -94,7 +94,7 @@ def test_device_joins_by_invite_and_the_secret_does_not_leak(
         joining = served.begin(join(tmp_path / "lap", text, name="lap"))
         expect(page.get_by_role("heading", name="Allow lap to join?")).to_be_visible()
         expect(page.locator("nav .number-urgent")).to_have_text("1")
-        expect(page.locator("#invite-text")).to_have_count(0)  # of no use to anybody else any more
+        expect(page.locator("#invite-text")).to_have_count(0)  # a used invite is no longer shown
         page.reload()
         page.get_by_role("button", name="Approve lap").click()
         joined = joining.result(20)
@@ -218,7 +218,7 @@ def test_nearby_button_keeps_focus_if_an_update_precedes_the_response(browser: B
         close = page.get_by_role("button", name="Close", exact=True)
 
         def answer_late(route: Route) -> None:
-            expect(page.locator(":focus")).to_have_count(0)  # the button is off meanwhile
+            expect(page.locator(":focus")).to_have_count(0)  # the button is disabled meanwhile
             answer = route.fetch()
             expect(close).to_be_visible()
             route.fulfill(response=answer)
@@ -287,7 +287,7 @@ def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, sc
         expect(page.locator("#invite-text")).to_have_count(0)
         other.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
         expect(other.get_by_text(f"no invite {'01' * 8} is open here")).to_be_visible()
-        late.wrong = [text for text in late.wrong if "404" not in text]  # the answer to what is over
+        late.wrong = [text for text in late.wrong if "404" not in text]  # expected for a closed invite
         page.goto(f"{served.origin}/members")
         page.locator(f"#invite-{elsewhere.id} summary").click()
         page.get_by_role("button", name="Withdraw invite").locator("visible=true").click()
@@ -295,7 +295,7 @@ def test_invite_is_withdrawn_and_a_stale_page_gets_an_error(browser: Browser, sc
         assert node.open_invites == []
 
 
-def test_it_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> None:
+def test_page_works_without_scripts_and_shows_an_invite_once(browser: Browser) -> None:
     node = crowd(1)
     node.company = ("nas (9e37a9ea)",)
     node.near = NearbyView(state="open", until_ms=wall_ms() + 65_500, addresses=["192.0.2.1:9"], announced="off")

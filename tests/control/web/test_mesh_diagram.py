@@ -93,7 +93,7 @@ async def test_members_do_not_overlap(members: int, canvas: object) -> None:
 
 
 async def test_diagram_labels_omit_the_cause() -> None:
-    """The reason stands in the table: the picture ends not far right of a place, and would cut it."""
+    """The table shows the cause. The diagram has too little margin and would clip it."""
     spot = picture_of(await MeshInMemory([peer(0, groups_behind=2)]).status(), lambda _short: Rate(), WIDE).spots[0]
     assert spot.detail == "2 groups not applied there"
 

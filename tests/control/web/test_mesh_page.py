@@ -31,7 +31,7 @@ def quick(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize(
     ("members", "width", "scheme"), [(3, 360, "light"), (3, 1600, "dark"), (50, 360, "dark"), (20, 1600, "light")]
 )
-def test_it_passes_the_audit_at_every_width_and_in_both_schemes(
+def test_page_passes_the_audit_at_every_width_and_in_both_themes(
     browser: Browser, members: int, width: int, scheme: str
 ) -> None:
     options = {"viewport": {"width": width, "height": 900}, "color_scheme": scheme}
@@ -136,7 +136,7 @@ def test_page_reports_a_lost_connection(browser: Browser) -> None:
 
 
 def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
-    """The cookie from before opens nothing: whoever got the port meanwhile may have been sent it."""
+    """The old cookie is invalid, because another program that took the port may have received it."""
     with Served(MeshInMemory([peer(0)])) as before, visiting(browser, before) as (page, watch):
         page.evaluate("window.stayed = true")
         watch.expects_loss = True
@@ -155,7 +155,7 @@ def test_open_page_reloads_after_a_new_login(browser: Browser) -> None:
 
 @pytest.mark.usefixtures("quick")
 def test_hidden_tab_closes_its_stream_and_reopens_it(browser: Browser) -> None:
-    """A browser has six connections to one host: a seventh page would wait for ever."""
+    """Browsers allow six connections per host, so a seventh page would block forever."""
     node = MeshInMemory([peer(0)])
     with Served(node) as served, visiting(browser, served) as (page, watch):
         page.clock.install()
@@ -171,7 +171,7 @@ def test_hidden_tab_closes_its_stream_and_reopens_it(browser: Browser) -> None:
         page.evaluate(look, False)
         expect(page.locator(".state")).to_have_text("0 of 1 connected")
         expect(page.get_by_role("alert")).to_be_hidden()
-        watch.wrong = [text for text in watch.wrong if "[object Event]" not in text]  # htmx tells of the end
+        watch.wrong = [text for text in watch.wrong if "[object Event]" not in text]  # htmx logs the closed stream
 
 
 @pytest.mark.usefixtures("quick")

@@ -76,7 +76,7 @@ async def test_invite_states_are_cached_and_bounded() -> None:
     assert (len(made), made[0]) == (KEPT, f"{KEPT + 3:02}" * 8)
     node.becomes = [InvitedView(state="joined")]
     await invites.look(node)
-    node.becomes = [InvitedView(state="expired")]  # as the store says of one that it forgot
+    node.becomes = [InvitedView(state="expired")]  # how the store reports a deleted invite
     assert {view.state for _, view in await invites.look(node)} == {"joined"}
 
 

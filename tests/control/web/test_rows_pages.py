@@ -79,9 +79,7 @@ def test_rows_are_paged_by_keyboard_and_found_by_key(browser: Browser, served: S
         page.get_by_role("textbox", name="id").fill("n077")
         page.get_by_role("textbox", name="id").press("Enter")
         expect(first).to_contain_text("n077")
-        page.get_by_role("textbox", name="id").fill(
-            "n1"
-        )  # of a key that is not there, what comes after it: keys are in the order of their bytes
+        page.get_by_role("textbox", name="id").fill("n1")  # a missing key finds the next row in byte order
         page.get_by_role("textbox", name="id").press("Enter")
         expect(first).to_contain_text("n000")
 

@@ -25,7 +25,7 @@ ACTION = "/mesh/request-sync"
 
 
 class Desk:
-    """The dashboard, and requests to it that say whatever a test wants."""
+    """A dashboard, and a client that can send arbitrary requests to it."""
 
     def __init__(self, served: Served, node: MeshInMemory) -> None:
         self.served = served
@@ -35,7 +35,7 @@ class Desk:
     def ask(
         self, path: str, method: str = "GET", body: str = "", **headers: str | None
     ) -> tuple[int, str, dict[str, str]]:
-        """Status, body, headers; a header that is None is not sent."""
+        """Return the status, body and headers. A header set to None is omitted."""
         said: dict[str, str | None] = {"Host": self.host}
         said |= {name.replace("_", "-"): value for name, value in headers.items()}
         connection = http.client.HTTPConnection(self.host, timeout=60)
@@ -122,7 +122,7 @@ def test_wrong_tickets_do_not_sign_in_or_consume_the_real_one(desk: Desk) -> Non
     ids=["json", "json-after", "brackets", "attribute", "quote", "same-name-after", "same-name-before", "large"],
 )  # fmt: skip
 def test_other_programs_cookies_do_not_hide_the_session(desk: Desk, others: str) -> None:
-    """Cookies do not tell ports apart: whatever was set by another server on 127.0.0.1 is sent here too."""
+    """Cookies are not scoped by port, so those of other servers on 127.0.0.1 are sent here too."""
     cookie = desk.enter()
     line = others.replace("{ours}", cookie).replace("{name}", cookie.partition("=")[0])
     assert desk.ask("/", Cookie=line)[0] == 200
@@ -137,7 +137,7 @@ def test_other_programs_cookies_do_not_hide_the_session(desk: Desk, others: str)
          "capitals"],
 )  # fmt: skip
 def test_foreign_host_header_is_refused(desk: Desk, host: str | None) -> None:
-    """DNS rebinding: a page's own name that was made to point here, with a cookie and even with a way in."""
+    """DNS rebinding must fail even with a valid cookie or login ticket."""
     port = desk.host.partition(":")[2]
     named = None if host is None else host.format(port=port)
     cookie = desk.enter()
@@ -161,7 +161,7 @@ def test_localhost_is_accepted(desk: Desk) -> None:
     ids=["none", "null", "elsewhere", "other-port", "other-name", "scheme", "same-site", "cross-site", "suffix"],
 )  # fmt: skip
 def test_cross_origin_posts_are_refused(desk: Desk, origin: str | None, site: str | None) -> None:
-    """A program on another port of this machine is the same site to a browser, which sends the cookie along."""
+    """Browsers treat another local port as the same site and send the cookie."""
     port = desk.host.partition(":")[2]
     named = None if origin is None else origin.format(host=desk.host, port=port)
     cookie, before = desk.enter(), list(desk.node.asked)
@@ -268,7 +268,7 @@ def test_disconnect_during_a_form_logs_no_error(
 
 
 def test_stalled_unauthenticated_client_is_evicted(desk: Desk, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Another person's program may fill the port: what it leaves unread makes room at once for the owner."""
+    """Another user's program may fill the port. Its stalled connections are evicted for the owner."""
     stalled = threading.Event()
     pause = Connection.pause_writing
 

@@ -34,7 +34,7 @@ def differences(bench: Bench) -> list[str]:
 
 
 def judge(bench: Bench, cutoffs: dict[int, int]) -> None:
-    """The membership in which these sites are cut off so many milliseconds after the start."""
+    """Use a membership with the given cutoffs, in milliseconds after the start."""
     cut = {site_key(number).site: Hlc(START_MS + after, 0) for number, after in cutoffs.items()}
     context, following = bench.engine.context, members(KEYS, cutoffs=cut)
 
@@ -56,7 +56,7 @@ def test_membership_restored_during_a_purge_leaves_no_row_based_on_a_removed_eve
     kept, gone = bench.event(3, 1, {"id": 1}, {"a": "early"}), bench.event(3, 8, {"id": 2}, {"a": "late"})
     bench.deliver([kept, gone])
     judge(bench, {3: 5})
-    assert bench.engine.follow_schema()  # the event has left the log, its row stands
+    assert bench.engine.follow_schema()  # the event is gone from the log, but its row remains
     number = bench.sql("SELECT no FROM meshnode_sites WHERE site = ?", site_key(3).site)[0][0]
     bench.sql("INSERT INTO meshnode_inbound (site_no, path, epoch, next, first) VALUES (?, 0, x'00', 2, 0)", number)
     requests = len(bench.read(history_requests.requests))
@@ -64,7 +64,7 @@ def test_membership_restored_during_a_purge_leaves_no_row_based_on_a_removed_eve
     follow(bench)
     assert bench.sql("SELECT id, a FROM t") == [(1, "early")]
     assert differences(bench) == []
-    assert len(bench.read(history_requests.requests)) > requests  # what was taken out is asked for again
+    assert len(bench.read(history_requests.requests)) > requests  # the removed events are requested again
     bench.deliver([gone])
     assert bench.sql("SELECT id, a FROM t ORDER BY id") == [(1, "early"), (2, "late")]
     assert differences(bench) == []
@@ -126,7 +126,7 @@ def test_invalid_utf8_does_not_block_a_retirement_and_is_read_as_bytes(tmp_path:
     bench.deliver([bench.event(2, 2, {"id": 3}, {"a": b"\xff", "c": "given"}), bench.event(2, 9, {"id": 3}, {"b": 1})])
     assert bench.get({"id": 3}) == {"a": b"\xff", "b": 1, "c": b"\xff!"}
     assert len(bench.digest()[0]) == 32
-    assert differences(bench) != []  # the trigger wrote over what the events say, and the check goes on
+    assert differences(bench) != []  # the trigger overwrote the value, and the check still completes
     judge(bench, {2: 5})
     bench.sql("ALTER TABLE t ADD COLUMN z")
     assert bench.deliver([bench.event(3, 2, {"id": 7}, {"a": 1, "z": 2})], peer=3) == ["applied"]

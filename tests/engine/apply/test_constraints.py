@@ -66,7 +66,7 @@ def test_check_constraint_withholds_only_the_violating_row(tmp_path: Path) -> No
     assert bench.deliver(events) == ["applied"] * 20
     assert [row[0] for row in _sql(bench)] == [f"{number:02}" for number in range(10)]
     assert bench.notices()["withheld"].count == 10
-    # An update that breaks it takes the row out; one that mends it brings it back whole.
+    # A violating update withholds the row, and a valid one restores it in full.
     bench.deliver(
         [bench.event(2, 30 + number, {"id": f"{number:02}"}, {"a": 99 - 10 * number}) for number in range(10)]
     )
@@ -92,14 +92,14 @@ def test_unmaterialized_not_null_with_default_shows_it_in_sql_only(tmp_path: Pat
     bench.deliver([bench.event(2, 1, {"id": "x"}, {"c": 1}), bench.event(2, 2, {"id": "y"}, {"a": "v"})])
     assert _sql(bench) == [("x", "d", None, 1), ("y", "v", None, None)]
     assert bench.get({"id": "x"}) == {"c": 1}
-    # A losing delete makes the column cleared, which is null, which the table does not allow.
+    # A losing delete clears the column to null, which the table does not allow.
     bench.deliver([bench.event(3, 3, {"id": "x"}, {"c": 2})])
     bench.deliver([bench.event(2, 2, {"id": "x"}, None)])
     assert bench.get({"id": "x"}) is None
     assert [row[0] for row in _sql(bench)] == ["y"]
 
 
-def test_strict_types_are_unknown_columns(tmp_path: Path) -> None:
+def test_values_rejected_by_strict_types_are_treated_as_unknown_columns(tmp_path: Path) -> None:
     bench = _bench(
         tmp_path, "CREATE TABLE t (id TEXT PRIMARY KEY, i INTEGER, r REAL, s TEXT, b BLOB, x ANY) STRICT, WITHOUT ROWID"
     )
@@ -108,7 +108,7 @@ def test_strict_types_are_unknown_columns(tmp_path: Path) -> None:
     bench.deliver([bench.event(2, 2, {"id": "k"}, {"i": "no", "r": b"no", "s": b"no", "b": "no", "x": True})])
     assert _sql(bench) == [("k", 1, 2.0, "3", b"4", 1)]
     assert bench.sql("SELECT column_name FROM meshnode_ignored ORDER BY 1") == [("b",), ("i",), ("r",), ("s",)]
-    # Their clocks are untouched: an older value that fits still lands.
+    # Their clocks are untouched, so an older valid value still applies.
     bench.deliver([bench.event(3, 1, {"id": "k"}, {"i": "7"})])
     assert bench.get({"id": "k"})["i"] in (1, 7)
 
@@ -139,7 +139,7 @@ def test_raising_triggers_withhold_only_one_row(action: str, when: str, tmp_path
     third = [bench.event(2, 20, {"id": "3"}, {"a": "bad"}), bench.event(2, 21, {"id": "4"}, {"a": "good"})]
     assert bench.deliver([*second, *third]) == ["applied"] * 4
     shown = dict(_sql(bench))
-    silent = action == "IGNORE" and when.startswith("AFTER")  # the write stands
+    silent = action == "IGNORE" and when.startswith("AFTER")  # the write succeeds
     guarded = {"0", "1"} if "UPDATE" in when else {"3"}
     if not silent:
         for row in guarded:

@@ -70,7 +70,7 @@ def test_two_nodes_converge(schema: str, seed: int, tmp_path: Path) -> None:
 
 
 def test_fuzzed_events_never_raise(tmp_path: Path) -> None:
-    """Truncated, flipped and doubled bytes of real events end in a verdict each."""
+    """Truncated, bit-flipped and duplicated bytes of real events each get a verdict."""
     bench = Bench(tmp_path)
     bench.engine.register_table(TableSpec("main", "t", {"id": ""}, {"a": ""}))
     chooser = random.Random(7)
@@ -119,7 +119,7 @@ def open_bench(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Bench]:
 @settings(deadline=None, max_examples=300)
 @given(st.lists(nonsense, min_size=1, max_size=4), st.booleans())
 def test_signed_nonsense_never_raises(open_bench: Bench, payloads: list[dict[str, Any]], canonical: bool) -> None:
-    """A member with a proper key may sign anything; each of it ends in a verdict."""
+    """A member with a valid key can sign anything, and every such event gets a verdict."""
     key = site_key(2)
     data = [
         cose.seal(

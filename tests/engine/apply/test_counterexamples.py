@@ -49,7 +49,7 @@ def differences(bench: Bench) -> list[str]:
 
 
 def retire(bench: Bench, gone: int) -> None:
-    """What one of the sites 1 to 3 wrote is no longer acceptable."""
+    """Revoke the events of one of the sites 1 to 3."""
     context, before = bench.engine.context, bench.membership
     after = members([site_key(number).public_key for number in (1, 2, 3) if number != gone])
 
@@ -100,7 +100,7 @@ def test_values_that_a_column_cannot_hold_are_reported(
 
 
 def test_dropping_the_horizon_reapplies_retained_events(tmp_path: Path) -> None:
-    """A row and a column that were lost below it: peers offer duplicates only, so nobody else brings them back."""
+    """Only the node can restore a row or column lost below the horizon, because peers send only duplicates."""
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a)")
     events = [bench.event(2, 1, {"id": 1}, {"a": 1, "b": 2}), bench.event(3, 2, {"id": 2}, None)]
     events.append(bench.event(3, 1, {"id": 2}, {"a": 3}))
@@ -109,7 +109,7 @@ def test_dropping_the_horizon_reapplies_retained_events(tmp_path: Path) -> None:
     migrate(bench, "DROP TABLE t", "CREATE TABLE t (id PRIMARY KEY, a, b)")
     assert bench.rows() == {}
     eviction.rehydrate(bench.engine.context, "main", "t")
-    bench.reopen()  # what is due is on disk
+    bench.reopen()  # the pending work is durable
     follow(bench)
     assert [row.columns for row in bench.rows().values()] == [{"a": 1, "b": 2}]
     assert bench.deliver(events) == ["duplicate"] * 3
@@ -132,7 +132,7 @@ def test_dropping_the_horizon_keeps_values_whose_events_were_evicted(tmp_path: P
 
 
 def test_a_withheld_row_is_shown_after_a_valid_write_in_the_same_job(tmp_path: Path) -> None:
-    """A RAISE(ROLLBACK) for another row makes the job begin again, and with it the retry of what is withheld."""
+    """A RAISE(ROLLBACK) for another row restarts the job, including its retry of withheld rows."""
     body = "WHEN new.b IS NULL BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
     bench = registered(
         tmp_path,
@@ -150,7 +150,7 @@ def test_a_withheld_row_is_shown_after_a_valid_write_in_the_same_job(tmp_path: P
 @pytest.mark.parametrize(
     ("before", "after", "key"),
     [
-        ("(id INTEGER PRIMARY KEY)", "(id INTEGER PRIMARY KEY DESC)", "x"),  # no alias of the rowid any more
+        ("(id INTEGER PRIMARY KEY)", "(id INTEGER PRIMARY KEY DESC)", "x"),  # no longer a rowid alias
         ("(id TEXT NOT NULL PRIMARY KEY) STRICT", "(id TEXT NOT NULL PRIMARY KEY)", b"x"),
     ],
 )
@@ -190,7 +190,7 @@ def test_a_readded_column_shows_the_written_value_instead_of_a_similar_default(
 
 
 def test_a_purge_finishes_despite_a_rollback_trigger(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It has many transactions, and each RAISE(ROLLBACK) makes it begin again: the row is known by then."""
+    """A purge spans many transactions. Each RAISE(ROLLBACK) restarts one, and the failing row is remembered."""
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 1)
     body = "WHEN new.b IS NULL BEGIN SELECT RAISE(ROLLBACK, 'no'); END"
     bench = registered(
@@ -213,8 +213,8 @@ def test_a_purge_finishes_despite_a_rollback_trigger(tmp_path: Path, monkeypatch
 
 
 def test_a_running_rebuild_includes_released_held_events(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The table was dropped, a site retired meanwhile, and its rows are rebuilt in steps once the table is there."""
-    monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 2)  # one looks at the rows, the other reads the log
+    """A site is retired while the table is dropped. Rows are rebuilt in steps once the table is recreated."""
+    monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 2)  # one step scans rows, the other reads the log
     monkeypatch.setattr(rebuild, "BATCH_EVENTS", 2)
     bench = registered(tmp_path, "CREATE TABLE t (id PRIMARY KEY, a, b)")
     bench.deliver([bench.event(3, number, {"id": number}, {"a": number}) for number in range(20)])
@@ -237,7 +237,7 @@ def test_a_running_rebuild_includes_released_held_events(tmp_path: Path, monkeyp
 
 
 def test_a_withheld_row_stays_hidden_if_the_new_key_rejects_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The table is made again with another key, and withheld rows are tried before every row was looked at."""
+    """The table is recreated with a new key, and withheld rows are retried before all rows are scanned."""
     monkeypatch.setattr(schema_changes, "STEPS_AT_ONCE", 1)
     monkeypatch.setattr(schema_changes, "BATCH_EVENTS", 2)
     bench = registered(tmp_path, "CREATE TABLE t (id INT NOT NULL PRIMARY KEY, a NOT NULL)")

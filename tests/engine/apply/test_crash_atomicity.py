@@ -34,16 +34,16 @@ State = tuple[tuple[str, tuple[object, ...]], ...]
 
 
 class StoppedError(Exception):
-    """What the fault hook raises."""
+    """Raised by the fault hook."""
 
 
 def deliver(*writes: tuple[int, int, dict[str, object], dict[str, object] | None], table: str = "t") -> Step:
-    """A batch from a peer."""
+    """Deliver a batch from a peer."""
     return lambda bench: bench.deliver([bench.event(*write, table=table) for write in writes])
 
 
 def author(*writes: tuple[str, dict[str, object] | None]) -> Step:
-    """Writes of the node itself, which a repeat must not double: done only where the rows are not so yet."""
+    """Make local writes, skipping those already applied so that a retry does not duplicate them."""
 
     def step(bench: Bench) -> None:
         wanted = {name: columns for name, columns in writes if bench.get({"id": name}) != columns}
@@ -54,7 +54,7 @@ def author(*writes: tuple[str, dict[str, object] | None]) -> Step:
 
 
 def change_table(*statements: str) -> Step:
-    """The application changes its tables, as far as it did not before; the next batch meets the change."""
+    """Apply any outstanding schema changes. The next batch detects them."""
 
     def step(bench: Bench) -> None:
         for statement in statements:
@@ -65,10 +65,10 @@ def change_table(*statements: str) -> Step:
 
 
 def swept(begin: Callable[[Bench], Sweep]) -> Step:
-    """Eviction and compaction: small transactions, begun again after a stop."""
+    """Run eviction and compaction in small transactions that can restart after a crash."""
 
     def step(bench: Bench) -> None:
-        bench.time.now_ms = START_MS + 1000  # a horizon lies in the past
+        bench.time.now_ms = START_MS + 1000  # a horizon must be in the past
         sweep = begin(bench)
         while sweep.step():
             pass
@@ -78,7 +78,7 @@ def swept(begin: Callable[[Bench], Sweep]) -> Step:
 
 
 def retire(bench: Bench) -> None:
-    """What site 3 wrote above its cutoff is taken back."""
+    """Purge the events of site 3 after its cutoff."""
     context, before = bench.engine.context, bench.membership
     keys = [site_key(number).public_key for number in (1, 2, 3)]
     after = members(keys, cutoffs={site_key(3).site: Hlc(START_MS + 9, 0)})
@@ -92,13 +92,13 @@ def retire(bench: Bench) -> None:
 
 
 def follow(bench: Bench) -> None:
-    """Rows that are behind the schema, or a horizon, are brought up."""
+    """Update the rows after a schema or horizon change."""
     while bench.engine.follow_schema():
         pass
 
 
 def stage(bench: Bench) -> None:
-    """Frames in flight to a peer: what is forgotten later has to leave them too."""
+    """Stage frames for a peer. Forgetting a row later must remove it from them too."""
     context, peer = bench.engine.context, site_key(3).site
     if bench.sql("SELECT 1 FROM meshnode_outbound"):
         return
@@ -166,7 +166,7 @@ STEPS: tuple[Step, ...] = (
 
 
 def whole(path: Path) -> State:
-    """Every row of every table, the node's own included."""
+    """Return every row of every table, including internal tables."""
     with closing(sqlite3.connect(path)) as connection:
         connection.execute("PRAGMA synchronous = OFF")
         names = [row[0] for row in connection.execute("SELECT name FROM sqlite_master WHERE type = 'table' ORDER BY 1")]
@@ -174,7 +174,7 @@ def whole(path: Path) -> State:
 
 
 def visible(bench: Bench) -> list[object]:
-    """What must not depend on where the node was stopped; clocks of its own writes may."""
+    """Return the state that must not depend on the crash point, which excludes the clocks of local writes."""
     sums = [bench.digest(table) for table in ("t", "late")]
     marks = bench.sql("SELECT * FROM meshnode_watermarks WHERE site_no <> 0 ORDER BY site_no, table_no")
     foreign = [
@@ -194,7 +194,7 @@ def assert_sound(bench: Bench) -> None:
 
 
 def finished(folder: Path) -> list[object]:
-    """The state that every run has to end in."""
+    """The expected final state of every run."""
     bench = Bench(folder, name="whole.db")
     for step in STEPS:
         step(bench)
@@ -204,7 +204,7 @@ def finished(folder: Path) -> list[object]:
 
 
 def test_an_error_before_any_statement_changes_nothing(tmp_path: Path) -> None:
-    """The process lives on with the same connection and caches: each step is tried until no statement fails."""
+    """The process keeps its connection and caches, and retries each step until no statement fails."""
     bench = Bench(tmp_path)
     stops = 0
     for step in STEPS:
@@ -238,7 +238,7 @@ def test_an_error_before_any_statement_changes_nothing(tmp_path: Path) -> None:
 
 @dataclass(frozen=True)
 class Image:
-    """The files as they lay before one statement."""
+    """A copy of the files taken before one statement."""
 
     path: Path
     point: str
@@ -247,9 +247,9 @@ class Image:
 
 
 def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Path) -> None:
-    """Database and WAL are copied before each statement; each copy opens, is clean, and ends like the others.
+    """Copy the database and WAL before each statement. Each copy must open, check clean and converge.
 
-    It goes on with the step that was under way; every tenth does everything again, which changes nothing.
+    Each resumes at the interrupted step. Every tenth repeats all steps, which must give the same result.
     """
     bench = Bench(tmp_path)
     initial = bench.membership
@@ -268,7 +268,7 @@ def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Pat
     expected, before, commits = finished(tmp_path), None, 0
     for place, image in enumerate(images):
         now = whole(image.path)
-        if place and images[place - 1].point != "COMMIT":  # equal to the one before
+        if place and images[place - 1].point != "COMMIT":  # same as the previous image
             assert now == before, f"{image.point} after a statement that committed nothing"
         else:
             commits += 1
@@ -280,7 +280,7 @@ def test_power_loss_before_any_statement_leaves_a_consistent_state(tmp_path: Pat
 
 
 def _goes_on(bench: Bench, image: Path, membership: Membership, steps: Sequence[Step]) -> None:
-    """Restart on a copy, look at it, and do these steps."""
+    """Restart from a copy, check it and run the given steps."""
     bench.engine.close()
     bench.path, bench.membership = image, membership
     bench.reopen()

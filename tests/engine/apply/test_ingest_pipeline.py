@@ -74,7 +74,7 @@ def test_the_clock_observes_kept_and_below_horizon_events(tmp_path: Path) -> Non
 
 
 def test_65538_events_within_one_frozen_millisecond(tmp_path: Path) -> None:
-    """The logical counter is 64 bits wide: many events of one frozen millisecond never run into the physical part."""
+    """The logical counter has 64 bits, so many events in one millisecond do not overflow into physical time."""
     bench = _bench(tmp_path)
     now = bench.time.now_ms
     assert bench.deliver([bench.event(2, (now, 65_537), {"id": 1}, {"a": 1})]) == ["applied"]

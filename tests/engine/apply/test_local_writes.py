@@ -177,7 +177,7 @@ def test_a_write_is_atomic_when_any_statement_fails(tmp_path: Path) -> None:
     assert bench.get({"id": 1}) == {"a": 2}
 
 
-def test_positions_are_never_used_again(tmp_path: Path) -> None:
+def test_positions_are_never_reused(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.write([_put({"id": 1}, {"a": n}) for n in range(3)])
     bench.engine.close()
@@ -191,7 +191,7 @@ def test_the_change_feed_lists_writes_in_order(tmp_path: Path) -> None:
     bench = _bench(tmp_path)
     bench.engine.write([_put({"id": 1}, {"a": 1, "b": 1})])
     bench.engine.write([_put({"id": 1}, {"a": 2})])
-    bench.deliver([bench.event(2, -5, {"id": 1}, {"a": 0})])  # loses: nobody sees anything
+    bench.deliver([bench.event(2, -5, {"id": 1}, {"a": 0})])  # loses, so no change is reported
     bench.engine.write([_put({"id": 1}, None)])
     bench.engine.write([_put({"id": 1}, {"c": b"x"})])
     found = bench.changes()

@@ -60,7 +60,7 @@ def test_watermark_waits_for_rejected_events(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("first_peer", [2, 3], ids=["claimed", "relayed and not claimed yet"])
 def test_a_duplicate_rejected_after_a_clock_step_does_not_block_the_watermark(tmp_path: Path, first_peer: int) -> None:
-    """Nobody need offer again what is here: whoever repeats it could hold the group back for ever."""
+    """Stored events need not be resent, so a rejected duplicate could block the group forever."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     known = bench.event(2, 5, {"id": 1}, {})
@@ -98,7 +98,7 @@ def test_watermarks_advance_from_the_authors_own_stream_only(tmp_path: Path) -> 
     assert (_watermark(bench, 2), _watermark(bench, 3)) == (own.hlc, None)
     bench.deliver([bench.event(2, 3, {"id": 1}, {})], peer=3)
     assert _watermark(bench, 2) == own.hlc
-    # An older one does not take it back, and what is dropped with attribution advances it.
+    # An older event does not lower the watermark. A dropped event with a verified author advances it.
     bench.deliver([bench.event(2, 0, {"id": 1}, {})])
     assert _watermark(bench, 2) == own.hlc
     empty = bench.event(2, 7, {}, {})
@@ -135,14 +135,14 @@ def test_groups_of_unknown_tables_are_bounded_per_site(tmp_path: Path, monkeypat
     events = [bench.event(2, n, {"id": 1}, {}, table=f"u{n}") for n in range(5)]
     assert bench.deliver(events) == ["held", "held", "held", "rejected:quota", "rejected:quota"]
     assert bench.deliver([bench.event(2, 9, {"id": 2}, {}, table="u0")]) == ["held"]
-    # Names out of scope count as well, but cost the event nothing else.
+    # Out-of-scope tables count toward the limit too, with no other effect on the event.
     bench.deliver([bench.event(3, n, {"id": 1}, {}, table=f"s{n}") for n in range(9)], peer=3, scope=Scope(("main.t",)))
     assert bench.sql("SELECT count(*) FROM meshnode_watermarks WHERE site_no = 2") == [(3,)]
     assert bench.sql("SELECT count(*) FROM meshnode_tables")[0][0] <= 6
     assert limits.UNKNOWN_GROUPS_PER_SITE == 256
 
 
-def test_notices_are_bounded_per_site_and_in_all(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_notices_are_bounded_per_site_and_in_total(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     bench = Bench(tmp_path)
     monkeypatch.setattr(notices, "NOTICE_TABLES_PER_SITE", 3)
     names = [f"sqlite_{n}" for n in range(9)]
@@ -180,7 +180,7 @@ def test_changes_are_trimmed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) ->
 
 
 def test_repeated_reuse_of_one_hlc(tmp_path: Path) -> None:
-    """Each of them is found by its own id, so a hostile member's repeats stay cheap."""
+    """Each event is looked up by its id, so a hostile member's repeats stay cheap."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     events = [bench.event(2, 5, {"id": 1}, {"a": number}) for number in range(300)]

@@ -13,7 +13,7 @@ from meshnode.model.hlc import Hlc
 
 
 def rebuild(bench: Bench, keys: Collection[bytes] | None = None) -> int:
-    """Step by step, each in a transaction of its own; returns how many rows of SQL changed."""
+    """Rebuild with one transaction per step, and return the number of SQL rows changed."""
     context = bench.engine.context
     choice: Choice | None = None if keys is None else lambda key, _state: key in keys
     work = context.transact(lambda tx: Rebuild(context, tx, *require_table(context, tx, "main", "t"), choice))
@@ -44,7 +44,7 @@ def test_lost_rows_and_clocks_are_restored(tmp_path: Path) -> None:
     bench = _filled(tmp_path)
     before = bench.digest(), bench.sql("SELECT * FROM t ORDER BY id"), bench.sql("SELECT * FROM meshnode_rows")
     bench.sql("DELETE FROM t WHERE id % 2")
-    assert rebuild(bench) == 20 - 4  # of the odd ones four are deleted
+    assert rebuild(bench) == 20 - 4  # four of the odd rows are deleted
     bench.sql("DELETE FROM meshnode_rows")
     rebuild(bench)
     after = bench.digest(), bench.sql("SELECT * FROM t ORDER BY id"), bench.sql("SELECT * FROM meshnode_rows")
@@ -74,10 +74,10 @@ def test_cells_below_the_horizon_are_kept_and_their_events_ignored(tmp_path: Pat
     bench.engine.set_horizon("main", "t", Hlc(start + 10, 0))
     assert rebuild(bench) == 0
     assert bench.get({"id": 1}) == {"a": "old", "b": "new"}
-    bench.sql("DELETE FROM meshnode_log WHERE position = 3")  # taken back: what it replaced lies below the horizon
+    bench.sql("DELETE FROM meshnode_log WHERE position = 3")  # purged; the previous value is below the horizon
     assert rebuild(bench) == 1
     assert bench.get({"id": 1}) == {"a": "old"}
     assert "row (1,)" in bench.notices()["partial"].sample
-    bench.sql("DELETE FROM meshnode_rows")  # nothing is given any more, and the old bytes feed nothing
+    bench.sql("DELETE FROM meshnode_rows")  # no frozen state remains, and events below the horizon are ignored
     rebuild(bench)
     assert bench.rows() == {}

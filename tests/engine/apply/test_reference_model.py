@@ -1,7 +1,7 @@
-"""The engine against a plain fold over the event set (profile §5): any delivery gives what the model says.
+"""Compare the engine with a plain fold over the event set, for any delivery order (profile §5).
 
-Tables, writes, migrations, stops and deliveries are random (`support.plans`); `MESHNODE_CASES=20` makes each run that
-many times longer, `MESHNODE_SEED=7` runs other cases.
+Tables, writes, migrations, crashes and deliveries are random (`support.plans`). `MESHNODE_CASES=20` runs 20 times as
+many cases, and `MESHNODE_SEED=7` selects different ones.
 """
 
 from __future__ import annotations
@@ -42,7 +42,7 @@ PAGES = {
 
 @contextmanager
 def in_pages(paged: bool) -> Iterator[None]:
-    """What is done in pages takes two items a page, so that a small case has several."""
+    """Use a page size of two, so that small cases span several pages."""
     with pytest.MonkeyPatch.context() as patch:
         for module, names in PAGES.items() if paged else ():
             for name in names:
@@ -51,7 +51,7 @@ def in_pages(paged: bool) -> Iterator[None]:
 
 
 def hold(plan: Plan) -> None:
-    """Carry the plan out, and compare after each of its parts."""
+    """Run the plan, comparing with the model after each phase."""
     with in_pages(plan.paged):
         run = Run(plan)
         try:
@@ -64,7 +64,7 @@ def hold(plan: Plan) -> None:
 
 
 def end(run: Run) -> None:
-    """What may follow once all was delivered; whatever is delivered again after it changes nothing."""
+    """Run the plan's final operation. Redelivering events afterwards must change nothing."""
     run.bench.time.now_ms += 1000
     run.stop = run.plan.stop
     match run.plan.end:
@@ -93,7 +93,7 @@ def end(run: Run) -> None:
 
 
 def go_on(run: Run) -> None:
-    """More of everything, and then all of it again."""
+    """Run the late steps, then redeliver all events."""
     run.go(run.plan.late, lambda step: migrate(run, step))
     run.compare()
     run.deliver_all_again()
@@ -107,7 +107,7 @@ def swept(sweep: Sweep) -> None:
 
 
 def take_back(run: Run, at: int) -> None:
-    """Site 3 is retired: what it wrote above the cutoff is no longer acceptable."""
+    """Retire site 3, revoking its events after the cutoff."""
     run.cutoff = (START_MS + at, 0)
     for table in TABLES:
         run.given[table] = below(run.rows(table).values(), run.horizons[table], run.stands)
@@ -148,9 +148,9 @@ def evict_one(run: Run, table: str, *, everything: bool) -> None:
 
 
 def go_on_frozen(run: Run, *, quiet: bool = False) -> None:
-    """More, under horizons that were set after the delivery; then drop them, and take the whole history again.
+    """Continue under horizons set after delivery, then drop them and redeliver the whole history.
 
-    `quiet`: nothing that could withhold a row, for its values are nowhere then (surfaced as `partial`).
+    `quiet` skips steps that could withhold a row, because its values would be lost (reported as `partial`).
     """
     withholding = ("write", "own", "gain", "again")
     late = [step for step in run.plan.late if not (quiet and step[0] in withholding)]
@@ -169,7 +169,7 @@ def go_on_frozen(run: Run, *, quiet: bool = False) -> None:
 
 
 def forget_rows(run: Run, row: int) -> None:
-    """A row of each table is forgotten, and taken again where it can still be named."""
+    """Forget a row of each table, and undo that if its key is still valid."""
     keys = {table: run.key(table, 0, row) for table in TABLES}
     for table, key in keys.items():
         judge = run.tables[table]

@@ -110,14 +110,14 @@ def test_vector(case: dict[str, Any], tmp_path: Path) -> None:
     retained = bench.sql("SELECT count(*) FROM meshnode_log")[0][0] - before
     assert retained == (verdict in ("applied", "held"))
     if retained and verdict == "applied":
-        # A repeat changes nothing, whatever it was.
+        # Redelivery changes nothing, whatever the verdict.
         digest = bench.digest("notes")
         assert bench.deliver([data], scope=SCOPE) == ["duplicate"]
         assert bench.digest("notes") == digest
 
 
 def test_all_in_one_batch_get_the_same_verdicts(tmp_path: Path) -> None:
-    """One bad event costs that event only."""
+    """A bad event does not affect the others."""
     bench = _bench(tmp_path)
     cases = [case for case in CASES if case["hex"] is not None and "given" not in case]
     data = [bytes.fromhex(case["hex"]) for case in cases]
@@ -136,12 +136,12 @@ def test_all_in_one_batch_get_the_same_verdicts(tmp_path: Path) -> None:
 
 @dataclass(frozen=True)
 class Line:
-    """One verdict: how to bring it about, and what the table says of it. Clocks are ms after the tests' start."""
+    """How to produce one verdict, and its expected effects. Clocks are in ms after the test start time."""
 
     give: Callable[[Bench], bytes]
     retained: str  # event, receipt or nothing
-    watermark: int | None  # of the event's group afterwards; None: it has none
-    surfaced: str | None = None  # the kind of its notice
+    watermark: int | None  # the group's watermark afterwards, if any
+    surfaced: str | None = None  # the expected notice kind
     table: str = "t"
 
 
@@ -177,7 +177,7 @@ def forgotten(bench: Bench) -> bytes:
 
 
 def beyond_quota(bench: Bench) -> bytes:
-    """As if the site held all that it may already."""
+    """Simulate a site that has used up its quota."""
     bench.deliver([upsert(bench, at=BEFORE, table="absent")])
     bench.sql("UPDATE meshnode_held SET bytes = ?", HELD_BYTES_PER_SITE)
     return upsert(bench, table="absent")
@@ -212,7 +212,7 @@ LINES = {
 
 
 def _plain(folder: Path) -> Bench:
-    """A node that has a table and has settled one event of each member but the reader."""
+    """Create a node with a table and one settled event from each member except the reader."""
     bench = Bench(folder, membership=MEMBERS)
     bench.engine.register_table(PLAIN)
     for site in (2, RETIRED):
@@ -221,7 +221,7 @@ def _plain(folder: Path) -> Bench:
 
 
 def _watermark(bench: Bench, site: int, table: str = "t") -> int | None:
-    """In ms after the tests' start."""
+    """Return the watermark in ms after the test start time."""
     found = bench.read(watermarks.all_watermarks)
     marks = [each.hlc.physical - START_MS for each in found if (each.site, each.table) == (site_key(site).site, table)]
     return marks[0] if marks else None
@@ -229,7 +229,7 @@ def _watermark(bench: Bench, site: int, table: str = "t") -> int | None:
 
 @pytest.mark.parametrize("verdict", LINES)
 def test_verdict(verdict: str, tmp_path: Path) -> None:
-    """What is retained, what the watermark does, and what is surfaced: the line of profile §6."""
+    """Retention, watermark and notice match the verdict's row in profile §6."""
     bench, line = _plain(tmp_path), LINES[verdict]
     data = line.give(bench)
     log, receipts = bench.sql("SELECT count(*) FROM meshnode_log"), bench.sql("SELECT count(*) FROM meshnode_receipts")
@@ -268,7 +268,7 @@ def test_13_6_destination_table_missing(tmp_path: Path) -> None:
 
 
 def test_13_6_beyond_the_skew_bound(tmp_path: Path) -> None:
-    """Rejected, surfaced and not retained; the watermark does not advance past it until it was offered again."""
+    """Rejected with a notice and not retained. The watermark does not pass it until it is resent."""
     bench = _plain(tmp_path)
     data = upsert(bench, at=SKEW_MS + AT)
     assert bench.deliver([data]) == ["rejected:skew"]
@@ -282,7 +282,7 @@ def test_13_6_beyond_the_skew_bound(tmp_path: Path) -> None:
 
 
 def test_13_6_signature_verification_fails(tmp_path: Path) -> None:
-    """Dropped and surfaced; it stalls nobody: what the site itself sends goes on (profile §6: no watermark moves)."""
+    """Dropped with a notice. No watermark moves, and the site's real events still apply (profile §6)."""
     bench = _plain(tmp_path)
     assert bench.deliver([forged(bench), upsert(bench, at=AFTER)]) == ["dropped:bad-signature", "applied"]
     assert bench.notices()["bad-signature"].site == site_key(2).site  # the peer that delivered it
@@ -291,7 +291,7 @@ def test_13_6_signature_verification_fails(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize("key", [None, {}], ids=["null", "empty"])
 def test_13_6_row_key_is_null_or_empty(key: dict[str, Any] | None, tmp_path: Path) -> None:
-    """Dropped and surfaced; the watermark advances past it, and no row comes of it."""
+    """Dropped with a notice. The watermark advances past it, and no row is created."""
     bench = _plain(tmp_path)
     rows = bench.sql("SELECT * FROM t")
     for at, columns in ((AT, {"a": 1}), (AFTER, None)):
@@ -315,7 +315,7 @@ def test_13_6_row_key_names_a_column_that_the_table_does_not_have(key: dict[str,
 
 
 def test_13_6_payload_names_columns_that_the_table_does_not_have(tmp_path: Path) -> None:
-    """Those that it has are applied, the rest is ignored with its clocks untouched; the watermark advances past it."""
+    """Known columns are applied. Unknown ones and their clocks are ignored, and the watermark advances."""
     bench = _plain(tmp_path)
     assert bench.deliver([bench.event(2, AFTER, {"id": 1}, {"a": "new", "later": "high"})]) == ["applied"]
     assert bench.get({"id": 1}) == {"a": "new"}
@@ -324,4 +324,4 @@ def test_13_6_payload_names_columns_that_the_table_does_not_have(tmp_path: Path)
     [(stored,)] = bench.sql("SELECT state FROM meshnode_rows WHERE key = ?", cbor.encode({"id": 1}))
     assert RowState.unpack(stored).columns.keys() == {"a"}
     assert bench.deliver([bench.event(2, AT, {"id": 2}, {"later": "alone"})]) == ["applied"]
-    assert bench.get({"id": 2}) == {}  # it exists and is empty, which is not cleared
+    assert bench.get({"id": 2}) == {}  # the row exists, with unwritten rather than cleared columns

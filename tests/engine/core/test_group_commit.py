@@ -28,7 +28,7 @@ def put(bench: Bench, key: int, column: str = "a") -> Job:
 
 
 def run(bench: Bench, jobs: list[Job]) -> list[Any]:
-    """As the writer does; of each the key that it wrote, or the kind of its error."""
+    """Run jobs as the writer does, and return each job's key or error type."""
     waiting = iter(jobs)
     for first in waiting:
         bench.engine.run_group(first, waiting)
@@ -36,7 +36,7 @@ def run(bench: Bench, jobs: list[Job]) -> list[Any]:
 
 
 def kept(bench: Bench) -> list[int]:
-    """The keys in the table; the log and the changes have each of them once."""
+    """Return the table's keys, asserting that the log and the change feed contain each once."""
     keys = [key for (key,) in bench.sql("SELECT id FROM t ORDER BY id")]
     assert [change.key["id"] for change in bench.changes()] == keys
     assert bench.sql("SELECT position FROM meshnode_log ORDER BY 1") == [(at + 1,) for at in range(len(keys))]
@@ -52,7 +52,7 @@ def test_jobs_share_one_commit_and_complete_after_it(bench: Bench) -> None:
 
 
 @pytest.mark.parametrize("wrong", range(3))
-def test_a_job_that_fails_fails_alone(bench: Bench, wrong: int) -> None:
+def test_a_failing_job_does_not_affect_the_others(bench: Bench, wrong: int) -> None:
     jobs = [put(bench, key, "absent" if key == wrong else "a") for key in range(3)]
     assert run(bench, jobs) == [UsageError if key == wrong else key for key in range(3)]
     assert kept(bench) == [key for key in range(3) if key != wrong]
@@ -69,7 +69,7 @@ def test_a_rollback_trigger_affects_only_its_own_row(bench: Bench, wrong: int) -
 
 @pytest.mark.parametrize("place", range(3))
 def test_work_committed_before_a_job_raises_is_not_repeated(bench: Bench, place: int) -> None:
-    """As acks settle though the stream behind them cannot be read."""
+    """For example, acks settle even if the rest of the stream is unreadable."""
 
     def commit_and_raise() -> None:
         put(bench, place).work()

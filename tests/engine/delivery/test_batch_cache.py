@@ -30,7 +30,7 @@ def node(tmp_path: Path) -> Node:
 
 
 def staged(node: Node, peer: bytes) -> AdvanceResult:
-    """All that a new stream to a peer begins with."""
+    """Return the initial frames of a new stream to a peer."""
     opened = outbox.open_epoch(node.context, peer, PATH, expected=None, at=outbox.GENESIS)
     assert opened is not None
     result = outbox.advance(

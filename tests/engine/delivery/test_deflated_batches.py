@@ -23,13 +23,13 @@ DEFLATES = PeerFilter(features=AGREED)
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    """A member with the table; the peer is one too, and not there."""
+    """A member with the test table. Its peer is offline."""
     return mesh(tmp_path, 2)[0]
 
 
 @pytest.fixture
 def stream(node: Node) -> OutboundStream:
-    """To the peer, which has the records already."""
+    """A stream to a peer that already has the records."""
     opened = outbox.open_epoch(node.context, PEER, PATH, expected=None, at=outbox.GENESIS)
     assert opened is not None
     (records,) = staged(node, opened, DEFLATES, 0)
@@ -95,12 +95,12 @@ def test_incompressible_batches_are_sent_uncompressed(node: Node, stream: Outbou
 
 
 def test_forget_finds_rows_in_deflated_staged_frames(node: Node, stream: OutboundStream) -> None:
-    """An event that left the log keeps its bytes in a frame in flight, where it cannot be searched for as it stands."""
+    """An event removed from the log may remain in a staged frame, where compression hides it from a search."""
     for number in range(20):
         node.write("PRIVATE", "SECRET text " * 10 + str(number))
     (frame,) = staged(node, stream, DEFLATES, 1)
     assert b"PRIVATE" not in frame.cbor
-    node.query("UPDATE meshnode_staged SET items = x'00'")  # its positions say nothing
+    node.query("UPDATE meshnode_staged SET items = x'00'")  # make the stored positions useless
     forget(node.context, "main", "notes", {"id": "PRIVATE"})
     assert node.query("SELECT count(*) FROM meshnode_staged") == [(0,)]
 

@@ -15,7 +15,7 @@ from meshnode.store.delivery.backlog import backlog
 
 
 def run(wires: list[Wire], choices: list[int]) -> None:
-    """One step for each choice, of any link."""
+    """Run one step per choice, on any connection."""
     for choice in choices:
         possible = [step for wire in wires for step in wire.steps()]
         if possible:
@@ -23,7 +23,7 @@ def run(wires: list[Wire], choices: list[int]) -> None:
 
 
 def rest(nodes: list[Node], wires: list[Wire]) -> None:
-    """Time passes until nothing is waited for."""
+    """Advance time until nothing is pending."""
     for wait in (0, CYCLE_MS, CYCLE_MS, GENESIS_REWIND_MS):
         nodes[0].time.now_ms += wait
         for node in nodes:
@@ -39,7 +39,7 @@ def close(nodes: list[Node]) -> None:
 
 @settings(max_examples=30, deadline=None, derandomize=True)
 @given(st.lists(st.integers(0, 40), max_size=40), st.lists(st.integers(0, 40), max_size=60))
-def test_two_links_of_one_pair_at_a_time_lose_nothing(before: list[int], during: list[int]) -> None:
+def test_two_concurrent_links_between_one_pair_lose_nothing(before: list[int], during: list[int]) -> None:
     with tempfile.TemporaryDirectory() as folder:
         nodes = mesh(Path(folder), 2)
         left, right = nodes

@@ -49,14 +49,14 @@ def noticed(node: Node, kind: str) -> bool:
 
 
 def later(node: Node, ms: int) -> None:
-    """Time passes, and every session that waited for it is told."""
+    """Advance time and fire the session timers that are due."""
     node.time.now_ms += ms
     for end in list(node.ends):
         end.timer()
 
 
 def test_rejected_events_are_not_compacted_before_delivery(tmp_path: Path) -> None:
-    """Nobody else may offer it again, and the peer's watermark of its author would stand for ever."""
+    """No other node might resend the event, which would block the peer's watermark forever."""
     left, right = mesh(tmp_path, 2)
     ahead = left.time.now_ms + SKEW_MS + 10
     for number, title in enumerate(("superseded", "newest")):
@@ -119,7 +119,7 @@ def test_records_go_out_before_any_event_and_so_does_a_relayed_vouch(tmp_path: P
     first.admit(admission)
     Wire(newcomer, first).settle()
     newcomer.write("n1", "from the newcomer")
-    # One link at a time: what the newcomer wrote reaches the second node through the first, behind its vouch.
+    # With one connection at a time, the first node relays the newcomer's vouch and then its writes.
     settle([newcomer.ends[0].wire])
     Wire(first, second).settle()
     assert second.rows() == {"n1": "from the newcomer"}
@@ -199,7 +199,7 @@ def test_a_restored_receiver_gets_its_lost_events(tmp_path: Path) -> None:
 
 
 def test_a_restored_receiver_reports_no_watermark_for_missing_events(tmp_path: Path) -> None:
-    """What it had rejected is offered again, but not before the log that it lost."""
+    """Rejected events are resent only after the part of the log that the receiver lost."""
     left, right = mesh(tmp_path, 2)
     copy = right.backup()
     early = left.write("early", "x")
@@ -236,11 +236,11 @@ def test_a_sender_restored_from_an_old_copy_asks_for_its_own_events(tmp_path: Pa
 
 
 def test_a_copy_made_during_a_request_gets_the_whole_answer_again(tmp_path: Path) -> None:
-    """It asks under the same id, and the first part of the answer went with the disk."""
+    """The request has the same id, but the first part of the answer was lost with the disk."""
     left, right = mesh(tmp_path, 2, features=())
     empty = left.backup()
     for number in range(WINDOW_FRAMES + 2):
-        left.write(f"n{number}", "x" * BATCH_BYTES)  # a frame each
+        left.write(f"n{number}", "x" * BATCH_BYTES)  # one frame each
     Wire(left, right).settle()
     left.lose(empty)
     wire = Wire(left, right)
@@ -313,7 +313,7 @@ def test_a_policy_that_forbids_staged_frames_does_not_stall_the_stream(tmp_path:
     assert right.rows() == {}
     assert right.query("SELECT count(*) FROM meshnode_log") == [(1,)]
     assert behind(left, right).staged == 0
-    # Opting in again brings what was skipped.
+    # Opting in again delivers the skipped events.
     wire = Wire(left, right)
     wire.settle()
     left.classify(TableClass.SHARED)
@@ -335,7 +335,7 @@ def test_rejected_events_are_offered_again_until_they_pass(tmp_path: Path) -> No
     wire.settle()
     assert right.rows() == {}
     left.time.now_ms = ahead
-    left.crash()  # the re-offer set is durable
+    left.crash()  # the resend queue is durable
     Wire(left, right).settle()
     assert right.rows() == {"future": "x"}
     assert behind(left, right).settled
@@ -360,7 +360,7 @@ def test_a_rejected_event_in_flight_survives_a_new_epoch(tmp_path: Path) -> None
 
 
 def remove(node: Node, *positions: int) -> None:
-    """Take events out of the log on purpose."""
+    """Remove events from the log deliberately."""
     with node.context.transaction() as tx:
         tx.executemany("DELETE FROM meshnode_log WHERE position = ?", [(each,) for each in positions])
         removed_ranges.record(tx, positions, removed_ranges.PURGED)
@@ -374,7 +374,7 @@ def test_positions_recorded_as_removed_are_skipped(tmp_path: Path) -> None:
     wire = Wire(left, right)
     wire.settle()
     assert right.rows() == {"n0": "x", "n2": "x"}
-    remove(left, 1, 3)  # those that the cursor names, too
+    remove(left, 1, 3)  # including the cursor's position
     left.write("n9", "x")
     wire.settle()
     assert right.rows() == {"n0": "x", "n2": "x", "n9": "x"}
@@ -382,7 +382,7 @@ def test_positions_recorded_as_removed_are_skipped(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize("lost", [2, 4], ids=["in-the-middle", "at-the-end"])
-def test_a_position_that_is_gone_and_not_recorded_stops_the_stream(tmp_path: Path, lost: int) -> None:
+def test_an_unrecorded_missing_position_stops_the_stream(tmp_path: Path, lost: int) -> None:
     left, right = mesh(tmp_path, 2)
     for number in range(4):
         left.write(f"n{number}", "x")
@@ -392,7 +392,7 @@ def test_a_position_that_is_gone_and_not_recorded_stops_the_stream(tmp_path: Pat
     assert right.rows() == {"theirs": "y"}
     assert behind(left, right).cursor == 0
     assert noticed(left, "unreadable-state")
-    assert left.rows()["theirs"] == "y"  # the peer's own stream goes on
+    assert left.rows()["theirs"] == "y"  # the peer's stream is unaffected
 
 
 def test_resending_skips_a_removed_event_and_stops_at_a_lost_one(tmp_path: Path) -> None:
@@ -425,7 +425,7 @@ def test_a_retirement_purges_events_in_flight_on_every_node(tmp_path: Path) -> N
     late = [third.write("n", "late"), third.write("m", "late")]
     settle([Wire(third, first)])
     wire = Wire(first, second)
-    while behind(first, second).staged < 2:  # records, and a frame with events that are about to be taken back
+    while behind(first, second).staged < 2:  # records, and a frame of events that will be purged
         wire.left.steps()[0]() if wire.left.steps() else wire.right.steps()[0]()
     first.admit(sealed(first.key, Retirement(third.site, early.hlc, (), Hlc(START_MS + 60_000, 0))))
     assert first.rows() == {"n": "early"}

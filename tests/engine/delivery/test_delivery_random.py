@@ -30,7 +30,7 @@ ACTIONS = st.one_of(
 
 
 class World:
-    """Two nodes, at most one link, and the books that are kept about them."""
+    """Two nodes, at most one connection, and their expected state."""
 
     def __init__(self, folder: Path, features: tuple[str, ...]) -> None:
         self.left, self.right = mesh(folder, 2, features=features)
@@ -82,7 +82,7 @@ class World:
                 end.timer()
 
     def come_to_rest(self) -> None:
-        """Nothing fails any more."""
+        """Stop injecting faults and let the nodes settle."""
         for node in self.nodes:
             node.fuse = None
         self.relink(False)
@@ -148,7 +148,7 @@ def test_a_receiver_that_loses_or_restores_its_database_converges(
         copy: bytes | None = None
         for action in actions:
             if action == ("write", 1):
-                continue  # a restored node authors nothing before it was answered: that is the node's to hold back
+                continue  # a real restored node blocks writes until its history request is answered
             if action[0] == "backup":
                 right.fuse = None
                 copy = right.backup()

@@ -36,7 +36,7 @@ EPOCH = b"peer-epo"
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    """One member with the table, and an empty outbound stream to a peer that is not there."""
+    """A member with the test table and an empty outbound stream to an offline peer."""
     return mesh(tmp_path, 2)[0]
 
 
@@ -151,7 +151,7 @@ def test_a_crashed_send_job_leaves_no_changes(node: Node) -> None:
     assert len(node.query("SELECT no FROM meshnode_staged")) == 2
 
 
-def test_the_peers_own_events_are_passed_and_long_filtered_stretches_take_many_transactions(
+def test_the_peers_own_events_are_skipped_and_long_filtered_ranges_span_transactions(
     node: Node, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(offers, "SCAN_ROWS", 2)
@@ -208,7 +208,7 @@ def test_a_resend_that_the_filter_now_excludes_is_dropped(node: Node) -> None:
 
 
 def test_a_rewind_sends_the_log_before_rejected_and_requested_events(node: Node) -> None:
-    """A peer that begins anew takes the stream for whole: later events first would let it claim a hole (profile §6)."""
+    """The peer treats a new stream as complete, so later events would move its watermark over a gap (profile §6)."""
     written = [node.write(f"n{number}", "x").data for number in range(3)]
     stream = opened(node)
     records, batch = frames_of(advance(node, stream.epoch))
@@ -220,7 +220,7 @@ def test_a_rewind_sends_the_log_before_rejected_and_requested_events(node: Node)
     assert [type(each) for each in contents] == [Records, Batch, Answered]
     assert isinstance(contents[1], Batch)
     assert contents[1].events == written
-    # What it rejected is still owed to it, and goes out once more.
+    # The rejected events are still queued and are sent again.
     advance(node, again.epoch, *map(settles, frames), known_no=3)
     (last,) = frames_of(advance(node, again.epoch, known_no=3, retry=True))
     assert last.staged.items == 1
@@ -334,7 +334,7 @@ def test_a_request_brings_the_peers_own_events(node: Node) -> None:
     outbox.queue_answer(node.context, PEER, PATH, request(1, what="site", site=PEER))
     answer = frames_of(advance(node, stream.epoch, known_no=1))
     assert [each.staged.items for each in answer] == [1, 0]
-    # Discarded before it was settled: both come back.
+    # The frame is discarded before it settles, so both are sent again.
     node.crash()
     again = opened(node, expected=stream.epoch)
     frames = [decode_events_untrusted(each.cbor) for each in frames_of(advance(node, again.epoch))]
@@ -399,7 +399,7 @@ def test_a_repeat_gets_the_stored_ack_and_counts_nothing_twice(node: Node) -> No
     assert both is not None
     assert both.acks[0] == first.acks[0]
     assert both.next == 3
-    assert receive(node, received(2), adopt=AdoptEpoch(EPOCH, 1)) is not None  # adopted before: nothing starts over
+    assert receive(node, received(2), adopt=AdoptEpoch(EPOCH, 1)) is not None  # already adopted, so no reset
     assert node.query("SELECT kind, count FROM meshnode_notices") == [("malformed", 1)]
 
 
@@ -416,7 +416,7 @@ def test_the_last_two_windows_of_acks_are_kept(node: Node) -> None:
     assert stored.digest == received(kept + 1).digest
 
 
-def test_an_epoch_opened_in_the_middle_names_no_digest(node: Node) -> None:
+def test_an_epoch_opened_midway_has_no_digest(node: Node) -> None:
     receive(node, adopt=AdoptEpoch(EPOCH, 5))
     stored = open_link(node.context, PEER, PATH).inbound
     assert stored is not None

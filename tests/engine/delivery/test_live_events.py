@@ -47,17 +47,17 @@ from meshnode.wire.stream_state import PATH, AdoptEpoch, AdvanceResult, Received
 
 PEER = site_key(2).site
 AGREED = frozenset(FEATURES)
-BEHIND = LIVE_BACKLOG + 10  # events of which a few may settle
+BEHIND = LIVE_BACKLOG + 10  # still a backlog after a few events settle
 
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    """One member with the table; its peer is not there."""
+    """A member with the test table. Its peer is offline."""
     return mesh(tmp_path, 2)[0]
 
 
 def write_many(node: Node, count: int) -> list[bytes]:
-    """So many events in one transaction."""
+    """Write events in one transaction."""
     data: list[bytes] = []
 
     def work(tx: Tx) -> None:
@@ -93,7 +93,7 @@ class Stream:
         settle: int = 0,
         rejected: Sequence[int] = (),
     ) -> list[Batch | Live | Records]:
-        """Settle so many frames, stage, and say what was staged."""
+        """Settle the given number of frames, stage more, and return what was staged."""
         settled, self.in_flight = self.in_flight[:settle], self.in_flight[settle:]
         result = outbox.advance(
             self.node.context,
@@ -117,7 +117,7 @@ class Stream:
         return [decode_events_untrusted(each.cbor, AGREED) for each in result.frames]  # type: ignore[misc]
 
     def caught_up(self, batch: int = BATCH_EVENTS) -> list[bytes]:
-        """Everything that is still to come, in order."""
+        """Drain the stream and return its remaining contents in order."""
         events: list[bytes] = []
         for _ in range(100):
             frames = self.advance(batch=batch, live_room=0, settle=len(self.in_flight))
@@ -129,7 +129,7 @@ class Stream:
 
 
 def past_records(node: Node, offered: PeerFilter | None = None) -> Stream:
-    """A stream whose records are settled and whose first look at the log is done."""
+    """Return a stream that has settled its records and finished its first log scan."""
     stream = Stream(node, offered)
     assert isinstance(stream.advance()[0], Records)
     stream.advance(room=0, settle=1)
@@ -278,7 +278,7 @@ def peer_event(node: Node, ms: int, row: str = "r") -> Event:
 
 
 def applied(node: Node) -> Hlc | None:
-    """The watermark of the peer's own group."""
+    """Return the watermark of the peer's own group."""
     with node.context.transaction() as tx:
         found = [each.hlc for each in watermarks.all_watermarks(tx) if each.site == PEER]
     return found[0] if found else None
@@ -317,7 +317,7 @@ def test_a_live_event_that_is_rejected_keeps_the_watermark_below_it_until_it_is_
     assert applied(node) == later.hlc
 
 
-def test_events_in_one_transaction_are_judged_in_the_order_of_their_frames(node: Node) -> None:
+def test_events_in_one_transaction_are_validated_in_frame_order(node: Node) -> None:
     one, two, three = (peer_event(node, ms, f"r{ms}") for ms in (1, 2, 3))
     receive(node, received(1, one), received(2, three, live=True), received(3, two), adopt=True)
     assert applied(node) == two.hlc
@@ -361,12 +361,12 @@ def test_a_malformed_live_frame_closes_the_connection(change: dict[str, object],
     assert isinstance(decode_events_untrusted(cbor.encode(full), AGREED), Live)
 
 
-# --- Both, and what may happen to them.
+# --- Sender and receiver under faults.
 
 
 @pytest.fixture
 def always_behind() -> object:
-    """Everything goes ahead that is not next, in frames of a few events, so that small histories show it."""
+    """Lower the backlog threshold and frame size, so that short histories produce live frames."""
     return patch.multiple(staging, LIVE_BACKLOG=0, LIVE_EVENTS=2)
 
 
@@ -428,7 +428,7 @@ def test_the_send_window_and_the_live_window_are_respected(tmp_path: Path) -> No
 
 
 def watermarks_are_true(author: Node, holder: Node) -> None:
-    """No watermark at `holder` is above an event of `author` that is not there."""
+    """Assert that no watermark on `holder` covers a missing event by `author`."""
     with holder.context.transaction() as tx:
         told = [each.hlc for each in watermarks.all_watermarks(tx) if each.site == author.site]
     missing = author.events() - holder.events()
@@ -473,7 +473,7 @@ def test_live_frames_lose_no_event_and_advance_no_watermark_early(
 
 
 def test_a_backlog_is_still_awaited_after_a_restart_in_the_middle_of_it(tmp_path: Path) -> None:
-    """The newest event that the hello names is here, since it went ahead."""
+    """The newest event named in the hello is already present, because it was sent live."""
     left, right = mesh(tmp_path, 2)
     newest = write_many(left, 2 * BEHIND)[-1]
     wire = Wire(left, right)
@@ -504,7 +504,7 @@ def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(t
     if relayed:
         wire = Wire(relay, node)
         wire.settle()
-        node.time.now_ms += CYCLE_MS  # for its watermarks
+        node.time.now_ms += CYCLE_MS  # let it send its watermarks
         wire.left.timer()
         wire.settle()
     with node.context.transaction() as tx:
@@ -514,7 +514,7 @@ def test_an_author_that_left_mid_backlog_stays_ahead_until_a_relay_delivers_it(t
 
 @pytest.mark.parametrize("rewound", [False, True])
 def test_a_live_event_counts_as_sent_even_without_an_ack_clock(node: Node, rewound: bool) -> None:
-    """Else the ledger takes the batch that brings it again for the first, and invents a certain conflict."""
+    """Otherwise the later batch would count as the first delivery and cause a false certain conflict."""
     position = len(write_many(node, BEHIND))
     stream = past_records(node)
     stream.advance(settle=len(stream.in_flight))

@@ -14,7 +14,7 @@ SINGLES_AT_MOST = 2.5
 
 
 def check(measured: Measured, at_most: float) -> None:
-    """While it is written, and with all that is left to do afterwards, against the events' own bytes alone."""
+    """Check the traffic relative to raw event bytes, both during the writes and after settling."""
     assert measured.over_events(measured.carried) <= at_most
     assert measured.over_events(measured.afterwards) <= at_most
 

@@ -23,12 +23,12 @@ from meshnode.wire.stream_state import PATH
 LINE = [(0, 1), (1, 2)]
 STAR = [(0, 1), (0, 2), (0, 3), (0, 4)]
 RING = [(0, 1), (1, 2), (2, 3), (0, 3)]
-PENDANT = [*full(4), (0, 4)]  # an author that only one of a full mesh is linked to
+PENDANT = [*full(4), (0, 4)]  # a full mesh, plus an author connected to only one of its nodes
 AT_MOST_WAITED_MS = OFFER_WAIT_MS * 3 // 2
 
 
 def started(folder: Path, count: int, pairs: Iterable[tuple[int, int]], **options: tuple[str, ...]) -> TimedMesh:
-    """A mesh whose links stand and have nothing left to do."""
+    """Return a connected, idle mesh."""
     mesh = TimedMesh(folder, count, pairs, **options)
     mesh.run(10 * OFFER_WAIT_MS)
     mesh.forget_sent()
@@ -36,7 +36,7 @@ def started(folder: Path, count: int, pairs: Iterable[tuple[int, int]], **option
 
 
 def meet(left: Node, right: Node) -> None:
-    """Link them until all is quiet, and cut them off again."""
+    """Connect the nodes, sync until idle, and disconnect."""
     wire = Wire(left, right)
     wire.settle()
     wire.cut()
@@ -47,7 +47,7 @@ def everywhere(mesh: TimedMesh, *nodes: int) -> bool:
 
 
 def copies(mesh: TimedMesh) -> Counter[tuple[bytes, bytes]]:
-    """How often each node was sent each event whole."""
+    """Count how many times each node was sent each full event."""
     found: Counter[tuple[bytes, bytes]] = Counter()
     for end in mesh.ends:
         sent = b"".join(each.data for each in end.effects if isinstance(each, SendEvents))
@@ -102,7 +102,7 @@ def test_a_late_joiner_gets_everything_at_once_from_any_peer(tmp_path: Path) -> 
 
 
 def test_offers_wait_for_the_peers_connection_list(tmp_path: Path) -> None:
-    """Else a new link of a full mesh would begin with offers of all that the peer is being sent by others."""
+    """Otherwise a new connection in a full mesh would offer events that other nodes are already sending."""
     mesh = started(tmp_path, 3, full(3), features=(FEATURE_OFFER,))
     mesh.wires[(1, 2)].cut()
     mesh.rest()
@@ -145,7 +145,7 @@ def test_an_event_is_offered_at_once_when_its_author_disconnects(tmp_path: Path)
 def test_an_event_arrives_after_the_delay_if_the_authors_connection_stalls(tmp_path: Path) -> None:
     mesh = started(tmp_path, 3, full(3))
     author, _, peer = mesh.nodes
-    stalled = mesh.wires.pop((0, 2))  # nothing moves on it any more, and nobody noticed
+    stalled = mesh.wires.pop((0, 2))  # stalls without either side noticing
     author.write("n", "x")
     mesh.run(OFFER_WAIT_MS // 2)
     assert everywhere(mesh, 0, 1)
@@ -178,7 +178,7 @@ def test_a_peer_without_the_feature_is_sent_everything_as_before(tmp_path: Path)
     assert not any(b"offer" in each.data for each in mesh.wires[(1, 2)].left.effects if isinstance(each, SendEvents))
 
 
-# --- Peers that lost or put back their databases.
+# --- Peers with lost or restored databases.
 
 
 def test_a_restored_node_gets_lost_events_from_any_neighbour(tmp_path: Path) -> None:
@@ -197,7 +197,7 @@ def test_a_restored_node_gets_lost_events_from_any_neighbour(tmp_path: Path) -> 
 
 @pytest.mark.parametrize("features", [FEATURES, ()], ids=["with offers still", "without them by now"])
 def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path, features: tuple[str, ...]) -> None:
-    """Nothing was sent to it since the copy was made, so its part of that stream is what it says."""
+    """Nothing was sent to the node after the backup, so its inbound stream state looks current."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
     copy = third.backup()
@@ -215,7 +215,7 @@ def test_a_node_that_lost_its_stream_requests_everything(tmp_path: Path, feature
 
 
 def test_everything_is_requested_even_if_the_epoch_changed_before_connecting(tmp_path: Path) -> None:
-    """As after an upgrade, where what is staged in the copy is of an earlier format."""
+    """This happens after an upgrade, when the backup's staged frames have an older format."""
     mesh = started(tmp_path, 3, [(0, 2), (1, 2)])
     first, second, third = mesh.nodes
     copy = third.backup()
@@ -232,7 +232,7 @@ def test_everything_is_requested_even_if_the_epoch_changed_before_connecting(tmp
 
 @pytest.mark.parametrize("way", ["relay", "relay after the hello", "bundle"])
 def test_a_restored_node_that_kept_writing_gets_its_events_from_an_indirect_peer(tmp_path: Path, way: str) -> None:
-    """No clock that it is told is above its newest, and no hello names a frame that it does not know."""
+    """No reported clock exceeds the node's newest event, and no hello names an unknown frame."""
     mesh = TimedMesh(tmp_path, 3, [])
     author, relay, holder = mesh.nodes
     copy = author.backup()

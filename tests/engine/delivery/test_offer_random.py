@@ -24,7 +24,7 @@ from meshnode.wire.stream_state import PATH
 
 NODES = 4
 PAIRS = tuple(combinations(range(NODES), 2))
-KEEPER = 3  # writes nothing: its database may be put back to an old copy (a node that writes must not, before it asked)
+KEEPER = 3  # never writes, so it can be restored at any time; a writer must request its history first
 SETS = ((), (FEATURE_OFFER,), FEATURES)
 
 _pair = st.integers(0, len(PAIRS) - 1)
@@ -88,7 +88,7 @@ class World:
             self.wires[which] = Wire(self.nodes[left], self.nodes[right])
 
     def _features(self, which: int, chosen: int) -> None:
-        """Another version of the program is started there."""
+        """Restart the node as a version with different features."""
         self.nodes[which].features = SETS[chosen]
         self.nodes[which].crash()
 
@@ -126,7 +126,7 @@ class World:
             self._time(0, GENESIS_REWIND_MS)
         settle(list(self.wires.values()))
 
-    # --- The laws.
+    # --- Invariants.
 
     def no_cursor_is_ahead(self) -> None:
         for sender in self.nodes:
@@ -155,7 +155,7 @@ class World:
 
 
 def passed(sender: Node, receiver: Node) -> set[bytes]:
-    """What a stream has behind its cursors, and is not about to send again."""
+    """Return the events that a stream's cursors have passed and that are not queued for resending."""
     with sender.context.transaction() as tx:
         stream = outbox.stream_of(sender.context, tx, receiver.site, PATH)
         outbound = outbound_stream.read_outbound(tx, stream)
@@ -184,7 +184,7 @@ def passed(sender: Node, receiver: Node) -> set[bytes]:
 
 
 def run(folder: str, actions: list[tuple[str, int, int]], *, keeps_all: bool = True) -> World:
-    """Do all that, checking the laws wherever no process is about to die; `keeps_all` unless events are compacted."""
+    """Run the steps, checking invariants unless a crash is pending. `keeps_all` is false with compaction."""
     world = World(Path(folder))
     for action in actions:
         world.act(*action)

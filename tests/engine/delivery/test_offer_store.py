@@ -41,7 +41,7 @@ from meshnode.wire.stream_state import (
 PEER, AUTHOR, OTHER = site_key(2).site, site_key(3).site, site_key(4).site
 AGREED = frozenset({FEATURE_OFFER})
 OFFERS = PeerFilter(features=AGREED)
-NOW = 2**62  # a position behind every log: everything is due
+NOW = 2**62  # beyond any log position, so every offer is due
 
 
 @pytest.fixture
@@ -51,12 +51,12 @@ def nodes(tmp_path: Path) -> list[Node]:
 
 @pytest.fixture
 def node(nodes: list[Node]) -> Node:
-    """The one whose store is looked at; a peer, an author and another neighbour are members and write what it gets."""
+    """The node under test. Its events come from three other members: a peer, an author and a neighbour."""
     return nodes[0]
 
 
 class Stream:
-    """What the node sends to the peer, driven by hand: acks as the test chooses."""
+    """The node's stream to the peer, with acks controlled by the test."""
 
     def __init__(self, node: Node, filtered: PeerFilter = OFFERS) -> None:
         self.node, self.filtered = node, filtered
@@ -64,7 +64,7 @@ class Stream:
         assert opened is not None
         self.opened: OutboundStream = opened
         self.last = 0
-        self.greeting = self.advance()  # the records, and what is ours already
+        self.greeting = self.advance()  # the records and existing local events
         self.events = [event for events in sent(self.greeting) for event in events]
         self.settle(self.greeting)
 
@@ -95,7 +95,7 @@ class Stream:
         return result
 
     def settle(self, result: AdvanceResult, *wanted: int, **options: object) -> AdvanceResult:
-        """Acknowledge every frame of a result; of the offers these are wanted."""
+        """Acknowledge every frame of a result, requesting the given offered events."""
         acks = [
             Settlement(each.staged.no, each.staged.digest, (), wanted if each.staged.offers else ())
             for each in result.frames
@@ -108,7 +108,7 @@ def read(each: StagedFrame) -> Frame:
 
 
 def sent(result: AdvanceResult) -> list[Sequence[bytes]]:
-    """The events of every batch."""
+    """Return the events in all batches."""
     return [frame.events for each in result.frames if isinstance(frame := read(each), Batch)]
 
 
@@ -121,7 +121,7 @@ def named(*events: Event) -> list[OfferedEvent]:
 
 
 def receive(node: Node, peer: bytes, *contents: Frame) -> list[Ack]:
-    """Frames of a peer's stream, each the next one; returns their acks."""
+    """Receive consecutive frames from a peer and return their acks."""
     epoch = peer[:8]
     held = node.query("SELECT next FROM meshnode_inbound JOIN meshnode_sites ON no = site_no WHERE site = ?", peer)
     first = int(held[0][0]) if held else 1  # type: ignore[call-overload]
@@ -155,7 +155,7 @@ def offer(peer: bytes, *events: OfferedEvent) -> Offer:
 
 
 def wanted(node: Node, *events: OfferedEvent, peer: bytes = PEER) -> list[OfferedEvent]:
-    """Those of an offer that the node wants."""
+    """Return which of the offered events the node requests."""
     (ack,) = receive(node, peer, offer(peer, *events))
     assert ack.wanted is not None
     assert (ack.rejected, ack.held, ack.dropped) == ((), 0, 0)
@@ -223,7 +223,7 @@ def test_an_event_waits_while_the_peer_is_connected_to_our_source(nodes: list[No
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
-    receive(node, OTHER, batch(OTHER, event))  # by way of a neighbour
+    receive(node, OTHER, batch(OTHER, event))  # relayed by a neighbour
     result = stream.advance(linked=[OTHER])
     assert (offered(result), result.waiting) == ([], True)
     assert offered(stream.advance(linked=[])) == [named(event)]
@@ -255,7 +255,7 @@ def test_offers_are_split_at_the_size_limit(nodes: list[Node]) -> None:
     assert sorted(found[0] + found[1]) == named(*events)
 
 
-def test_long_stretches_take_many_transactions(nodes: list[Node], monkeypatch: pytest.MonkeyPatch) -> None:
+def test_long_ranges_span_several_transactions(nodes: list[Node], monkeypatch: pytest.MonkeyPatch) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     events = [author.write(f"n{number}", "x") for number in range(7)]
@@ -272,7 +272,7 @@ def test_long_stretches_take_many_transactions(nodes: list[Node], monkeypatch: p
 def test_skipped_rows_are_not_rescanned_while_a_frame_is_in_flight(
     nodes: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """The cursor cannot be stored meanwhile: a peer that never acknowledges would keep the writer busy for good."""
+    """The cursor cannot be stored yet, so a peer that never acknowledges could keep the writer busy forever."""
     node, _, author, _ = nodes
     stream = Stream(node)
     receive(node, AUTHOR, batch(AUTHOR, author.write("a", "x")))
@@ -330,7 +330,7 @@ def test_a_delayed_offer_is_dropped_once_the_peer_has_the_event(nodes: list[Node
 
 
 def test_a_new_epoch_clears_the_peer_cache(nodes: list[Node]) -> None:
-    """The peer said that it holds less than was settled: what it had before may be gone as well."""
+    """The peer reported less than was settled, so it may have lost earlier events too."""
     node, _, author, _ = nodes
     stream = Stream(node)
     event = author.write("a", "x")
@@ -351,7 +351,7 @@ def test_losing_the_peer_cache_costs_only_an_offer(nodes: list[Node], lose: Call
     assert offered(stream.advance()) == [named(event)]
 
 
-def test_requests_are_answered_with_whole_events_that_need_no_offer_then(nodes: list[Node]) -> None:
+def test_requests_are_answered_with_full_events_that_are_not_offered_again(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     own, first, second = node.write("own", "x"), author.write("a", "x"), author.write("b", "x")
@@ -423,7 +423,7 @@ def test_rejected_dropped_and_purged_events_are_not_declined(nodes: list[Node]) 
 
 
 def test_declining_requires_the_same_author_and_clock(nodes: list[Node]) -> None:
-    """No member can have an event of another declined, whatever ids it finds: it would have to sign for the author."""
+    """An id collision cannot suppress another author's event: the attacker would have to sign as that author."""
     node, _, author, _ = nodes
     event = author.write("a", "x")
     receive(node, AUTHOR, batch(AUTHOR, event))
@@ -475,7 +475,7 @@ def test_a_repeated_offer_gets_an_identical_ack(nodes: list[Node]) -> None:
     assert ack.wanted == (0,)
 
 
-# --- What becomes of the answer.
+# --- Handling the reply.
 
 
 def test_wanted_events_are_durable_and_go_out_whole_before_anything_else(nodes: list[Node]) -> None:
@@ -551,7 +551,7 @@ def test_a_crash_at_any_statement_of_answering_changes_no_answer(nodes: list[Nod
     assert answer == named(missing)
 
 
-def test_a_position_that_was_compacted_meanwhile_is_passed(nodes: list[Node]) -> None:
+def test_a_position_compacted_meanwhile_is_skipped(nodes: list[Node]) -> None:
     node, _, author, _ = nodes
     stream = Stream(node)
     old, new = author.write("a", "x"), author.write("a", "y")
@@ -669,7 +669,7 @@ def test_watermarks_of_authors_with_delayed_offers_are_not_reported(nodes: list[
     assert marks(stream.settle(stream.advance(linked=[OTHER], offer_to=NOW), watermarks=True)) == {AUTHOR, OTHER}
 
 
-# --- Without the feature, and back.
+# --- Switching the feature off and on.
 
 
 def test_switching_offers_on_and_off_skips_no_event(nodes: list[Node]) -> None:
@@ -754,7 +754,7 @@ def test_a_batch_clock_lists_only_counters_that_are_new_to_the_peer(nodes: list[
 
 
 def test_widening_the_filter_rescans_delayed_events(nodes: list[Node]) -> None:
-    """Else it would be neither offered at once nor waited for, and its author's watermark told over the hole."""
+    """Otherwise the event would be neither offered nor delayed, and the reported watermark would cover a gap."""
     node, _, author, other = nodes
     stream = Stream(node)
     receive(node, AUTHOR, batch(AUTHOR, author.write("a", "x")))
@@ -769,8 +769,8 @@ def test_widening_the_filter_rescans_delayed_events(nodes: list[Node]) -> None:
     assert len(offered(result)[0]) == 2
 
 
-def test_a_receipt_declines_nothing_once_the_row_is_not_forgotten_any_more(nodes: list[Node]) -> None:
-    """A peer that never sent anything is not asked for it: it is to come by its offer."""
+def test_a_receipt_declines_nothing_after_forget_is_undone(nodes: list[Node]) -> None:
+    """A peer that has never sent anything gets no request, so the event must arrive through an offer."""
     node, _, author, _ = nodes
     event = author.write("a", "x")
     receive(node, AUTHOR, batch(AUTHOR, event))
@@ -782,7 +782,7 @@ def test_a_receipt_declines_nothing_once_the_row_is_not_forgotten_any_more(nodes
 def test_a_full_hello_still_names_the_peers_own_newest_event(
     nodes: list[Node], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """It is how a restored peer learns that it wrote what it has lost, however many others wrote later."""
+    """This is how a restored peer detects its lost writes, however many other sites wrote later."""
     node, peer, author, other = nodes
     for each, site in ((peer, PEER), (author, AUTHOR), (other, OTHER)):
         events = [each.write("a", text) for text in ("x" if each is peer else "xyz")]

@@ -26,7 +26,7 @@ def test_ranges_are_the_set_of_their_positions(ranges: list[tuple[int, int]], fo
     }
 
 
-def test_past_the_bound_the_lowest_ranges_are_forgotten() -> None:
+def test_the_lowest_ranges_are_evicted_at_the_limit() -> None:
     positions = Positions()
     for number in range(KNOWN_RANGES + 1):
         positions.add(2 * number, 2 * number)
@@ -35,7 +35,7 @@ def test_past_the_bound_the_lowest_ranges_are_forgotten() -> None:
     assert 3 not in positions
 
 
-def test_past_the_bound_the_oldest_ids_are_forgotten() -> None:
+def test_the_oldest_ids_are_evicted_at_the_limit() -> None:
     known = PeerCache()
     ids = [number.to_bytes(16, "big") for number in range(KNOWN_IDS + 1)]
     for each in ids:

@@ -33,7 +33,7 @@ from meshnode.wire.stream_state import PATH
 OTHER = ("main", "other")
 
 
-SENT = PeerFilter(features=frozenset(FEATURES))  # as every job of these links has it
+SENT = PeerFilter(features=frozenset(FEATURES))  # the filter that every job on these connections uses
 
 
 @pytest.fixture
@@ -54,7 +54,7 @@ def raw(node: Node, *, on: bool, days: int = 0) -> None:
 
 
 def put(node: Node, row: str, columns: dict[str, Any] | None) -> None:
-    """A write that may name columns which the table does not have."""
+    """Write a row, possibly with columns that the table lacks."""
     context = node.context
 
     def work(tx: Any) -> None:
@@ -72,7 +72,7 @@ def put(node: Node, row: str, columns: dict[str, Any] | None) -> None:
 
 
 def until_staged(wire: Wire, node: Node, peer: Node, frames: int) -> None:
-    """Run the link until so many frames are in flight and none of them has been read."""
+    """Run the connection until the given number of frames are in flight and unread."""
     while backlog_of(node, peer).staged < frames:
         (wire.left.steps() or wire.right.steps())[0]()
 
@@ -88,7 +88,7 @@ def count(node: Node, table: str) -> int:
     return found
 
 
-# --- What crosses.
+# --- What replicates.
 
 
 def test_a_private_table_is_neither_sent_nor_accepted(pair: tuple[Node, Node]) -> None:
@@ -113,7 +113,7 @@ def test_a_private_table_is_neither_sent_nor_accepted(pair: tuple[Node, Node]) -
 def test_a_forgotten_newest_event_in_a_private_table_is_not_taken_for_a_restore(
     pair: tuple[Node, Node],
 ) -> None:
-    """Else the node says that it was restored, and authors nothing until its peer has answered."""
+    """Otherwise the node would report a restore and block writes until its peer answered."""
     left, right = pair
     left.write("n", "x")
     link(left, right).cut()
@@ -204,7 +204,7 @@ def test_opting_out_discards_frames_in_flight(pair: tuple[Node, Node]) -> None:
     left.write("o1", "open", table=OTHER)
     wire = Wire(left, right)
     until_staged(wire, left, right, 2)
-    wire.right.events.clear()  # on their way, and lost with the link
+    wire.right.events.clear()  # lost in flight
     left.classify(TableClass.PRIVATE)
     left.write("n2", "secret")
     wire.settle()
@@ -295,7 +295,7 @@ def test_a_wider_scope_delivers_skipped_events_after_a_reconnect(pair: tuple[Nod
 def test_a_superseded_event_rejected_before_an_opt_out_is_no_longer_awaited(
     pair: tuple[Node, Node],
 ) -> None:
-    """It is not in the covering set that the opting in asks for: the watermark stood below it for ever."""
+    """The event is not in the covering set requested on opt-in, so it would block the watermark forever."""
     left, right = pair
     left.context.clock = Hlc(left.time.now_ms + SKEW_MS + 10_000, 0)
     left.write("n1", "superseded")
@@ -329,7 +329,7 @@ def test_a_scope_that_only_narrows_asks_for_nothing(pair: tuple[Node, Node]) -> 
     assert right.rows() == {"n1": "x"}
 
 
-# --- What is brought.
+# --- Backfill.
 
 
 def test_opting_in_brings_each_rows_covering_set_and_not_its_history(pair: tuple[Node, Node]) -> None:
@@ -402,7 +402,7 @@ def test_a_request_is_answered_a_bounded_step_at_a_time(
 ) -> None:
     monkeypatch.setattr(offers, "SCAN_ROWS", 4)
     left, right = pair
-    right.features = ()  # every position is asked for
+    right.features = ()  # request the full history
     right.classify(TableClass.PRIVATE)
     for number in range(30):
         left.write(f"n{number}", "x")
@@ -432,7 +432,7 @@ def test_a_private_table_is_not_named_in_requests(pair: tuple[Node, Node]) -> No
     assert count(right, "requests") == 0
 
 
-# --- What is told.
+# --- Watermarks.
 
 
 def watermarks_told(wire: Wire) -> set[tuple[str, str]]:
@@ -458,7 +458,7 @@ def test_watermarks_of_excluded_tables_are_neither_sent_nor_accepted(tmp_path: P
         "SELECT count(*) FROM meshnode_watermarks AS w JOIN meshnode_tables AS t ON t.no = w.table_no"
         " WHERE t.name = 'notes'"
     ) == [(0,)]
-    # Asked for and not answered yet: still nothing is claimed of it.
+    # No watermark is reported while the request is unanswered.
     second.classify(TableClass.SHARED)
     for end in list(second.ends):
         end.wire.cut()

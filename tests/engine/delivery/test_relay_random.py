@@ -127,7 +127,7 @@ def test_no_watermark_runs_ahead_of_the_frames_between_any_two_steps(
 ) -> None:
     with tempfile.TemporaryDirectory() as folder:
         world = Triangle(Path(folder), features)
-        world.wires[2].cut()  # the third node has everything by way of the second
+        world.wires[2].cut()  # the third node syncs only through the second
         settle(world.wires)
         for choice in choices:
             if choice == 0:

@@ -39,7 +39,7 @@ EPOCH = b"relay-ep"
 
 @pytest.fixture
 def node(tmp_path: Path) -> Node:
-    """A member with the table; relay and author are members too and not there."""
+    """A member with the test table. The relay and the author are offline members."""
     return mesh(tmp_path, 3)[0]
 
 
@@ -83,7 +83,7 @@ def receive(
 
 
 def mark(node: Node, site: bytes = AUTHOR.site, table: str = "notes") -> Hlc | None:
-    """How far the node claims to have applied a group."""
+    """Return the node's watermark for a group."""
     with node.context.transaction() as tx:
         found = {(each.site, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     return found.get((site, table))
@@ -114,7 +114,7 @@ def test_a_group_advances_along_a_chain_of_nodes(
     for _ in range(4):
         pass_time(2_000)
     assert mark(third, first.site) == written[-1].hlc
-    pass_time(told_within_ms)  # to the second node, which hears of it from the first, this only says how far it came
+    pass_time(told_within_ms)  # only reports progress to the second node, which gets the events from the first
     assert wires[1].left.session.peer_watermarks[(first.site, "main", "notes")].hlc == written[-1].hlc
 
 
@@ -126,11 +126,11 @@ def test_lost_history_is_recovered_from_a_peer_that_receives_it_after_connecting
     first.admit(*founding(first.key), *(vouch(first.key, node.key, 2 + node.number) for node in (second, third)))
     first.create_notes()
     wires = [Wire(first, second)]
-    settle(wires)  # its hello tells of nothing later: the second node has none of it
+    settle(wires)  # the hello names nothing newer, because the second node lacks those events
     wires.append(Wire(second, third))
     for _ in range(8):
         settle(wires)
-        first.time.now_ms += QUIET_WATERMARKS_MS // 2  # what waits to be offered or told has come meanwhile
+        first.time.now_ms += QUIET_WATERMARKS_MS // 2  # delayed offers and watermarks become due
         for wire in wires:
             wire.left.timer()
             wire.right.timer()
@@ -151,7 +151,7 @@ def test_lost_history_that_a_peer_receives_while_answering_is_recovered(tmp_path
         wire.steps()[0]()
     wire.cut()
     settle([Wire(second, third)])
-    wire = Wire(first, second)  # its hello tells of more than the answer under way has
+    wire = Wire(first, second)  # the hello names events beyond the answer in progress
     wire.settle()
     first.time.now_ms += GENESIS_REWIND_MS
     wire.left.timer()
@@ -186,7 +186,7 @@ def test_an_adopted_watermark_is_durable_and_monotonic(node: Node) -> None:
 def test_events_of_the_relay_count_in_the_same_commit(node: Node, author: Node) -> None:
     events = [author.event("n", "x", hlc=hlc(node, ms)) for ms in (1, 2)]
     receive(node, frames=[frame(1, events[0])], adopt=AdoptEpoch(EPOCH, 1))
-    assert mark(node) is None  # a relay's events alone claim nothing
+    assert mark(node) is None  # relayed events alone do not advance a watermark
     receive(node, claim(node, 2), frames=[frame(2, events[1])])
     assert mark(node) == hlc(node, 2)
 
@@ -267,7 +267,7 @@ def test_a_claim_waits_for_the_frames_before_it(node: Node) -> None:
     assert heard.due(EPOCH, 4) == (claim(node, 5),)
 
 
-def test_claims_that_wait_are_merged_under_the_latest_frame(node: Node) -> None:
+def test_pending_claims_are_merged_under_the_latest_frame(node: Node) -> None:
     heard = ReceivedWatermarks()
     now_ms = node.time.now_ms
     heard.take_untrusted(message(node, 3, claim(node, 5), claim(node, 9, site=RELAY.site)), now_ms)
@@ -288,7 +288,7 @@ def test_a_watermark_beyond_the_skew_bound_is_ignored(node: Node) -> None:
 
 
 def test_a_watermark_above_our_newest_event_suggests_a_restore(node: Node) -> None:
-    """It comes with no hello where the peer got them while it was linked; what is known here it only repeats."""
+    """No hello reports events that the peer received while connected. A watermark of known events is harmless."""
     written = node.write("n", "x")
     known = WatermarkEntry(node.site, "main", "notes", *written.hlc)
     assert receive(node, known, adopt=AdoptEpoch(EPOCH, 1)).own_ahead is None
@@ -298,7 +298,7 @@ def test_a_watermark_above_our_newest_event_suggests_a_restore(node: Node) -> No
 
 
 def test_a_future_watermark_is_adopted_once_it_is_within_the_skew_bound(node: Node) -> None:
-    """Its peer does not tell it again: a clock set wrong for a while would stall the group while the link lasts."""
+    """The peer does not resend it, so a temporary clock error would stall the group until a reconnect."""
     heard = ReceivedWatermarks()
     now_ms = node.time.now_ms
     heard.take_untrusted(message(node, 0, claim(node, SKEW_MS + 5)), now_ms)
@@ -310,7 +310,7 @@ def test_a_future_watermark_is_adopted_once_it_is_within_the_skew_bound(node: No
     assert heard.due(EPOCH, 1) == ()
 
 
-def test_many_claims_are_taken_in_parts(node: Node) -> None:
+def test_many_claims_are_processed_in_batches(node: Node) -> None:
     heard = ReceivedWatermarks()
     claims = [claim(node, 1, table=f"t{number}") for number in range(ENTRIES_PER_MESSAGE + 1)]
     heard.take_untrusted(message(node, 0, *claims), node.time.now_ms)

@@ -16,17 +16,17 @@ from meshnode.sync.sender import WATERMARKS_MS
 from meshnode.wire.frames import FEATURE_LIVE
 
 SCOPES = (Scope(), Scope(("*.*", "!main.notes")))
-MEMORY = Path("/dev/shm")  # where there is one: each case makes databases
+MEMORY = Path("/dev/shm")  # used if it exists, because each case creates databases
 STEPS = st.one_of(st.integers(0, 30), st.just(1_000))
 ROUNDS = st.tuples(st.integers(0, 1), st.integers(0, 2), STEPS, st.integers(0, 3_000))
 
 
 class Pair:
-    """One node that writes, and one that wants to hear of it or not."""
+    """A writer, and a receiver whose scope changes."""
 
     def __init__(self, folder: Path) -> None:
         self.author, self.receiver = mesh(folder, 2)
-        self.receiver.features = (FEATURE_LIVE,)  # a covering set leaves out what a later write of the row replaces
+        self.receiver.features = (FEATURE_LIVE,)  # covering sets would omit superseded events
         self.written: dict[Hlc, bytes] = {}
         self.wire = Wire(self.author, self.receiver)
 
@@ -39,7 +39,7 @@ class Pair:
         self.pass_time(ms)
 
     def set_scope(self, scope: Scope) -> None:
-        self.receiver.crash()  # a scope that changes takes a new link
+        self.receiver.crash()  # a scope change needs a new connection
         self.receiver.scope = scope
         self.wire = Wire(self.author, self.receiver)
 

@@ -38,7 +38,7 @@ def state(node: Node, peer: Node, scope: Scope | None = None) -> SyncState:
 
 
 def until_staged(wire: Wire, frames: int) -> None:
-    """Run the link until so many frames of the left node are in flight."""
+    """Run the connection until the left node has the given number of frames in flight."""
     left, right = wire.left.node, wire.right.node
     while len(state(left, right).staged) < frames:
         (wire.left.steps() or wire.right.steps())[0]()
@@ -116,7 +116,7 @@ def test_requests_resends_and_backfills_are_shown(pair: tuple[Node, Node]) -> No
     assert list(state(left, right).unanswered) == [b"01234567"]
 
 
-# --- What cannot be read.
+# --- Unreadable state.
 
 SENDING = {
     "cursor": ("UPDATE meshnode_outbound SET cursor = 'x'", "UPDATE meshnode_outbound SET cursor = 0"),
@@ -183,7 +183,7 @@ def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path
     if what not in ("log row", "lost log row", "record"):
         settle([Wire(left, third)])
         assert third.rows().keys() == {"n1", "n2", "r"}, "other peers go on"
-    # Nothing changes by itself: looked at once a cycle, with the cursor where it was.
+    # The stream is retried once per cycle, and its cursor does not move.
     later(left, CYCLE_MS)
     wire.settle()
     assert "n2" not in right.rows()
@@ -194,7 +194,7 @@ def test_an_unreadable_outbound_stream_stops_alone_until_repaired(tmp_path: Path
         left.query(repair)
         later(left, CYCLE_MS)
         wire.settle()
-        if wire.is_cut:  # what could not be read when the link came up is read by the next one
+        if wire.is_cut:  # state that was unreadable on connect is reread by the next connection
             wire = Wire(left, right)
     wire.settle()
     later(left, CYCLE_MS)

@@ -44,19 +44,19 @@ def here(tmp_path: Path) -> Node:
 
 @pytest.fixture
 def author(tmp_path: Path) -> Node:
-    """The other member, by its key alone: what it sends is made by the test."""
+    """The other member, used only for its key. The test builds its frames."""
     return mesh(tmp_path / "author", 2)[1]
 
 
 def mark(node: Node, author: Node, table: str = "notes") -> Hlc | None:
-    """How far the node claims to have applied what the author wrote."""
+    """Return the node's watermark for the author."""
     with node.context.transaction() as tx:
         found = {(each.site, each.table): each.hlc for each in watermarks.all_watermarks(tx)}
     return found.get((author.site, table))
 
 
 def reasons(node: Node) -> list[tuple[str, str]]:
-    """Tables in which the node says that it is behind, and why."""
+    """Return the tables in which the node reports lag, with the reasons."""
     with node.context.transaction() as tx:
         return [(each.group[2], each.reason) for each in stalled_groups.find_stalled_groups(tx, node.site)]
 
@@ -194,7 +194,7 @@ def test_a_rejected_interval_blocks_the_watermark_across_restarts(here: Node, au
 
 
 def test_rejected_events_block_the_watermark_in_any_settling_order(here: Node, author: Node) -> None:
-    """The highest may come by another stream, or ahead of its log (feature `live`)."""
+    """The highest event may arrive first, on another stream or in a live frame."""
     low, middle, high = (written(author, SKEW_MS + ms) for ms in (1, 2, 3))
     receive(here, author, batch(1, low, middle, high), adopt=AdoptEpoch(EPOCH, 1))
     here.crash()
@@ -234,7 +234,7 @@ def test_over_quota_and_held_events_block_the_watermark(
 def test_late_events_never_lower_a_watermark(here: Node, author: Node) -> None:
     receive(here, author, batch(1, written(author, 9)), adopt=AdoptEpoch(EPOCH, 1))
     reached = mark(here, author)
-    here.time.now_ms -= 2 * SKEW_MS  # the wall clock steps back: what is known already is rejected when it comes again
+    here.time.now_ms -= 2 * SKEW_MS  # the wall clock steps back, so known events are rejected when resent
     receive(here, author, batch(2, written(author, 3), written(author, 9)))
     assert mark(here, author) == reached
     here.query("DROP TABLE notes")

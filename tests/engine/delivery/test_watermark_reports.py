@@ -63,7 +63,7 @@ def test_reports_survive_a_restart_and_are_kept_per_peer(node: Node) -> None:
 
 
 def test_the_latest_connection_replaces_earlier_reports(node: Node) -> None:
-    """A peer that lost its database, or was restored from an old copy, is no further than it says now."""
+    """A peer that lost or restored its database has only the progress that it reports now."""
     keep(node, {group(): at(5), group(site=PEER): at(9)})
     keep(node, {group(): at(6)})
     assert kept(node) == {group(): at(6), group(site=PEER): at(9)}

@@ -134,7 +134,7 @@ def test_incremental_batches_match_a_full_evaluation(
     device.context.db.close()
 
 
-def test_a_record_of_exactly_the_limit_is_taken(make: Callable[[], Device]) -> None:
+def test_a_record_at_the_size_limit_is_accepted(make: Callable[[], Device]) -> None:
     device = make()
     device.add(*founding(FIRST))
 
@@ -198,7 +198,7 @@ def test_the_bound_of_unknown_signers_is_inclusive_and_rejects(
     strangers = [vouch(site_key(50 + number), THIRD, number) for number in range(5)]
     assert device.add(*strangers) == RecordsOutcome(added=3, rejected=(3, 4))
     assert device.notices() == {"quota": 2}
-    # A record whose signer is known is not kept out by them, and what was rejected is taken once its signer is known.
+    # Records with a known signer are still accepted, and so are rejected ones once their signer is known.
     outcome = device.add(*founding(FIRST), vouch(FIRST, site_key(54), 9), strangers[4])
     assert outcome == RecordsOutcome(added=4, changed=True)
 
@@ -214,10 +214,10 @@ def test_ineffective_records_are_limited_per_signer(
     with monkeypatch.context() as patch:
         patch.setattr(
             "meshnode.engine.members.membership.evaluate_membership", None
-        )  # a record that cannot count costs no walk
+        )  # an ineffective record triggers no membership evaluation
         assert device.add(noise[2]) == RecordsOutcome(rejected=(0,))
     assert device.add(vouch(THIRD, FOURTH, 5)) == RecordsOutcome(added=1)
-    # An authority's records count and are not bounded; what was rejected is taken now that it does.
+    # An authority's records are effective and unlimited, so the rejected record is now accepted.
     assert device.add(role(FIRST, SECOND, 3), noise[2]) == RecordsOutcome(added=2, changed=True)
 
 
@@ -230,7 +230,7 @@ def test_repeated_self_retirements_are_limited(make: Callable[[], Device], monke
     assert device.add(*ends[2:]) == RecordsOutcome(rejected=(0, 1, 2, 3))
     assert device.context.membership.retired(SECOND.site) == Hlc(14, 0)
     assert len(stored(device)) == 7
-    # In one batch alike: the walk that stands is that over what was kept.
+    # The same holds within one batch: membership is evaluated over the retained records.
     more = [retirement(THIRD, THIRD, issued, cutoff=20 - issued) for issued in range(5, 11)]
     assert device.add(*more) == RecordsOutcome(added=3, rejected=(3, 4, 5), changed=True)
     assert device.run(lambda tx: load_membership(tx, FOUNDER.public_key)) == device.context.membership
@@ -398,7 +398,7 @@ def test_a_failed_transaction_leaves_the_old_membership(make: Callable[[], Devic
     assert len(stored(device)) == 2
 
 
-def test_positions_are_never_used_again(make: Callable[[], Device]) -> None:
+def test_positions_are_never_reused(make: Callable[[], Device]) -> None:
     device = make()
     good = vouch(SECOND, THIRD, 5)
     device.add(good[:-1] + bytes([good[-1] ^ 1]))

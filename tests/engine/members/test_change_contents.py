@@ -72,7 +72,7 @@ def test_the_first_delete_also_clears_unwritten_columns(tmp_path: Path) -> None:
         ("upsert", True, {"a": 1, "b": None, "c": None}, ["b", "c"], []),
     ]
     bench.deliver([bench.event(2, 8, ROW, {"b": 3})])
-    bench.deliver([bench.event(3, 7, ROW, None)], peer=3)  # a later losing delete tells what it cleared, and no more
+    bench.deliver([bench.event(3, 7, ROW, None)], peer=3)  # a later losing delete reports only what it cleared
     assert shape(told(bench)[-1]) == ("upsert", True, {"a": None}, ["a"], [])
 
 
@@ -180,7 +180,7 @@ def test_a_row_whose_delete_is_purged_is_reported_in_full(tmp_path: Path) -> Non
     bench.sql("CREATE TRIGGER kept BEFORE DELETE ON t WHEN old.id = 1 BEGIN SELECT RAISE(ABORT, 'kept'); END")
     bench.deliver([bench.event(3, 1, {"id": number}, {"a": 1, "b": 2}) for number in (1, 2)], peer=3)
     bench.deliver([bench.event(2, 9, {"id": number}, None) for number in (1, 2)])
-    bench.sql("INSERT INTO t VALUES (2, 1, 2, NULL)")  # by hand: no node wrote it
+    bench.sql("INSERT INTO t VALUES (2, 1, 2, NULL)")  # direct SQL, with no event
     last = told(bench)[-1]
     assert bench.sql("SELECT id, a, b FROM t ORDER BY id") == [(1, 1, 2), (2, 1, 2)]
     judge_anew(bench, retired(5))
@@ -194,7 +194,7 @@ def test_restoring_a_missing_row_is_not_reported_as_a_purge(tmp_path: Path) -> N
     bench.deliver([bench.event(2, 9, {"id": 2}, {"a": 2})])
     last = told(bench)[-1]
     bench.sql("CREATE UNIQUE INDEX u ON t (a)")
-    judge_anew(bench, retired(5))  # of a table that cannot be used now, every row is rebuilt once it can be
+    judge_anew(bench, retired(5))  # an unusable table is fully rebuilt once it is usable again
     bench.sql("DELETE FROM t WHERE id = 1")
     bench.sql("DROP INDEX u")
     bench.reopen()
@@ -239,7 +239,7 @@ def test_a_change_stored_by_an_earlier_version_is_readable(tmp_path: Path) -> No
     assert len(RowChange.__struct_fields__) > 7
 
 
-# --- a subscriber that was away
+# --- lagging subscribers
 
 
 def test_a_lagging_subscriber_gets_every_row_with_its_column_states(tmp_path: Path) -> None:
@@ -323,7 +323,7 @@ def test_replaying_the_change_feed_reproduces_the_table(schema: str, seed: int, 
         if seed % 2 and chooser.random() < 0.15:
             after = retired(now - chooser.randrange(10), chooser.choice((2, 3)))
             judge_anew(bench, chooser.choice((after, members(KEYS))))
-        if not seed % 2 and chooser.random() < 0.2:  # what went without a trace is told by the changes alone
+        if not seed % 2 and chooser.random() < 0.2:  # only the feed reports removals without a tombstone
             bench.sql("DELETE FROM meshnode_changes WHERE seq < ?", since + chooser.randrange(1, 4))
         if chooser.random() < 0.5:
             for change in follow(bench, begin_at(bench, since), limit=chooser.randrange(1, 6)):
@@ -358,8 +358,8 @@ def test_a_change_includes_the_previous_values(tmp_path: Path) -> None:
     bench.deliver([bench.event(2, 7, ROW, {"a": 4})])
     assert [(each.op, each.columns, each.old) for each in told(bench)] == [
         ("upsert", {"a": 1, "b": long}, {}),
-        ("upsert", {"a": 3, "c": None}, {"a": 1}),  # of a batch once; nobody had written `c`
-        ("upsert", {"b": "short"}, {}),  # what was longer is not kept twice
+        ("upsert", {"a": 3, "c": None}, {"a": 1}),  # one change per batch; `c` had no previous value
+        ("upsert", {"b": "short"}, {}),  # a long previous value is not stored twice
         ("upsert", {"b": None}, {"b": "short"}),
         ("delete", {}, {"a": 3, "b": None, "c": None}),
         ("resurrect", {"a": 4, "b": None, "c": None}, {}),

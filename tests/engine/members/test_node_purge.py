@@ -23,7 +23,7 @@ EVENTS = 1500
 
 
 def admit_and_write(engine: Engine) -> None:
-    """Another member, and what it wrote: into rows that were there, and rows of its own."""
+    """Admit a member that overwrites existing rows and adds new ones."""
     context = engine.context
     context.transact(lambda tx: issue_vouch(context, tx, MEMBER.public_key, "another device"))
     now = wall_ms()
@@ -67,7 +67,7 @@ async def test_a_purge_is_reported_and_finishes_automatically(
         await node.storage.write(admit_and_write)
         assert len(await node.rows(TABLE, limit=1000)) == 1000
         if restarted:
-            monkeypatch.setattr(node.storage, "_follow_schema", lambda *_: None)  # it is left before it goes on
+            monkeypatch.setattr(node.storage, "_follow_schema", lambda *_: None)  # stop before the purge continues
         await node.storage.write(retire)
         if restarted:
             assert purge.TAKING_BACK in await kinds(node)

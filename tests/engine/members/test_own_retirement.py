@@ -29,7 +29,7 @@ def test_a_retired_site_gets_proof_of_its_retirement(records: list[Record]) -> N
         shown = [each.data for each in retirement_proof(membership, by_id, site)]
         if member.cutoff is None:
             continue
-        # What it knew when it was let in, and what it is shown.
+        # The records that it had on joining, plus the proof.
         told = evaluate_records_untrusted([own_vouches[site], *shown], mesh_id=MESH_ID, founder_key=FOUNDER.public_key)
         if site in told.by_site:
             assert told.retired(site) is not None

@@ -33,7 +33,7 @@ def retired(cutoff: int, site: int = 2) -> Membership:
 
 
 def judge_anew(bench: Bench, after: Membership) -> None:
-    """The walk came to another result."""
+    """Apply a changed membership."""
     context = bench.engine.context
 
     def work(tx: Any) -> None:
@@ -46,7 +46,7 @@ def judge_anew(bench: Bench, after: Membership) -> None:
 
 
 def step_by_step(bench: Bench, after: Membership, killed_after: int) -> None:
-    """The same where it is long: nothing at once, one event and one row at a time, and a restart after some step."""
+    """Apply a changed membership one event and one row at a time, with a restart partway through."""
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(purge, "STEPS_AT_ONCE", 0)
         for module, name in ((purge, "EVENTS_PER_STEP"), (rebuild, "BYTES_PER_STEP")):
@@ -61,7 +61,7 @@ def step_by_step(bench: Bench, after: Membership, killed_after: int) -> None:
 
 
 def state(bench: Bench) -> tuple[Any, ...]:
-    """All that a row is: what SQL shows and the clocks behind it."""
+    """Return the SQL rows and their clocks."""
     return (
         bench.sql("SELECT * FROM t ORDER BY id"),
         [
@@ -180,7 +180,7 @@ def test_an_unusable_table_is_purged_once_it_is_usable(tmp_path: Path) -> None:
 
 
 class StoppedError(Exception):
-    """The process died."""
+    """A simulated crash."""
 
 
 def test_an_interrupted_purge_is_atomic(tmp_path: Path) -> None:

@@ -41,7 +41,7 @@ RETIRED = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + CUTOFF, 0)})
 
 @pytest.fixture
 def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nothing at once, and few events, rows and positions at a time."""
+    """Defer all purge work, and limit each step to a few events, rows and positions."""
     monkeypatch.setattr(purge, "STEPS_AT_ONCE", 0)
     monkeypatch.setattr(purge, "EVENTS_PER_STEP", 7)
     monkeypatch.setattr(rebuild, "ROWS_LOOKED_AT", 11)
@@ -50,7 +50,7 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 def judge_anew(bench: Bench, after: Membership) -> None:
-    """The walk came to another result."""
+    """Apply a changed membership."""
     context = bench.engine.context
 
     def work(tx: Tx) -> None:
@@ -63,7 +63,7 @@ def judge_anew(bench: Bench, after: Membership) -> None:
 
 
 def steps(bench: Bench) -> Iterator[int]:
-    """One step after the other, to the end."""
+    """Run the purge step by step to completion."""
     number = 0
     while bench.engine.follow_schema():
         number += 1
@@ -76,7 +76,7 @@ def finish(bench: Bench) -> int:
 
 
 def written(bench: Bench) -> list[Event]:
-    """Every row by both sites, before and after the cutoff, overwritten, deleted, and brought back."""
+    """Have both sites write, overwrite, delete and recreate rows, before and after the cutoff."""
     events = [bench.event(2, n, {"id": n}, {"a": f"early {n}", "b": n}) for n in range(ROWS)]
     events += [bench.event(3, 100 + n, {"id": n}, {"b": f"by three {n}", "c": n}) for n in range(0, ROWS, 2)]
     events += [bench.event(2, 1100 + n, {"id": n}, {"a": f"late {n}", "c": None, "new": 1}) for n in range(0, ROWS, 3)]
@@ -92,7 +92,7 @@ def acceptable(events: Sequence[Event]) -> list[Event]:
 
 
 def state(bench: Bench) -> tuple[Any, ...]:
-    """All that a row is: what SQL shows and the clocks behind it."""
+    """Return the SQL rows and their clocks."""
     return (
         bench.sql("SELECT * FROM t ORDER BY id"),
         [
@@ -106,7 +106,7 @@ def state(bench: Bench) -> tuple[Any, ...]:
 
 
 def never_wrote(bench: Bench, events: Sequence[Event], *, create: str = "") -> Bench:
-    """Another node, which got only what is acceptable."""
+    """Build a reference node that received only the valid events."""
     other = Bench(bench.path.parent, name="never.db", membership=RETIRED)
     if create:
         other.sql(create)
@@ -127,7 +127,7 @@ def bench(tmp_path: Path) -> Bench:
     return bench
 
 
-# --- one after the other
+# --- stepping
 
 
 @pytest.mark.usefixtures("small_steps")
@@ -177,7 +177,7 @@ def test_each_row_changes_atomically(bench: Bench) -> None:
 
 
 def test_every_step_is_bounded(tmp_path: Path) -> None:
-    """Rows changed by one transaction, the node's own tables included: bounded, though all is one site's."""
+    """Each transaction changes a bounded number of rows, internal ones included, even if one site wrote all."""
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     count = 12_000
@@ -192,15 +192,15 @@ def test_every_step_is_bounded(tmp_path: Path) -> None:
     assert bench.sql("SELECT count(*) FROM meshnode_log") == [(0,)]
     assert bench.sql("SELECT count(*) FROM t") == [(0,)]
     assert len(worst) > 15
-    assert worst[0] < 1.2 * 2 * purge.STEPS_AT_ONCE * purge.EVENTS_PER_STEP  # each event is counted out as well
+    assert worst[0] < 1.2 * 2 * purge.STEPS_AT_ONCE * purge.EVENTS_PER_STEP  # each event also updates a counter
     assert max(worst[1:]) <= 3 * BATCH_EVENTS + 10  # a batch of rows, with its clocks and its changes
 
 
-# --- what happens meanwhile
+# --- concurrent activity
 
 
 def meanwhile(bench: Bench, act: dict[int, Callable[[], object]]) -> None:
-    """Take back, and do these things after the steps with these numbers."""
+    """Run a purge, calling each action after the step with its number."""
     judge_anew(bench, RETIRED)
     done = 0
     for number in steps(bench):
@@ -235,7 +235,7 @@ def test_events_arriving_during_a_purge_use_the_new_membership(bench: Bench) -> 
 @pytest.mark.usefixtures("small_steps")
 def test_a_purge_resumes_after_a_crash_at_any_statement(tmp_path: Path) -> None:
     class Stopped(BaseException):
-        """The process ends here."""
+        """A simulated crash."""
 
     expected, stops, left = None, 0, -1
 
@@ -325,7 +325,7 @@ def test_a_row_forgotten_during_a_purge_stays_forgotten(bench: Bench, after: int
 @pytest.mark.usefixtures("small_steps")
 @pytest.mark.parametrize("after", [1, 5, 8, 15, 20, 28])
 def test_a_site_readmitted_during_a_purge_regains_all_its_events(bench: Bench, after: int) -> None:
-    """What left the log is asked for again; what did not is still in its rows (profile §9)."""
+    """Removed events are requested again, and the others still apply to their rows (profile §9)."""
     before = state(bench)[:2]
     meanwhile(bench, {after: lambda: judge_anew(bench, ALL)})
     verdicts = bench.deliver(written(bench), author_stream=False)
@@ -384,11 +384,11 @@ def test_a_horizon_that_is_dropped_meanwhile_loses_nothing(bench: Bench, after: 
     assert sound(bench) == []
 
 
-# --- a table as a whole
+# --- rebuilding a whole table
 
 
 def lose(bench: Bench) -> None:
-    """The log loses events while the table cannot be used."""
+    """Remove events from the log while the table is unusable."""
     bench.sql("ALTER TABLE t RENAME TO away")
     context = bench.engine.context
 
@@ -444,7 +444,7 @@ def test_after_a_kill_rows_that_were_recomputed_are_not_recomputed_again(
         assert progress.after >= reached
         if progress.after > reached:
             reached = progress.after
-            bench.engine.context.pending.jobs.clear()  # what a kill takes
+            bench.engine.context.pending.jobs.clear()  # lost in a crash
     else:
         raise AssertionError("it never came to the rows")
     assert reached > b""
@@ -452,7 +452,7 @@ def test_after_a_kill_rows_that_were_recomputed_are_not_recomputed_again(
     assert state(bench)[:2] == state(never_wrote(bench, written(bench)))[:2]
 
 
-# --- any of it
+# --- random interleavings
 
 
 EVENTS = st.lists(
@@ -468,7 +468,7 @@ EVENTS = st.lists(
 
 @settings(max_examples=60, deadline=None)
 @given(st.lists(EVENTS, min_size=1, max_size=5), st.integers(0, 12), st.integers(0, 8), st.integers(0, 12))
-def test_any_events_before_and_between_the_steps(
+def test_events_may_arrive_before_and_between_the_steps(
     drawn: list[list[tuple[int, int, int, Any]]], cutoff: int, horizon: int, killed_after: int
 ) -> None:
     after = members(KEYS, cutoffs={site_key(2).site: Hlc(START_MS + cutoff, 0)})

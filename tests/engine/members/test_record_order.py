@@ -24,7 +24,7 @@ MESH, FOUNDER = bytes.fromhex(VECTORS["mesh_id"]), bytes.fromhex(VECTORS["founde
 
 
 def arrived(path: Path, records: list[bytes], sizes: random.Random) -> Membership:
-    """What a node makes of records that arrive in this order, as a restart finds it too."""
+    """Add records in this order and return the result, checking that it survives a restart."""
     time = TestTime()
     env = Environment(time.wall_ms, time.random_bytes, sqlite3)
     engine = Engine.create(
@@ -51,7 +51,7 @@ def arrived(path: Path, records: list[bytes], sizes: random.Random) -> Membershi
 
 
 @pytest.mark.parametrize("scenario", VECTORS["scenarios"], ids=lambda scenario: scenario["name"])
-def test_a_vector_in_some_orders_of_arrival(scenario: dict[str, Any], tmp_path: Path) -> None:
+def test_vector_in_several_arrival_orders(scenario: dict[str, Any], tmp_path: Path) -> None:
     records = [bytes.fromhex(each) for each in scenario["records"]]
     shuffler = random.Random(scenario["name"])
     for number, order in enumerate((records[::-1], shuffler.sample(records, len(records)))):

@@ -38,12 +38,12 @@ async def test_a_large_dropped_table_is_restored_automatically(tmp_path: Path) -
         await until(node, whole)
 
 
-async def test_an_idle_node_notices_and_rebuilds_a_gained_column(tmp_path: Path) -> None:
+async def test_an_idle_node_detects_and_rebuilds_an_added_column(tmp_path: Path) -> None:
     async with Node(tmp_path / "n", config=loopback()) as node:
         await add_notes(node)
         await node.put(TABLE, {"id": "n1"}, {"title": "Milk"})
         rung = node.storage.changed.listen()
         _alter(node, f"ALTER TABLE {TABLE} DROP COLUMN title", f"ALTER TABLE {TABLE} ADD COLUMN title TEXT")
-        await ChangeNotifier.wait(rung, PATIENCE_S)  # nobody reads or writes meanwhile
+        await ChangeNotifier.wait(rung, PATIENCE_S)  # no reads or writes meanwhile
         with closing(sqlite3.connect(node.home.database_path)) as connection:
             assert connection.execute(f"SELECT title FROM {TABLE}").fetchall() == [("Milk",)]

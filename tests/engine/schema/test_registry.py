@@ -81,7 +81,7 @@ def test_column_types_must_be_plain_type_names(declared: str, tmp_path: Path) ->
         Bench(tmp_path).engine.register_table(TableSpec("main", "t", {"id": "TEXT"}, {"a": declared}))
 
 
-def test_adding_again_changes_nothing_and_another_shape_is_refused(tmp_path: Path) -> None:
+def test_adding_again_is_idempotent_and_a_different_schema_is_refused(tmp_path: Path) -> None:
     bench = Bench(tmp_path)
     bench.engine.register_table(PLAIN)
     bench.engine.register_table(PLAIN)

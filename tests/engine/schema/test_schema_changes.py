@@ -27,7 +27,7 @@ from meshnode.runtime.engine import Engine
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import shapes
 
-MANY = BATCH_EVENTS * 9 + 17  # more than one transaction brings up
+MANY = BATCH_EVENTS * 9 + 17  # more rows than one transaction rebuilds
 Notice = Callable[[Bench, list[str]], None]
 
 
@@ -47,7 +47,7 @@ def _stopped(bench: Bench, statements: list[str]) -> None:
 
 
 def _each_alone(bench: Bench, statements: list[str]) -> None:
-    """Notice each statement by itself, and be killed after every step."""
+    """Detect each statement separately, and restart after every step."""
     for statement in statements:
         bench.sql(statement)
         bench.engine.write([])
@@ -68,7 +68,7 @@ def _shown(bench: Bench) -> list[dict[str, Any]]:
 
 
 def _fresh(bench: Bench, create: str) -> Bench:
-    """Another node with today's table from the beginning, given the same events."""
+    """Build a reference node that has the final schema from the start and receives the same events."""
     other = Bench(bench.path.parent, name="fresh.db")
     other.sql(create)
     other.engine.register_table(TableSpec("main", "t"))
@@ -107,7 +107,7 @@ def _with_events(folder: Path, create: str = "CREATE TABLE t (id PRIMARY KEY, a,
 
 @noticed
 @pytest.mark.parametrize("declared", ["", "TEXT", "DEFAULT 5", "TEXT NOT NULL DEFAULT 'd'", 'DEFAULT "v1"'])
-def test_gained_column_is_rebuilt_from_the_log(notice: Notice, declared: str, tmp_path: Path) -> None:
+def test_added_column_is_rebuilt_from_the_log(notice: Notice, declared: str, tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     notice(bench, [f"ALTER TABLE t ADD COLUMN new {declared}"])
     _same(bench, _fresh(bench, f"CREATE TABLE t (id PRIMARY KEY, a, b, new {declared})"))
@@ -146,7 +146,7 @@ def test_a_dropped_and_recreated_table_is_restored(notice: Notice, statements: l
     assert (bench.digest(), bench.sql("SELECT * FROM t ORDER BY id")) == before
 
 
-def test_a_large_table_takes_many_transactions_and_new_events_meanwhile(tmp_path: Path) -> None:
+def test_a_large_rebuild_spans_transactions_and_accepts_new_events(tmp_path: Path) -> None:
     bench = _with_events(tmp_path, rows=MANY)
     bench.sql("DROP TABLE t")
     bench.sql("CREATE TABLE t (id PRIMARY KEY, b, new)")
@@ -161,7 +161,7 @@ def test_a_large_table_takes_many_transactions_and_new_events_meanwhile(tmp_path
 
 
 @noticed
-def test_created_again_with_other_columns(notice: Notice, tmp_path: Path) -> None:
+def test_table_recreated_with_different_columns(notice: Notice, tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     create = "CREATE TABLE t (new TEXT NOT NULL, id PRIMARY KEY, a) WITHOUT ROWID"
     notice(bench, ["DROP TABLE t", create.replace("id PRIMARY", "id NOT NULL PRIMARY")])
@@ -170,7 +170,7 @@ def test_created_again_with_other_columns(notice: Notice, tmp_path: Path) -> Non
 
 
 @noticed
-def test_table_copied_to_another_shape(notice: Notice, tmp_path: Path) -> None:
+def test_table_copied_to_a_new_schema(notice: Notice, tmp_path: Path) -> None:
     bench = _with_events(tmp_path)
     create = "CREATE TABLE t (id PRIMARY KEY, b, a TEXT, new DEFAULT 'd')"
     copy = [create.replace(" t ", " u "), "INSERT INTO u (id, b, a) SELECT id, b, a FROM t", "DROP TABLE t"]
@@ -225,11 +225,11 @@ def test_values_below_the_horizon_are_not_restored(notice: Notice, tmp_path: Pat
     bench.deliver([bench.event(3, 50 + n, {"id": n}, {"b": "late"}) for n in range(0, 20, 2)])
     bench.engine.set_horizon("main", "t", Hlc(bench.time.now_ms + 10, 0))
     notice(bench, ["ALTER TABLE t ADD COLUMN d"])
-    assert bench.get({"id": 2}) == {"a": 2, "b": "late"}  # clocks and values from below stay
+    assert bench.get({"id": 2}) == {"a": 2, "b": "late"}  # state below the horizon is kept
     assert bench.get({"id": 3}) == {"a": 3, "b": 3}
     notice(bench, ["DROP TABLE t", "CREATE TABLE t (id PRIMARY KEY, a, b)"])
     assert bench.get({"id": 2}) == {"b": "late"}
-    assert bench.get({"id": 3}) is None  # a dropped table forgets; events below the horizon never feed a rebuild
+    assert bench.get({"id": 3}) is None  # lost with the table, because rebuilds ignore events below the horizon
     assert bench.get({"id": 13}) == {"a": 13, "b": 13}
     assert "row (" in bench.notices()["partial"].sample
 
@@ -286,7 +286,7 @@ def test_drift_is_noticed_once_ignoring_persists(tmp_path: Path) -> None:
 
 
 class _Stop(BaseException):
-    """The writer stops here."""
+    """A simulated crash."""
 
 
 @pytest.mark.parametrize(
@@ -297,7 +297,7 @@ class _Stop(BaseException):
         ["DROP TABLE t", "CREATE TABLE t (id, part, a, PRIMARY KEY (id, part))"],
     ],
 )
-def test_stopped_between_any_two_statements(statements: list[str], tmp_path: Path) -> None:
+def test_crash_between_any_two_statements(statements: list[str], tmp_path: Path) -> None:
     bench = _with_events(tmp_path, rows=12)
     for statement in statements:
         bench.sql(statement)
@@ -320,7 +320,7 @@ def test_stopped_between_any_two_statements(statements: list[str], tmp_path: Pat
             break
         except _Stop:
             left = 0
-            bench.engine.close()  # what was not committed is gone
+            bench.engine.close()  # uncommitted work is lost
             bench.fault = lambda _point: None
             assert bench.sql("PRAGMA integrity_check") == [("ok",)]
             hooks = Hooks(on_schema_change=registry.refresh)

@@ -17,12 +17,12 @@ from meshnode.merge.rows import RowState
 ROWS = 40
 SPEC = TableSpec("main", "t")
 Notice = Callable[[Bench, list[str]], None]
-LOOK = 'SELECT EXISTS (SELECT 1 FROM main."t" NOT INDEXED)'  # whether it is empty: one row at most
+LOOK = 'SELECT EXISTS (SELECT 1 FROM main."t" NOT INDEXED)'  # the emptiness check reads at most one row
 
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Bench:
-    """A table between others of the application, with rows that have values, nulls and tombstones."""
+    """A table with values, nulls and tombstones, among other application tables."""
     bench = Bench(tmp_path)
     for statement in (TWIN, T, "CREATE TABLE other (x)", FTS.format("words")):
         bench.sql(statement)
@@ -36,7 +36,7 @@ def bench(tmp_path: Path) -> Bench:
 
 @contextmanager
 def traced(bench: Bench) -> Iterator[list[str]]:
-    """The statements that the writer runs."""
+    """Record the statements that the writer runs."""
     statements: list[str] = []
     bench.fault = statements.append
     yield statements
@@ -44,7 +44,7 @@ def traced(bench: Bench) -> Iterator[list[str]]:
 
 
 def about_rows(statements: list[str]) -> list[str]:
-    """Those that read or write rows of the table, or their clocks."""
+    """Return the statements that access the table's rows or their clocks."""
     return [each for each in statements if '"t"' in each or "meshnode_rows WHERE table_no = ? AND key" in each]
 
 
@@ -130,8 +130,8 @@ def test_changes_to_an_unusable_table_are_repaired_later(bench: Bench, notice: N
     assert bench.digest() == before
 
 
-def test_the_erasure_of_a_row_starts_no_pass(bench: Bench) -> None:
-    """VACUUM changes the number of the schema, and the numbers of all tables."""
+def test_erasing_a_row_triggers_no_table_scan(bench: Bench) -> None:
+    """VACUUM changes the schema version and renumbers all tables."""
     bench.sql("DROP TABLE other")  # a gap, which VACUUM closes
     bench.engine.write([])
     forget(bench.engine.context, "main", "t", {"id": 1})

@@ -37,7 +37,7 @@ def sign(bench: Bench) -> None:
 
 
 def authored(bench: Bench, since: int = 0) -> list[tuple[dict[str, Any], dict[str, Any] | None]]:
-    """What this node signed: keys and columns, None for a delete."""
+    """Return the keys and columns of this node's events, with None for a delete."""
     found = bench.read(
         lambda tx: tx.execute(
             "SELECT event FROM meshnode_log WHERE position > ? ORDER BY position", (since,)
@@ -49,7 +49,7 @@ def authored(bench: Bench, since: int = 0) -> list[tuple[dict[str, Any], dict[st
 
 
 def signed(bench: Bench, *statements: str, recursive: bool = False) -> list[Any]:
-    """What is signed of these statements, which are one transaction."""
+    """Run statements in one transaction and return the resulting events."""
     before = bench.read(lambda tx: tx.execute("SELECT coalesce(max(position), 0) FROM meshnode_log").fetchone()[0])
     with closing(sqlite3.connect(bench.path, isolation_level=None)) as app:
         app.execute(f"PRAGMA recursive_triggers = {int(recursive)}")
@@ -233,7 +233,7 @@ def test_a_rebuilt_table_regains_its_triggers_and_loses_no_writes(tmp_path: Path
             app.execute(statement)
     while bench.engine.follow_schema():
         pass
-    assert bench.sql("SELECT a, b FROM t WHERE id = 'z'") == [(5, 6)]  # nobody may have wished it away
+    assert bench.sql("SELECT a, b FROM t WHERE id = 'z'") == [(5, 6)]  # the loss may have been unintended
     assert authored(bench)[3:] == [
         ({"id": "y"}, {"b": "before"}),
         ({"id": "new"}, {"a": 1, "c": 7}),
@@ -305,7 +305,7 @@ def test_unsyncable_values_stay_local_and_block_nothing(tmp_path: Path) -> None:
 
 
 def raw(bench: Bench, sql: bytes) -> None:
-    """As a program has it that speaks Latin-1 to SQLite."""
+    """Run SQL like a program that passes Latin-1 text to SQLite."""
     subprocess.run(["sqlite3", str(bench.path)], input=sql, check=True)
 
 

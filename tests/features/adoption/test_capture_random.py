@@ -47,7 +47,7 @@ CREATED = STATEMENTS[:3]
 
 
 class Stopped(Exception):
-    """The process dies at this statement."""
+    """A simulated crash."""
 
 
 class Side:
@@ -62,7 +62,7 @@ class Side:
         self.app = sqlite3.connect(self.bench.path, isolation_level=None, timeout=10)
         self.app.execute("PRAGMA synchronous = OFF")
         self.owed: dict[tuple[Any, str], Any] = {}
-        self.read = 0  # position up to which the other node has what is here
+        self.read = 0  # log position delivered to the other node
 
     def _fault(self, _point: str) -> None:
         if self.fuse is not None:
@@ -113,7 +113,7 @@ class Side:
             return [(at, event_log.parse(data)) for at, data in tx.execute(sql, (since,)).fetchall()]
 
     def pay(self) -> None:
-        """Everything is signed: each value that the application left is in an event."""
+        """Assert that every value the application committed is in a signed event."""
         before = self.rows()
         self.sign_all()
         assert self.rows() == before
@@ -131,7 +131,7 @@ class Side:
 
 
 class Pair:
-    """Both of them."""
+    """Two nodes with their applications."""
 
     def __init__(self, folder: Path, seed: int, table: str) -> None:
         self.random = Random(f"{seed} {table}")
@@ -162,7 +162,7 @@ class Pair:
             self.time.now_ms += random.choice((1, 1000))
 
     def deliver(self, side: Side, fuse: int | None = None, most: int = 1000) -> bool:
-        """Some events of one node reach the other one."""
+        """Deliver some of one node's events to the other."""
         other = self.sides[side is self.sides[0]]
         events = side.events(side.read)[:most]
         if not events:
@@ -178,7 +178,7 @@ class Pair:
     def settle(self) -> None:
         for side in self.sides:
             side.pay()
-        for _ in range(4):  # once each way carries everything, and what comes back carries nothing new
+        for _ in range(4):  # one exchange delivers everything, and further ones must add nothing
             for side in self.sides:
                 self.deliver(side)
             for side in self.sides:

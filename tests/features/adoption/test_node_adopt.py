@@ -31,7 +31,7 @@ PRAGMA application_id = 99;
 
 
 def shell(path: Path, sql: str) -> str:
-    """The command-line tool, as a user has it."""
+    """Run the sqlite3 command-line shell."""
     command = ["sqlite3", "-cmd", ".timeout 5000", str(path), sql]
     return subprocess.run(command, check=True, capture_output=True, text=True).stdout
 
@@ -42,7 +42,7 @@ def rows(path: Path, sql: str) -> list[Any]:
 
 
 async def adopted_pair(folder: Path, ports: list[int], there: str = "") -> tuple[list[Path], list[Path]]:
-    """Homes of two members, and the databases that they adopted; the first one has rows."""
+    """Create two members with adopted databases. The first database has rows."""
     homes = [folder / "a", folder / "b"]
     async with Node(homes[0], config=loopback(port=ports[0], name="a")) as a:
         await join(homes[1], (await a.invite()).invite, name="b")
@@ -75,7 +75,7 @@ async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
 
         await both("SELECT * FROM notes ORDER BY id", [("n1", "Milk", 0), ("n2", "Bread", 1)])
         readers = [sqlite3.connect(app, isolation_level=None) for app in apps]
-        for reader in readers:  # an application that reads on and on
+        for reader in readers:  # a long-running reader
             reader.execute("BEGIN")
             assert reader.execute("SELECT title FROM notes WHERE id = 'n2'").fetchall() == [("Bread",)]
         await both("SELECT * FROM tags", [("n1", "a")])
@@ -104,7 +104,7 @@ async def test_two_plain_sql_applications_sync(tmp_path: Path) -> None:
 
 
 class Application:
-    """Writes one row after the other in transactions of their own, for as long as it is told to."""
+    """Writes one row per transaction until stopped."""
 
     def __init__(self, path: Path, name: str) -> None:
         self.written = 0
@@ -112,7 +112,7 @@ class Application:
         self._path, self._name = path, name
 
     def run(self) -> None:
-        """Raises where it finds the database locked for longer than a second."""
+        """Write rows. Raises if the database stays locked for more than a second."""
         with closing(sqlite3.connect(self._path, isolation_level=None, timeout=1)) as app:
             while not self._stopping.wait(0.01):
                 key = f"{self._name}{self.written}"
@@ -123,12 +123,12 @@ class Application:
                 self.written += 1
 
     def stop(self) -> None:
-        """After the transaction under way."""
+        """Stop after the current transaction."""
         self._stopping.set()
 
 
 def count(app: Path) -> int:
-    """How many rows there are."""
+    """Return the row count."""
     return int(rows(app, "SELECT count(*) FROM notes")[0][0])
 
 
@@ -358,7 +358,7 @@ def test_an_encrypted_database_is_rejected(tmp_path: Path) -> None:
 
 
 def stopped(monkeypatch: pytest.MonkeyPatch, name: str, *arguments: Any) -> None:
-    """A verb that dies at this step."""
+    """Run a command that crashes at the given step."""
 
     def die(*_arguments: Any, **_named: Any) -> None:
         raise KeyboardInterrupt

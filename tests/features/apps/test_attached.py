@@ -180,7 +180,7 @@ async def test_a_lost_file_is_rebuilt(node: Node, tmp_path: Path) -> None:
     async with attached(tmp_path, node.home.path) as app:
         assert follower(app).rebuilds == 1
         assert (await rows_of(app), follower(app).at.seq) == (before, seq)
-        # Whoever followed the changes of the lost file is told every row, and misses nothing.
+        # A subscriber with a cursor from the lost file receives every row.
         told = {change.key["id"] async for change in _so_far(app, since=newest)}
         assert told >= before.keys()
     async with attached(tmp_path, node.home.path) as app:
@@ -193,7 +193,7 @@ def _lose(folder: Path) -> None:
 
 
 async def _so_far(app: Attached, since: int = 0) -> AsyncIterator[change_feed.ChangeView]:
-    """The changes that there are."""
+    """Return the changes available now."""
     async with aclosing(app.change_pages(since=since, table=None)) as pages:  # type: ignore[type-var]
         async for page in pages:
             for change, _ in page:
@@ -225,7 +225,7 @@ async def test_an_app_too_far_behind_gets_a_snapshot(node: Node, tmp_path: Path)
             ("delete", "gone", {}),
             ("upsert", "new", {"title": "Oat", "number": 1}),
             ("upsert", "other", {"title": "Soy"}),
-        ]  # what is as it was is no change
+        ]  # unchanged rows are not reported
 
 
 async def test_an_app_reconnects_after_a_node_restart(tmp_path: Path) -> None:
@@ -237,18 +237,18 @@ async def test_an_app_reconnects_after_a_node_restart(tmp_path: Path) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while app.connected:
             await app.storage.changed.wait(app.storage.changed.listen(), 0.1)
-    assert await items.get("a") == Item("a")  # reading goes on
+    assert await items.get("a") == Item("a")  # reads still work
     writing = asyncio.create_task(items.upsert(Item("b")))
     async with serving_node(home) as node:
         await asyncio.wait_for(writing, PATIENCE_S)
         await node.put("notes.items", {"id": "c"}, {"title": "Milk", "number": 0})
         await shows(app, lambda found: found.keys() == {"a", "b", "c"})
-        assert follower(app).rebuilds == 1  # the first one, of nothing
+        assert follower(app).rebuilds == 1  # only the initial build
         await app.close()
 
 
 async def test_the_copy_is_rebuilt_after_a_restore(tmp_path: Path) -> None:
-    """Also where the restored one gave the same numbers out to other changes meanwhile."""
+    """This holds even if the restored node has reused the sequence numbers for other changes."""
     home, backup = tmp_path / "desk", tmp_path / "backup"
     async with serving_node(home), attached(tmp_path, home) as app:
         await (await app.table("items", Item).create(key="id")).upsert(Item("a"))
@@ -268,7 +268,7 @@ async def test_the_copy_is_rebuilt_after_a_restore(tmp_path: Path) -> None:
 
 
 async def test_the_copy_is_rebuilt_after_an_identity_change(node: Node, tmp_path: Path) -> None:
-    """As by `meshnode identity renew`: whose writes are this device's own is another question then."""
+    """After `meshnode identity renew`, different writes count as this device's own."""
     await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT"})
     await node.put("notes.items", {"id": "a"}, {"title": "Milk"})
     pages = node.project("notes")
@@ -393,7 +393,7 @@ async def test_erasure_preserves_the_rowids_and_schema_of_app_tables(node: Node,
 
 
 async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """It reads nothing: pages are made as they are read, peers get their acknowledgements, other apps their rows."""
+    """Pages are built on demand, so peers and other apps are served while this app reads nothing."""
     told: list[int] = []
     page_of = apps_service._next_page
 
@@ -423,7 +423,7 @@ async def test_a_hung_app_does_not_block_the_node(tmp_path: Path, monkeypatch: p
             for number in range(40):
                 await b.put("notes.items", {"id": f"{number:03}"}, {"title": "x" * 200_000, "number": number})
             await b.wait_synced("a", timeout_s=PATIENCE_S)
-            assert sum(told[before:]) < 20  # what the buffers of a socket take, and a page
+            assert sum(told[before:]) < 20  # the socket buffers plus one page
             monkeypatch.setattr(apps_service, "_next_page", page_of)
             async with attached(tmp_path, a.home.path) as app:
                 assert len(await rows_of(app)) == 40

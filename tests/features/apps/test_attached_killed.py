@@ -42,7 +42,7 @@ async def test_a_killed_app_resumes_without_gaps_or_duplicates(tmp_path: Path) -
             before = len(_changes(database))
             process = await asyncio.create_subprocess_exec(sys.executable, "-c", APP, str(database), str(home))
             async with asyncio.timeout(PATIENCE_S):
-                while len(_changes(database)) == before:  # it applies
+                while len(_changes(database)) == before:  # wait until it applies changes
                     await ChangeNotifier.wait(node.storage.changed.listen(), 0.2)
             process.send_signal(signal.SIGKILL)
             assert await process.wait() == -signal.SIGKILL
@@ -62,7 +62,7 @@ async def test_a_killed_app_resumes_without_gaps_or_duplicates(tmp_path: Path) -
 
 
 def _changes(path: Path) -> list[changes.RowChange]:
-    """The change sequence, which has each change once, in the order of the node."""
+    """Return the change feed, which must contain each change once, in the node's order."""
     with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as plain:
         found = plain.execute("SELECT change FROM meshnode_changes ORDER BY seq").fetchall()
     return [changes.unpack(each) for (each,) in found]
@@ -82,7 +82,7 @@ async def _write(node: Node) -> None:
 
 
 async def test_an_interrupted_page_is_applied_exactly_once(tmp_path: Path) -> None:
-    """Every statement of it is one at which the process may end."""
+    """Crash at each statement in turn."""
     async with serving_node(tmp_path / "desk") as node:
         await node.add_table("notes.items", {"id": "TEXT"}, {"title": "TEXT", "number": "INTEGER"})
         await node.put("notes.items", {"id": "a"}, {"title": "Milk"})
@@ -103,18 +103,18 @@ async def test_an_interrupted_page_is_applied_exactly_once(tmp_path: Path) -> No
 
 
 class _EndedError(Exception):
-    """The process ends here."""
+    """A simulated crash."""
 
 
 class _App:
-    """Applies pages as an app does, and ends at a statement."""
+    """Applies pages like an attached app, and crashes at a chosen statement."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
         self._left: int | None = None
 
     def apply(self, pages: list[ProjectionPage], cut: int | None) -> bool:
-        """Those that the database does not have; whether it ended before all were applied."""
+        """Apply the missing pages and return whether a crash interrupted them."""
         self._left = cut
         projection = Projection(DatabaseFile(self.path), "notes", lambda: 1)
         projection._database._fault = self._fault
@@ -129,7 +129,7 @@ class _App:
         return False
 
     def holds(self) -> tuple[list[str], int]:
-        """The ids of the rows, and how many changes were told."""
+        """Return the row ids and the number of changes reported."""
         with closing(sqlite3.connect(self.path)) as plain:
             ids = [each for (each,) in plain.execute("SELECT id FROM items ORDER BY id")]
             return ids, plain.execute("SELECT count(*) FROM meshnode_changes").fetchone()[0]

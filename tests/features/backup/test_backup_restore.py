@@ -350,7 +350,7 @@ def test_backups_and_identity_exports_are_told_apart(home, file, new):
     assert ids(new) == ["first", "later"]
 
 
-def test_a_partial_bundle_says_that_it_is_no_backup(tmp_path, file):
+def test_a_partial_bundle_warns_that_it_is_not_a_backup(tmp_path, file):
     a, b = asyncio.run(pair_of_homes(tmp_path, (free_port(), free_port())))
     done(a, "put", TABLE, "id=1", "title=x")
     for sender, receiver in ((a, b), (b, a)):

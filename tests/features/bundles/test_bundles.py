@@ -44,9 +44,9 @@ def test_exchanging_bundles_converges_and_then_sends_nothing(tmp_path: Path, fil
     pages, taken = carry(left, right, file)
     assert (pages.events, pages.records, pages.no) == (3, 3, 3)
     assert (taken.verdicts, taken.records, taken.settled, taken.gap) == ({"applied": 3}, 0, True, False)
-    assert start(left, right) == 0  # until it says so
+    assert start(left, right) == 0  # not acknowledged yet
     _, back = carry(right, left, file)
-    assert back.verdicts == {"applied": 1}  # of its own events it was sent none
+    assert back.verdicts == {"applied": 1}  # its own events were not sent back
     assert left.rows() == right.rows()
     assert left.events() == right.events()
     assert watermarks(left) == watermarks(right)
@@ -64,9 +64,9 @@ def test_a_bundle_repeats_unacknowledged_events(tmp_path: Path, file: Path) -> N
     assert export(left, right, second).events == 2
     assert take(right, second).verdicts == {"applied": 2}
     assert take(right, second).verdicts == {"duplicate": 2}
-    assert take(right, first).verdicts == {"duplicate": 1}  # an old one does no harm
+    assert take(right, first).verdicts == {"duplicate": 1}  # an old bundle is harmless
     carry(right, left, file)
-    assert export(left, right, file).events == 1  # the old one is what it was told last
+    assert export(left, right, file).events == 1  # the old bundle is now the latest information
     assert not take(right, file).gap
     carry(right, left, file)
     assert export(left, right, file).events == 0
@@ -135,8 +135,8 @@ def test_a_receiver_that_lost_its_database_gets_the_full_history(tmp_path: Path,
     left.write("n2", "Bread")
     right.lose(empty)
     _, taken = carry(left, right, file)
-    assert (taken.verdicts, taken.gap) == ({"applied": 1}, True)  # n9 is its own: it is sent what it asks for
-    assert (NOTES[1] in {table for _, table in watermarks(right)}) is False  # it may not claim what it did not see
+    assert (taken.verdicts, taken.gap) == ({"applied": 1}, True)  # its own n9 is sent only on request
+    assert (NOTES[1] in {table for _, table in watermarks(right)}) is False  # no watermark over a gap
     _, asked = carry(right, left, file)
     assert asked.gap is False
     pages, answered = carry(left, right, file)
@@ -155,7 +155,7 @@ def test_a_gap_is_detected_after_a_restored_receiver_requested_everything(tmp_pa
     wire.settle()
     wire.cut()
     left.write("n2", "Bread")
-    assert export(left, right, file).events == 1  # it goes on from what the link brought
+    assert export(left, right, file).events == 1  # continues from what the connection delivered
     right.lose(empty)
     with right.context.transaction() as tx:
         request_everything(right.context, tx, right.context.sites.number(tx, left.site))
@@ -191,7 +191,7 @@ def test_a_restored_sender_starts_over(tmp_path: Path, file: Path) -> None:
     left.lose(backup)
     left.time.now_ms += 5
     left.write("n3", "at the position of n2")
-    carry(right, left, file)  # it tells of a bundle that was never written here, and by its watermarks of n2
+    carry(right, left, file)  # acknowledges an unknown bundle, and its watermarks reveal n2
     _, taken = carry(left, right, file)
     assert taken.verdicts == {"applied": 1, "duplicate": 1}
     carry(right, left, file)
@@ -317,7 +317,7 @@ def test_an_unknown_member_proves_its_membership(tmp_path: Path, file: Path) -> 
         node.create_notes()
     third.write("n1", "of the newest member")
     _, taken = carry(third, first, file)
-    assert (taken.verdicts, taken.records) == ({"applied": 1}, 0)  # the two came with its introduction
+    assert (taken.verdicts, taken.records) == ({"applied": 1}, 0)  # both records came in the introduction
     assert first.context.membership.key_of(third.site) == third.key.public_key
 
 
@@ -344,7 +344,7 @@ def test_an_unaddressed_bundle_is_imported_and_acknowledged_by_every_member(tmp_
     assert take(second, file).verdicts == {"applied": 1, "duplicate": 1}
     assert take(third, file).verdicts == {"applied": 2}
     carry(second, first, file)
-    assert (start(first, second), export(first, None, file).plan.start.cursor) == (2, 0)  # not before all of them
+    assert (start(first, second), export(first, None, file).plan.start.cursor) == (2, 0)  # needs every member's ack
     carry(third, first, file)
     first.write("n3", "Tea")
     assert export(first, None, file).events == 1
@@ -383,7 +383,7 @@ def test_removed_log_positions_are_skipped(tmp_path: Path, file: Path) -> None:
 
 
 def test_bundles_that_cross_in_transit_leave_no_gap(tmp_path: Path) -> None:
-    """Both write before either reads: what the other says it holds is always one bundle old by then."""
+    """Both nodes export before either imports, so each acknowledgement is one bundle out of date."""
     left, right = mesh(tmp_path, 2)
     for number in range(5):
         left.write(f"l{number}", "Milk")

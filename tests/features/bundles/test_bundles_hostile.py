@@ -35,7 +35,7 @@ def head(key: SiteKey, *, to: bytes | None = None, mesh_id: bytes = MESH_ID, **f
 
 
 def written(path: Path, key: SiteKey, parts: Sequence[Frame | bytes], *, mesh_id: bytes = MESH_ID) -> Path:
-    """A bundle with these frames, sealed by this key."""
+    """Write a bundle with these frames, sealed with this key."""
     data = MAGIC + b"".join(frame(part) if isinstance(part, bytes) else encode_bundle_frame(part) for part in parts)
     path.write_bytes(data + seal(key, mesh_id, blake3_256(data)))
     return path
@@ -88,7 +88,7 @@ def test_a_wrong_mesh_recipient_or_writer_is_rejected(nodes: tuple[Node, Node], 
         take(right, written(file, site_key(7), [head(site_key(7)), Open(EPOCH, 1)]))
     with pytest.raises(BundleError, match="public key"):
         take(right, written(file, left.key, [head(left.key, public_key=site_key(7).public_key), Open(EPOCH, 1)]))
-    with pytest.raises(BundleError, match="invalid seal"):  # by another member than its head names
+    with pytest.raises(BundleError, match="invalid seal"):  # the sealer differs from the header's site
         take(right, written(file, right.key, [head(left.key), Open(EPOCH, 1)]))
     with pytest.raises(NotFoundError):
         take(right, tmp_path / "nowhere")
@@ -197,7 +197,7 @@ def test_future_watermarks_and_excess_requests_are_bounded(nodes: tuple[Node, No
 
 
 def test_a_file_that_changes_between_reads_is_detected(nodes: tuple[Node, Node], tmp_path: Path) -> None:
-    """Else a member's seal would stand for frames that it never wrote, and what is missing be acknowledged."""
+    """Otherwise the seal would cover frames that its signer never wrote, and missing events would be acknowledged."""
     left = nodes[0]
     file, other = tmp_path / "x", tmp_path / "y"
     events = [left.event(f"n{number}", "Bread").data for number in range(2)]
@@ -239,7 +239,7 @@ def test_export_neither_overwrites_nor_leaves_partial_files(tmp_path: Path) -> N
 
 def test_export_removes_leftovers_of_a_killed_export(tmp_path: Path) -> None:
     killed, alive = (BundleWriter(tmp_path / name, force=False) for name in ("killed", "alive"))
-    killed._file.close()  # as the system does for a process that ends
+    killed._file.close()  # as the OS does when a process exits
     assert len(list(tmp_path.iterdir())) == 2
     writer = BundleWriter(tmp_path / "next", force=False)
     assert len(list(tmp_path.iterdir())) == 2

@@ -28,7 +28,7 @@ WHO = st.integers(0, 2)
 CARRIED = st.tuples(st.just("carry"), WHO, st.integers(1, 2), st.one_of(st.none(), st.none(), st.integers(20, 70)))
 ACTIONS = st.one_of(
     st.tuples(st.just("write"), st.integers(0, 1)),
-    st.tuples(st.just("export"), WHO, WHO),  # to itself: for any
+    st.tuples(st.just("export"), WHO, WHO),  # to itself means unaddressed
     CARRIED,
     CARRIED,
     CARRIED,
@@ -37,8 +37,8 @@ ACTIONS = st.one_of(
     st.tuples(st.just("link"), WHO, st.integers(1, 40)),
     st.tuples(st.sampled_from(("backup", "restore", "lose", "lose"))),
 )
-LINE = ((0, 1), (1, 2), (2, 1), (1, 0))  # no other way round hides what is lost on one of these
-ROUNDS = 6  # of bundles along it, after which nothing may be left
+LINE = ((0, 1), (1, 2), (2, 1), (1, 0))  # a chain, so no alternative route can hide a loss
+ROUNDS = 6  # exchanges along the chain, after which nothing may be pending
 ACKNOWLEDGED = (
     "SELECT l.event FROM meshnode_log AS l JOIN meshnode_sites AS a ON a.no = l.site_no WHERE l.position <= (SELECT"
     " o.cursor FROM meshnode_outbound AS o JOIN meshnode_sites AS s ON s.no = o.site_no WHERE s.site = ? AND"
@@ -47,7 +47,7 @@ ACKNOWLEDGED = (
 
 
 class World:
-    """Three nodes, and the bundles that lie about."""
+    """Three nodes and the bundles that they have exported."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -62,7 +62,7 @@ class World:
         self._or_die(lambda: act(*arguments))
         if name != "fuse":
             for node in self.nodes:
-                node.fuse = None  # it was for this one
+                node.fuse = None  # the fault applied only to this step
 
     def _or_die(self, act: Callable[[], None]) -> None:
         try:
@@ -82,7 +82,7 @@ class World:
         export(self.nodes[giver], None if giver == to else self.nodes[to], path)
 
     def _carry(self, giver: int, further: int, statements: int | None) -> None:
-        """Some writes in a bundle that arrives, perhaps while its taker dies, and most of the time one comes back."""
+        """Write rows and deliver them in a bundle, possibly crashing the importer. Usually send a reply."""
         taker = (giver + further) % 3
         for _ in range(3 if giver < 2 else 0):
             self._write(giver)
@@ -95,7 +95,7 @@ class World:
             self._take(0, giver)
 
     def _take(self, back: int, who: int) -> None:
-        """One of the latest, by whoever: what is not for it is refused."""
+        """Import a recent bundle on any node, which refuses it if it is not the recipient."""
         if back < len(self.files) and self.files[-1 - back].exists():
             try:
                 take(self.nodes[who], self.files[-1 - back])
@@ -106,7 +106,7 @@ class World:
         self.nodes[who].fuse = statements
 
     def _link(self, who: int, steps: int) -> None:
-        """A link that lasts for some steps."""
+        """Connect two nodes for a few steps."""
         wire = Wire(self.nodes[who], self.nodes[(who + 1) % 3])
         try:
             for _ in range(steps):
@@ -133,7 +133,7 @@ class World:
             node.create_notes()
 
     def come_to_rest(self) -> int:
-        """Nothing fails any more, and bundles go round; how many events the last round carried."""
+        """Stop injecting faults, exchange bundles, and return the number of events in the last round."""
         carried = 0
         for node in self.nodes:
             node.fuse = None
@@ -147,7 +147,7 @@ class World:
         return carried
 
     def no_cursor_is_ahead(self) -> None:
-        """Of a peer that lost nothing: it has all that it is known to hold."""
+        """Assert that a peer with an intact database has every event recorded as delivered to it."""
         for giver in self.nodes:
             for taker in self.nodes:
                 if giver is not taker and not (self.lost and taker is self.nodes[2]):

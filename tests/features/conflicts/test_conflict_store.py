@@ -38,7 +38,7 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def write(bench: Bench, key: object, columns: dict[str, Scalar] | None) -> Event:
-    """A write of this node; the clock of a foreign event is given against the tests' start, 1000 ms before this."""
+    """Write locally. Remote event clocks are relative to the test start time, 1000 ms earlier."""
     (event,) = bench.engine.write([LocalChange("main", "t", {"id": key}, columns)])  # type: ignore[dict-item]
     return event
 
@@ -68,8 +68,8 @@ def test_a_write_lost_to_our_delete_conflicts_even_if_the_row_was_recreated(benc
     assert shown(bench)[2:] == [("a", 2, 2, "agreed")]
 
 
-def test_the_number_of_a_change_is_never_used_again(bench: Bench) -> None:
-    """Whoever follows the ledger goes on from it, though the conflict that had it is gone."""
+def test_change_numbers_are_never_reused(bench: Bench) -> None:
+    """Subscribers resume from a change number even after its conflict is deleted."""
     for number in (1, 2):
         write(bench, number, {"a": 1})
         bench.deliver([bench.event(2, 2000 * number, {"id": number}, {"a": 2})])
@@ -141,7 +141,7 @@ def test_an_evicted_event_that_returns_is_not_a_conflict(bench: Bench) -> None:
 
 
 def test_own_writes_from_before_a_restore_cause_no_conflict(bench: Bench) -> None:
-    """What it had seen then, and who had seen it, is not known any more."""
+    """The node no longer knows what it had seen at the time, or which peers had seen its writes."""
     bench.deliver([bench.event(1, 500, {"id": 1}, {"a": 1}), bench.event(1, 500, {"id": 2}, {"a": 1})])
     bench.deliver([bench.event(2, 400, {"id": 1}, {"a": 2}), bench.event(2, 600, {"id": 2}, {"a": 2})])
     assert ledger(bench) == []
@@ -198,7 +198,7 @@ def test_one_member_cannot_displace_open_conflicts_with_another(bench: Bench, mo
     acknowledge(bench.engine.context, ledger(bench)[3].id)
     write(bench, 9, {"a": 0})
     bench.deliver([bench.event(2, 2001, {"id": 9}, {"a": 2})])
-    assert [each.status for each in ledger(bench)] == [Status.OPEN] * 5  # the acknowledged one went first
+    assert [each.status for each in ledger(bench)] == [Status.OPEN] * 5  # acknowledged ones are evicted first
 
 
 def test_equal_writes_of_two_imports_cost_little(bench: Bench, monkeypatch: pytest.MonkeyPatch) -> None:

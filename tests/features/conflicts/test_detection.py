@@ -26,7 +26,7 @@ def ledger(node: Node) -> list[Conflict]:
 
 
 def unresolved(node: Node) -> list[tuple[str | None, object, object, bool]]:
-    """Column, our value, theirs, and whether it is certain."""
+    """Return the column, both values and the certainty of each open conflict."""
     found = [each for each in ledger(node) if each.status is Status.OPEN]
     return [(each.column, each.ours.value, each.theirs.value, each.certain) for each in found]
 
@@ -43,7 +43,7 @@ def pair(tmp_path: Path) -> tuple[Node, Node]:
 
 
 def link(left: Node, right: Node) -> None:
-    """Link them until all is quiet, and cut them off again."""
+    """Connect the nodes, sync until idle, and disconnect."""
     wire = Wire(left, right)
     wire.settle()
     wire.cut()
@@ -61,7 +61,7 @@ def test_concurrent_writes_of_one_cell_are_kept_at_both_authors(pair: tuple[Node
 
 
 def renew(node: Node, voucher: Node, number: int) -> bytes:
-    """`identity renew`; the site that the device was before."""
+    """Simulate `identity renew` and return the previous site id."""
     before, key = node.key, site_key(number)
     record = vouch(voucher.key, key, 1000 + node.time.now_ms)
     incarnation.switch_site(node.context, key, voucher.site, [record], bytes([number]) * 16)
@@ -74,7 +74,7 @@ def renew(node: Node, voucher: Node, number: int) -> bytes:
 
 @pytest.mark.parametrize("prefer", ["old self", "peer"])
 def test_a_conflict_survives_an_identity_renewal(pair: tuple[Node, Node], prefer: str) -> None:
-    right, left = pair  # who may vouch is the one that stays
+    right, left = pair  # the authority keeps its identity
     left.write("n1", "Milk")
     right.time.now_ms += 1
     right.write("n1", "Oat milk")
@@ -102,11 +102,11 @@ def test_a_sequential_write_is_not_a_certain_conflict_after_a_renewal(pair: tupl
     right.write("n1", "Oat milk")
     link(left, right)
     right.time.now_ms += 1
-    right.write("n1", "both")  # it had ours
+    right.write("n1", "both")  # after seeing our write
     right.time.now_ms += 1
     left.write("n2", "old self")
     renew(left, right, 9)
-    carry(right, left, tmp_path / "bundle")  # before anything went out as another site
+    carry(right, left, tmp_path / "bundle")  # before anything was sent as the new site
     assert [each[3] for each in unresolved(left)] == [False]
     link(left, right)
     left.time.now_ms += 1
@@ -214,7 +214,7 @@ def test_preferring_the_current_value_writes_nothing(pair: tuple[Node, Node]) ->
     with pytest.raises(NotFoundError, match="no conflict has the id"):
         resolve(left.context, bytes(16), right.site)
     assert states(left) == ["resolved"]
-    assert states(right) == ["open"]  # nobody wrote, so nobody heard
+    assert states(right) == ["open"]  # nothing was written, so the peer is unaware
 
 
 @pytest.mark.parametrize("prefer", ["delete", "write"])
@@ -233,7 +233,7 @@ def test_a_row_conflict_is_resolved_by_a_delete_or_a_full_write(pair: tuple[Node
     assert states(right) == ["resolved"]
 
 
-def test_an_acknowledged_pair_stays_so_and_another_one_opens(pair: tuple[Node, Node]) -> None:
+def test_an_acknowledged_conflict_stays_closed_and_a_new_one_opens(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "Milk")
     right.time.now_ms += 1
@@ -241,7 +241,7 @@ def test_an_acknowledged_pair_stays_so_and_another_one_opens(pair: tuple[Node, N
     link(left, right)
     acknowledge(left.context, ledger(left)[0].id)
     assert unresolved(left) == []
-    left.lose(left.backup())  # the peer's stream comes again from its beginning
+    left.lose(left.backup())  # the peer's stream restarts from the beginning
     link(left, right)
     assert states(left) == ["acknowledged"]
     left.write("n1", "a2")
@@ -256,7 +256,7 @@ def test_a_relay_records_nothing_and_a_relayed_conflict_is_only_possible(tmp_pat
     settle(wires)
     left.write("n1", "Milk")
     settle(wires)
-    right.write("n1", "Oat milk")  # it has seen Milk, which no ack tells on the left
+    right.write("n1", "Oat milk")  # after seeing Milk, but no ack tells the left node that
     settle(wires)
     assert ledger(middle) == ledger(right) == []
     assert unresolved(left) == [("title", "Milk", "Oat milk", False)]
@@ -268,7 +268,7 @@ def test_a_write_exported_in_a_bundle_gives_no_certain_conflict(pair: tuple[Node
     left, right = pair
     left.write("n1", "Milk")
     carry(left, right, tmp_path / "x.bundle")
-    right.write("n1", "Oat milk")  # it has seen Milk; the frame that brings it again is acknowledged only now
+    right.write("n1", "Oat milk")  # after seeing Milk, but before acknowledging the frame that repeats it
     link(left, right)
     assert [certain for *_, certain in unresolved(left)] in ([], [False])
     assert ledger(right) == []
@@ -278,7 +278,7 @@ def test_a_later_ack_withdraws_a_possible_conflict(pair: tuple[Node, Node]) -> N
     left, right = pair
     left.write("n1", "Milk")
     wire = Wire(left, right)
-    while not right.rows():  # its ack is on the way when the answer overtakes it on the other stream
+    while not right.rows():  # the peer's write overtakes its ack, which is on the other stream
         for step in wire.steps():
             step()
     right.write("n1", "Oat milk")
@@ -310,10 +310,10 @@ def test_a_restored_copy_invents_no_conflict_with_its_own_history(pair: tuple[No
 def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Node, Node]) -> None:
     left, right = pair
     left.write("n1", "a1")
-    copy = left.backup()  # nobody has it yet
+    copy = left.backup()  # no peer has the write yet
     link(left, right)
     right.time.now_ms += 1
-    right.write("n1", "b1")  # it had ours
+    right.write("n1", "b1")  # after seeing our write
     left.lose(copy)
     left.time.now_ms += 61_000
     right.time.now_ms += 61_000
@@ -326,7 +326,7 @@ def test_a_write_sent_before_a_restore_gives_no_certain_conflict(pair: tuple[Nod
 def test_a_write_bundled_before_a_restore_gives_no_certain_conflict(
     pair: tuple[Node, Node], tmp_path: Path, lost: int
 ) -> None:
-    """Only the hello tells: it names an event of ours that never left this copy."""
+    """Only the hello reveals this: it names one of our events that this copy never sent."""
     left, right = pair
     left.write("n1", "a1")
     copy = left.backup()
@@ -337,8 +337,8 @@ def test_a_write_bundled_before_a_restore_gives_no_certain_conflict(
     left.time.now_ms += 1
     left.write("n2", "a2")
     right.time.now_ms += 1
-    right.write("n1", "b1")  # it had ours
-    right.write("n2", "b2")  # it had not
+    right.write("n1", "b1")  # after seeing our write
+    right.write("n2", "b2")  # without seeing our write
     link(left, right)
     assert unresolved(left) == [("title", "a1", "b1", False), ("title", "a2", "b2", True)]
 

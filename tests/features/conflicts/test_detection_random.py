@@ -23,7 +23,7 @@ ROWS, TITLES = ("n1", "n2"), ("Milk", "Oat milk", "Soy milk")
 
 
 class Run:
-    """One mesh and what is true of it."""
+    """A mesh and its true causal history."""
 
     def __init__(self, folder: Path, seed: int, nodes: int, *, deletes: bool) -> None:
         self.random = Random(seed)
@@ -84,7 +84,7 @@ class Run:
         return other not in self.had[one] and one not in self.had[other]
 
     def look(self, node: Node) -> None:
-        """What arrived in the meantime, in its order: a foreign write that meets one of ours is owed to the ledger."""
+        """Process new arrivals in order. A remote write concurrent with ours must become a conflict."""
         if node.context.next_position - 1 == self._read[node.number]:
             return
         fresh = self.log(node, self._read[node.number])
@@ -105,7 +105,7 @@ class Run:
             return list(conflict_store.read_all(tx))
 
     def undecided(self) -> set[bytes]:
-        """Rows of which the last words of two authors differ, and neither had heard the other's."""
+        """Return the rows where two authors' latest writes are concurrent and differ."""
         last: dict[bytes, dict[bytes, Event]] = {}
         for event in sorted(self.log(self.nodes[0]), key=lambda each: each.rank):
             last.setdefault(event.key_bytes, {})[event.site] = event
@@ -117,7 +117,7 @@ class Run:
         }
 
     def missing(self, node: Node) -> list[str]:
-        """What is owed and not there; a later event of the same author may stand for its earlier one."""
+        """Return expected conflicts that are absent. A later event by the same author may replace an earlier one."""
         there = [(each.ours.rank, each.theirs.site, each.theirs.rank) for each in self.ledger(node)]
         return [
             f"{ours.hex()[:8]} {theirs.hex()[:8]}"

@@ -16,9 +16,9 @@ from meshnode.node.local import open_local
 
 
 async def streams_stand(*nodes: Node) -> None:
-    """Wait until each has taken an event of the other.
+    """Wait until each node has received an event from the other.
 
-    A link may end before anything was settled on it; what was in flight then is sent anew, and no ack tells of it.
+    If a connection closes before anything settles, its frames are resent and no ack records their first delivery.
     """
     for number, node in enumerate(nodes):
         await node.put(TABLE, {"id": f"first of {number}"}, {"title": ""})
@@ -74,7 +74,7 @@ async def test_a_conflict_is_reported_counted_and_resolved(tmp_path: Path) -> No
 async def test_large_values_are_limited_in_lists_and_streamed_individually(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    """A member that overwrites with a mebibyte each would fill the memory of whoever lists a thousand conflicts."""
+    """Otherwise listing a thousand conflicts with 1 MiB values could exhaust memory."""
     monkeypatch.setattr(conflict_queries, "CONFLICT_LIST_BYTES", 50_000)
     ports, rows, large = (free_port(), free_port()), 4, "x" * 30_000
     homes = await pair_of_homes(tmp_path, ports)

@@ -66,7 +66,7 @@ def test_a_site_that_is_linked_or_being_dialed_is_left_alone() -> None:
 def test_an_unresponsive_site_is_redialed_until_its_link_answers() -> None:
     plan = plan_of(LARGE)
     plan.remembered(LARGE, [HERE], 0.0)
-    plan.mark_unresponsive(LARGE, 0.0)  # without a link there is nothing to doubt
+    plan.mark_unresponsive(LARGE, 0.0)  # no effect without a connection
     plan.linked(LARGE, 0.0)
     assert plan.due(10.0) == []
     plan.mark_unresponsive(LARGE, 10.0)
@@ -158,12 +158,12 @@ def test_a_removed_static_address_is_forgotten_during_an_attempt() -> None:
     assert plan.owners == {}
 
 
-def test_a_link_that_was_gone_before_anyone_noticed_is_dialed_again() -> None:
+def test_a_link_that_closed_unnoticed_is_redialed() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.succeeded(attempt, HERE, LARGE, 1.0)
-    assert plan.due(1.0 + POLICY.base_s) == []  # the greeting on a new link may take its time
+    assert plan.due(1.0 + POLICY.base_s) == []  # a new connection gets time for its hello
     assert plan.due(1.0 + POLICY.settled_s) != []
 
 
@@ -175,7 +175,7 @@ def test_a_requested_redial_survives_late_attempt_results(linked: bool, static: 
         plan.static([HERE], 0.0)
     plan.remembered(LARGE, [HERE], 0.0)
     (attempt,) = plan.due(0.0)
-    if linked:  # and over, before the dialer was told
+    if linked:  # and closed before the dialer learned of it
         plan.linked(LARGE, 0.5)
         plan.unlinked(LARGE, 0.6, CloseCode.RETIRED)
     plan.again(LARGE, 0.6)
@@ -185,7 +185,7 @@ def test_a_requested_redial_survives_late_attempt_results(linked: bool, static: 
         plan.failed(attempt, 0.7, CloseCode.RETIRED, LARGE)
     (again,) = plan.due(POLICY.news_s)
     plan.failed(again, POLICY.news_s, CloseCode.RETIRED, LARGE)
-    if not static:  # such an address is a target beside the site
+    if not static:  # a static address is a separate target
         assert plan.due(POLICY.news_s + POLICY.lasting_s / 4) == [], "once, and then as after any refusal"
 
 
@@ -194,7 +194,7 @@ def test_a_refusal_right_after_the_handshake_keeps_its_long_pause() -> None:
     plan.seen(LARGE, b"", [HERE], 0.0)
     (attempt,) = plan.due(0.0)
     plan.linked(LARGE, 1.0)
-    plan.unlinked(LARGE, 1.1, CloseCode.NOT_A_MEMBER)  # before the dial had the time to report
+    plan.unlinked(LARGE, 1.1, CloseCode.NOT_A_MEMBER)  # before the dial reported its result
     plan.succeeded(attempt, HERE, LARGE, 1.2)
     assert plan.next_due() == 1.1 + POLICY.lasting_s
 
@@ -212,7 +212,7 @@ def test_backoff_doubles_up_to_the_cap_with_jitter() -> None:
     assert fail(half, 0.0) == 0.5
 
 
-def test_a_hundred_peers_that_lost_their_switch_do_not_come_back_at_once() -> None:
+def test_redials_of_a_hundred_peers_are_spread_out_after_an_outage() -> None:
     source = random.Random(7)
     plan = DialPlan(OWN, source.random)
     sites = [b"\xff" + n.to_bytes(15, "big") for n in range(100)]
@@ -252,7 +252,7 @@ def test_new_information_resets_the_backoff(news: str) -> None:
         fail(plan, now, CloseCode.NOT_A_MEMBER)
     assert plan.due(3010.0) == []
     plan.seen(LARGE, b"one", [HERE], 3010.0)
-    assert plan.due(3010.0) == []  # the same again is no news
+    assert plan.due(3010.0) == []  # a repeated announcement changes nothing
     if news == "boot":
         plan.seen(LARGE, b"two", [HERE], 3010.0)
     elif news == "address":
@@ -275,7 +275,7 @@ def test_frequent_announcements_do_not_cause_frequent_attempts() -> None:
     assert attempts <= 10 / POLICY.news_s + 1
 
 
-def test_a_link_that_keeps_ending_early_is_dialed_less_and_less() -> None:
+def test_repeated_early_disconnects_increase_the_backoff() -> None:
     plan = plan_of(LARGE)
     plan.seen(LARGE, b"", [HERE], 0.0)
     now, waits = 0.0, []
@@ -310,7 +310,7 @@ def test_a_static_peer_is_dialed_until_it_is_a_linked_member() -> None:
     plan.succeeded(attempt, HERE, LARGE, 0.0)
     assert plan.due(1000.0) == []
     plan.unlinked(LARGE, 1000.0)
-    (again,) = plan.due(1001.0)  # one of the two: two links to one site at once would only be decided between
+    (again,) = plan.due(1001.0)  # only one, because a second connection would be closed as a duplicate
     assert (again.target, again.addresses) == (HERE, (HERE,))
     plan.failed(again, 1001.0)
     assert {one.target for one in plan.due(1005.0)} == {LARGE}
@@ -340,7 +340,7 @@ def test_an_mdns_goodbye_keeps_the_link_and_working_addresses() -> None:
     plan.linked(LARGE, 0.0)
     plan.succeeded(attempt, HERE, LARGE, 0.0)
     plan.gone(LARGE)
-    assert plan.due(1000.0) == []  # linked it is, whatever was announced
+    assert plan.due(1000.0) == []  # still connected, regardless of announcements
     plan.unlinked(LARGE, 1000.0)
     assert [attempt.addresses for attempt in plan.due(1001.0)] == [(HERE,)]
 
@@ -402,7 +402,7 @@ def test_an_inbound_address_becomes_a_dial_address() -> None:
     plan.linked(LARGE, 0.0)
     plan.record_inbound_address(LARGE, HERE)
     plan.record_inbound_address(LARGE, HERE)
-    plan.record_inbound_address(SMALL, HERE)  # no member
+    plan.record_inbound_address(SMALL, HERE)  # not a member
     assert plan.due(1.0) == []
     plan.unlinked(LARGE, 1.0)
     (attempt,) = plan.due(10.0)
@@ -411,7 +411,7 @@ def test_an_inbound_address_becomes_a_dial_address() -> None:
 
 @pytest.mark.parametrize("sign", ["announced", "linked", "named"])
 def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
-    """Each of them is dialed for 10 s in vain; with 40 that is half a minute until the turn of the last one."""
+    """Each failed dial takes 10 s, so with 40 members the last one would wait half a minute."""
     away = [bytes([number]) * 16 for number in range(10, 50)]
     plan = plan_of(LARGE, *away, draw=0.0)
     for site in away:
@@ -434,7 +434,7 @@ def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
 
 
 def test_scheduling_a_full_mesh_takes_few_steps() -> None:
-    """It is asked at all news, an announcement's too: steps with the square of the members would stop the loop."""
+    """Scheduling runs on every announcement, so quadratic cost would stall the event loop."""
     sites = [bytes([number]) * 16 for number in range(256)]
     plan = DialPlan(sites[128], lambda: 0.5, max_links=64)
     plan.members(sites, 0.0)

@@ -16,7 +16,7 @@ POLICY = DialPolicy()
 
 
 def plan_of(*members: bytes, **options: int) -> DialPlan:
-    """A plan that draws the longest pause each time."""
+    """Return a plan that always picks the longest backoff."""
     plan = DialPlan(OWN, lambda: 1.0, POLICY, **options)
     plan.members(members, 0.0)
     return plan
@@ -112,7 +112,7 @@ def test_a_distant_member_reports_the_link_limit() -> None:
     plan = plan_of(*sites, max_links=2)
     for site in sites:
         plan.remembered(site, [Address(f"10.0.2.{site[1]}", 1)], 0.0)
-    for neighbour in sites[1:3]:  # own is between the two
+    for neighbour in sites[1:3]:  # our site is between these two
         plan.linked(neighbour, 0.0)
     assert plan.explain(sites[4], 1.0).state is DialState.NO_PLACE
     plan.unlinked(sites[2], 1.0)

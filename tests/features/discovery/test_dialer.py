@@ -1,4 +1,4 @@
-"""The dialer: races addresses, cancels the losers, reports, and goes on after every failure (profile §11)."""
+"""The dialer races addresses, cancels the losers, reports results and survives failures (profile §11)."""
 
 from __future__ import annotations
 
@@ -19,13 +19,13 @@ LIMIT_S = 5.0
 
 
 class Network:
-    """Addresses that answer, refuse or stay silent; remembers who was dialed and who was cancelled."""
+    """Fake addresses that answer, refuse or stay silent. Records dials and cancellations."""
 
     def __init__(self) -> None:
         self.answers: dict[Address, bytes | Exception] = {}
         self.dialed: list[Address] = []
         self.cancelled: list[Address] = []
-        self.silence = asyncio.Event()  # set once somebody waits for an address that never answers
+        self.silence = asyncio.Event()  # set once a silent address is dialed
 
     async def dial(self, address: Address, expect_site: bytes | None, on_proven: Callable[[], None]) -> bytes:
         self.dialed.append(address)
@@ -196,7 +196,7 @@ async def test_an_externally_cancelled_dial_is_an_ordinary_failure() -> None:
 
 
 async def test_no_more_addresses_are_dialed_after_the_site_authenticates() -> None:
-    """It waits for an old link to be looked at; further links would have to be decided between."""
+    """The dial waits while an old connection is probed. More connections would only be duplicates."""
     network = Network()
     decided = asyncio.Event()
 

@@ -96,7 +96,7 @@ def test_a_failed_scan_is_not_cached() -> None:
 
 
 class FakeLink:
-    """Answers at once, or not at all."""
+    """A connection that responds immediately or never."""
 
     def __init__(self, answers: bool) -> None:
         self.answers = answers

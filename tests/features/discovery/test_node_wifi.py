@@ -24,7 +24,7 @@ MARK = "import socket; s = socket.socket(socket.AF_INET, socket.SOCK_DGRAM); s.s
 
 
 class Cafe:
-    """Host 0, whose only card is on Wi-Fi for all that `nmcli` says, and what host 1 hears of it."""
+    """Host 0, whose only interface is Wi-Fi according to a fake `nmcli`, and the packets that host 1 sees."""
 
     def __init__(self, lan: Lan, folder: Path, config: Path) -> None:
         self.lan = lan
@@ -37,12 +37,12 @@ class Cafe:
         self.ear: Lines = launch(lan, 1, "listener", interface=DEVICE, address=lan.address(1))
 
     def join(self, ssid: str) -> None:
-        """Be on this network, between others."""
+        """Join this Wi-Fi network, with others in range."""
         lines = (f"{DEVICE}: :486F6D65", f"{DEVICE}:*:{ssid.encode().hex().upper()}", f"{DEVICE}: :--")
         self._answer.write_text("".join(f"{line}\n" for line in lines))
 
     def trust(self, *ssids: str) -> None:
-        """Write the settings: announce on no other Wi-Fi than these."""
+        """Configure the node to announce only on these Wi-Fi networks."""
         kept = [
             line for line in self._config.read_text().splitlines() if not line.startswith(("announce_", "trusted_"))
         ]
@@ -52,17 +52,17 @@ class Cafe:
         )
 
     def heard(self) -> list[dict[str, Any]]:
-        """Every packet of host 0 so far."""
+        """Return all packets from host 0 so far."""
         assert self.lan.run(0, ["python3", "-c", MARK]).returncode == 0
         self.ear.until(event("noise", host=self.lan.address(0), text="mark"))
         return [line for line in self.ear.seen if line["event"] == "packet" and line["host"] == self.lan.address(0)]
 
     def until(self, wanted: str, name: str) -> None:
-        """A packet of host 0 that gives or takes back this instance."""
+        """Wait until host 0 announces or withdraws this instance."""
         self.ear.until(lambda line: line.get("host") == self.lan.address(0) and name in line.get(wanted, ()))
 
     def listens(self) -> bool:
-        """Whether host 0 would hear anybody ask."""
+        """Return whether host 0 is listening for mDNS queries."""
         return any(
             group in self.lan.configure(0, "maddress", "show", "dev", DEVICE) for group in ("224.0.0.251", "ff02::fb")
         )
@@ -94,18 +94,18 @@ async def test_a_node_does_not_announce_on_untrusted_networks(tmp_path: Path, mo
 
             cafe.trust(HOME)
             os.kill(a.pid, signal.SIGHUP)
-            cafe.until("taken", name)  # it was announced here, so it says goodbye
+            cafe.until("taken", name)  # it announced on this network, so it sends a goodbye
             await says(QUIET.format(CAFE))
             assert not cafe.listens()
             why = {each.name: (each.used, each.reason) for each in (await a.client.discover(seconds=0)).interfaces}
             assert why[DEVICE] == (False, QUIET.format(CAFE).partition(": ")[2])
             before = len(cafe.heard())
             async with b:
-                await crosses("quiet")  # it dials the address that it was given
+                await crosses("quiet")  # configured addresses are still dialed
                 assert len(cafe.heard()) == before
 
                 cafe.join(HOME)
-                lan.configure(0, "address", "add", "10.47.0.99/24", "dev", DEVICE)  # nothing else tells the node
+                lan.configure(0, "address", "add", "10.47.0.99/24", "dev", DEVICE)  # the node's only sign of a change
                 cafe.until("given", name)
                 await says("on")
 
@@ -114,7 +114,7 @@ async def test_a_node_does_not_announce_on_untrusted_networks(tmp_path: Path, mo
                 await says(QUIET.format("Cafe 2"))
                 assert not [line for line in cafe.heard()[before:] if name in line["taken"]], "no goodbye to strangers"
                 assert not cafe.listens()
-                await crosses("quiet again")  # the link stayed
+                await crosses("quiet again")  # the connection stayed open
 
                 cafe.trust(HOME, "Cafe 2")
                 os.kill(a.pid, signal.SIGHUP)

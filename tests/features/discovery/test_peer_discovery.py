@@ -28,7 +28,7 @@ LIMIT_S = 10.0
 
 
 class Rig:
-    """A finder around a link that answers or does not."""
+    """Peer discovery with one connection, which may be unresponsive."""
 
     def __init__(self, *, answers: bool) -> None:
         self.answers = answers
@@ -96,7 +96,7 @@ async def running(*, answers: bool) -> AsyncIterator[Rig]:
 async def test_a_dead_link_is_redialed_after_a_path_change(news: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(peer_discovery, "POLL_S", 0.01)
     async with running(answers=False) as rig:
-        await asyncio.sleep(0)  # the watch took its first look
+        await asyncio.sleep(0)  # let the watcher run its first scan
         if news == "network":
             rig.interfaces = Selection(local_interfaces())
         elif news == "silence":
@@ -122,10 +122,10 @@ async def test_a_responsive_link_is_not_redialed() -> None:
 async def test_a_failed_interface_scan_is_retried(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    """As where no file is free for a moment: whatever changed meanwhile shows afterwards."""
+    """For example, descriptors run out briefly. Changes during that time are detected afterwards."""
     monkeypatch.setattr(peer_discovery, "POLL_S", 0.01)
     async with running(answers=True) as rig:
-        await asyncio.sleep(0)  # the watch took its first look
+        await asyncio.sleep(0)  # let the watcher run its first scan
         refused = asyncio.Event()
 
         def refuse() -> Selection:

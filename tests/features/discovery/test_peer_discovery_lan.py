@@ -18,7 +18,7 @@ from meshnode.errors import CloseCode
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
 EVERYBODY = [1, 2, 3]
-FIRST_LINK_S = 10.0  # from start to linked, without any address given
+FIRST_LINK_S = 10.0  # from startup to connection, with no configured address
 
 
 def site(who: int) -> str:
@@ -36,7 +36,7 @@ def lan() -> Iterator[Lan]:
 
 
 def wait_linked(lines: Lines, *others: int, timeout: float = 30.0) -> None:
-    """Until exactly these sites are linked."""
+    """Wait until exactly these sites are connected."""
     wanted = sorted(site(who) for who in others)
     deadline = time.monotonic() + timeout
     while True:
@@ -75,7 +75,7 @@ def test_an_unplugged_host_disconnects_and_reconnects(lan: Lan) -> None:
     wait_linked(lines[0], 2, 3)
 
 
-def test_a_killed_node_that_comes_back_is_linked_before_its_silence_is_noticed(lan: Lan) -> None:
+def test_a_restarted_node_reconnects_before_the_silence_timeout(lan: Lan) -> None:
     first, second = launch(lan, 0, 1), launch(lan, 1, 2)
     wait_linked(first, 2)
     lan.kill(second.program)
@@ -94,7 +94,7 @@ def test_a_node_that_moves_to_another_port_is_followed(lan: Lan) -> None:
 
 
 def test_a_goodbye_keeps_links_and_working_addresses(lan: Lan) -> None:
-    """Whether a peer lives is QUIC's to say: a service that vanishes from mDNS says nothing about it."""
+    """Only QUIC decides whether a peer is alive. Disappearing from mDNS does not."""
     first, second = launch(lan, 0, 1), launch(lan, 1, 2)
     wait_linked(first, 2)
     first.ever(event("sighting", site=site(2)))

@@ -12,7 +12,7 @@ from meshnode.features.discovery.dial_plan import DialPlan
 from meshnode.features.discovery.dialer import Dialer
 from meshnode.net.host.addresses import Address
 
-SLOWER_S = 60.0  # between two addresses: only a refusal may bring the next one on in time
+SLOWER_S = 60.0  # stagger between addresses, so long that only a refusal starts the next dial in time
 
 
 def address_of(there: Station) -> Address:
@@ -21,7 +21,7 @@ def address_of(there: Station) -> Address:
 
 @pytest.mark.parametrize("remembered", [False, True])
 async def test_addresses_with_the_wrong_identity_are_skipped(remembered: bool) -> None:
-    """First another member, then a node of another mesh, then a stranger, then who was meant."""
+    """The addresses lead to another member, a node of another mesh, a non-member and finally the target."""
     worked: asyncio.Queue[tuple[bytes, Address]] = asyncio.Queue()
     plan = DialPlan(CAROL.site, lambda: 0.0)
     plan.members([ALICE.site, BOB.site], 0.0)

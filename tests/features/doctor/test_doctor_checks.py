@@ -121,7 +121,7 @@ def files(*given: home.FileFacts) -> home.HomeFacts:
     return replace(HOME, files=given)
 
 
-BAD: dict[str, tuple[Judge, Any, str, str]] = {  # what is seen, the verdict, and what is named
+BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected text
     "lost triggers": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, ("notes",)), "warn", "notes"),
     "unsigned writes": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, waiting=3), "warn", "3 SQL writes"),
     "rows to compare": (adopted.evaluate_adopted, adopted.AdoptedFacts(1, scanning=1), "warn", "1 table"),

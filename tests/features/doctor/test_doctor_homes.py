@@ -37,14 +37,14 @@ from meshnode.node.offline_doctor import diagnose_offline
 from meshnode.runtime.bootstrap import create_mesh
 from meshnode.runtime.storage import Storage
 
-NOBODY = 65534  # the user that owns nothing
-HEALTHY_S = 2.0  # seconds of processor time, which the other load of a machine does not change much
+NOBODY = 65534  # an unprivileged uid
+HEALTHY_S = 2.0  # CPU seconds, which machine load barely affects
 NAMES = [check.name for check in CHECKS]
 
 
 @pytest.fixture(scope="module")
 def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
-    """A node that was founded on loopback, and put a row into a table of its own; it does not run."""
+    """A stopped loopback node with one table and one row."""
     path = tmp_path_factory.mktemp("doctor") / "n"
 
     async def make() -> None:
@@ -62,17 +62,17 @@ def pristine(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 @pytest.fixture
 def path(pristine: Path, tmp_path: Path) -> Path:
-    """A copy of it."""
+    """A copy of the pristine home."""
     return Path(shutil.copytree(pristine, tmp_path / "n"))
 
 
 def contents(path: Path) -> dict[str, bytes]:
-    """Every file of a home but those that SQLite keeps for whoever has the database open."""
+    """Return a home's files, except those that SQLite creates while the database is open."""
     return {file.name: file.read_bytes() for file in path.iterdir() if not file.name.endswith(("-shm", "-wal"))}
 
 
 def of(view: DoctorView, check: str) -> tuple[str, str]:
-    """The verdict of a check, and what it said."""
+    """Return a check's verdict and message."""
     found = [each for each in view.findings if each.check == check]
     assert found, check
     return worst(found), " | ".join(f"{each.found}: {each.todo}" for each in found)
@@ -108,7 +108,7 @@ def emptied(path: Path) -> None:
 
 
 def scribbled(path: Path) -> None:
-    """The root page of the log; those that are read first are whole."""
+    """Corrupt the log's root page, leaving intact the pages that are read first."""
     with closing(sqlite3.connect(path / "meshnode.db", isolation_level=None)) as connection:
         root = connection.execute("SELECT rootpage FROM sqlite_master WHERE name = 'meshnode_log'").fetchone()[0]
         size = connection.execute("PRAGMA page_size").fetchone()[0]
@@ -145,7 +145,7 @@ def without(name: str) -> Callable[[Path], None]:
     return lambda path: (path / name).unlink()
 
 
-DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # what is done, the check that fails, what it names
+DAMAGE: dict[str, tuple[Callable[[Path], None], str, str]] = {  # damage, failing check, expected text
     "open to others": (open_to_all, "home", "/recovery.key`; if the key"),
     "settings that are no TOML": (put("config.toml", b"port = [\n"), "config", "invalid TOML"),
     "settings with a wrong name": (put("config.toml", b"prot = 4747\n"), "config", "did you mean 'port'?"),
@@ -179,7 +179,7 @@ async def test_damage_is_reported_and_other_checks_still_run(path: Path, damage:
     assert not any("internal error" in each.found for each in view.findings), view.findings
 
 
-SIGNS: dict[str, tuple[str, str, str, str]] = {  # what is in the database, the check, its verdict, and what it names
+SIGNS: dict[str, tuple[str, str, str, str]] = {  # database change, check, verdict, expected text
     "a twin": ("INSERT INTO meshnode_meta VALUES ('twin', 1)", "identity", "fail", "two copies"),
     "an invite that expired": (
         "INSERT INTO meshnode_invites (invite_id, secret, expires_ms) VALUES (x'01', x'5ec7e7', 5)",
@@ -251,7 +251,7 @@ def unwritable(pristine: Path) -> Iterator[Path]:
     """Yield a home of mode 500, dropping root privileges so that the mode applies."""
     user = os.geteuid()
     codecs.lookup("ascii")  # as in `shut`
-    with tempfile.TemporaryDirectory() as folder:  # pytest's own is closed to others above it
+    with tempfile.TemporaryDirectory() as folder:  # other users cannot reach pytest's tmp_path
         Path(folder).chmod(0o755)
         path = Path(shutil.copytree(pristine, Path(folder) / "n"))
         if user == 0:
@@ -259,7 +259,7 @@ def unwritable(pristine: Path) -> Iterator[Path]:
                 os.chown(each, NOBODY, NOBODY)
         path.chmod(0o500)
         if user == 0:
-            os.setresuid(NOBODY, NOBODY, 0)  # what may be done is asked for the real user
+            os.setresuid(NOBODY, NOBODY, 0)  # access checks use the real uid
         try:
             yield path
         finally:
@@ -293,7 +293,7 @@ async def test_missing_unfinished_or_non_folder_home_is_reported(tmp_path: Path)
 def shut(path: Path) -> Iterator[None]:
     """Make the folder inaccessible to this process."""
     user = os.geteuid()
-    codecs.lookup("ascii")  # looked up first by who may not read Python's own files, it is unknown from then on
+    codecs.lookup("ascii")  # load it now: a lookup without access to Python's files fails and is cached
     path.chmod(0)
     if user == 0:
         os.seteuid(NOBODY)
@@ -411,7 +411,7 @@ async def test_unknown_check_name_gets_a_suggestion(path: Path) -> None:
 
 
 async def test_running_node_reports_connections_clocks_and_streams(tmp_path: Path) -> None:
-    """Linked and well; then one of them goes, and its clock is off."""
+    """Start with healthy connected nodes, then disconnect one and skew its clock."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(tmp_path, ports)
     async with Node(homes[0], config=loopback(port=ports[0])) as a:

@@ -13,7 +13,7 @@ pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and ipro
 
 
 def looked(lan: Lan, home: Path) -> dict[str, list[tuple[str, str]]]:
-    """What `meshnode doctor` says of the interfaces of a host, and of mDNS there."""
+    """Return the doctor's interface and mDNS findings for a host."""
     command = ["--home", str(home), "doctor", "interfaces", "mdns", "--output", "json"]
     done = lan.run(0, [sys.executable, "-m", "meshnode", *command])
     told: dict[str, list[tuple[str, str]]] = {}

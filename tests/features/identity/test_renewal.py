@@ -17,7 +17,7 @@ from meshnode.home.directory import Home
 
 
 async def pair_of_nodes(folder: Path, ports: tuple[int, int]) -> None:
-    """Homes a, the founder, and b with a row by a; nobody runs."""
+    """Create stopped homes a (the first device) and b, with one row written by a."""
     async with Node(folder / "a", config=loopback(port=ports[0], name="a")) as a:
         await add_notes(a)
         await a.put(TABLE, {"id": "1"}, {"title": "before"})
@@ -90,7 +90,7 @@ async def test_two_running_copies_stop_publishing_until_one_is_renewed(tmp_path:
             await node.set_online(True)
             assert not (await node.status()).publishing, "talking again is no choice"
             await node.put(TABLE, {"id": row}, {"title": row})
-    for folder in ("a", "copy"):  # a restart is no choice
+    for folder in ("a", "copy"):  # restarting does not count as choosing
         status = await meshnode("status", "--output", "json", home=tmp_path / folder)
         assert status.json["publishing"] is False
     resumed = await meshnode("identity", "resume", home=tmp_path / "a")

@@ -26,14 +26,14 @@ pytestmark = pytest.mark.usefixtures("cheap_passphrases")
 
 
 async def device(home: Path, *, passphrase: str | None = None) -> None:
-    """A founded home with one row."""
+    """Create a home with one row."""
     async with Node(Home(home, passphrase=passphrase), config=loopback(name="old")) as node:
         await add_notes(node)
         await node.put(TABLE, {"id": "1"}, {"title": "kept"})
 
 
 async def titles(home: Path, passphrase: str | None = None) -> list[str]:
-    """What a node that starts there has, after it wrote one more."""
+    """Start a node in the home, write one more row and return the titles."""
     async with Node(Home(home, passphrase=passphrase), config=loopback()) as node:
         assert (await node.status()).publishing
         await node.put(TABLE, {"id": "2"}, {"title": "new"})
@@ -42,7 +42,7 @@ async def titles(home: Path, passphrase: str | None = None) -> list[str]:
 
 
 def taken(home: Path, file: Path, passphrase: str = WORD) -> None:
-    """Import as the verb does."""
+    """Import as the CLI command does."""
     new = Home(home, passphrase=passphrase)
     new.prepare()
     import_device(new, file)
@@ -181,7 +181,7 @@ async def test_importing_an_invalid_file_leaves_no_node(tmp_path: Path) -> None:
         assert left <= {"unfinished"}, name
     with pytest.raises(NotFoundError, match="no file"):
         taken(tmp_path / "new", tmp_path / "absent")
-    async with Node(tmp_path / "new", config=loopback()) as node:  # a mesh of its own, with a key of its own
+    async with Node(tmp_path / "new", config=loopback()) as node:  # a new mesh with a new key
         assert (await node.status()).site != Home(tmp_path / "old").site_key().site.hex()
 
 
@@ -235,7 +235,7 @@ async def test_a_possible_copy_cannot_be_exported(tmp_path: Path) -> None:
     assert not (tmp_path / "file").exists()
 
 
-# Ends the process where the named function is called for the nth time, as a power cut would.
+# Simulates a power loss at the nth call of the named function.
 DIES = """
 import os, sys
 from pathlib import Path
@@ -272,7 +272,7 @@ async def dies(place: str, count: int, what: str, home: Path, file: Path) -> Non
     [
         ("archive.seal", 1, False),
         ("moving.mark_moved", 1, False),
-        ("Path.rename", 1, False),  # marked, and the file has no name yet
+        ("Path.rename", 1, False),  # marked as moved, but the file is not yet renamed
         ("moving.sync_folder", 1, False),
         ("moving.sync_folder", 2, True),
     ],
@@ -338,7 +338,7 @@ async def test_a_killed_import_can_be_repeated(tmp_path: Path, place: str, count
     await dies(place, count, what, tmp_path / "other", tmp_path / "file")
     taken(tmp_path / "new", tmp_path / "file")
     assert await titles(tmp_path / "new") == ["kept", "new"]
-    async with Node(tmp_path / "other", config=loopback()) as node:  # no half of the device gets into another mesh
+    async with Node(tmp_path / "other", config=loopback()) as node:  # no partial import leaks into it
         assert (await node.status()).site != site.hex()
     assert not [*(tmp_path / "new").glob(".*"), *(tmp_path / "other").glob(".*")]
 

@@ -38,7 +38,7 @@ def bench(tmp_path: Path) -> Bench:
 def test_an_untampered_store_is_clean(bench: Bench) -> None:
     found = checked(bench)
     assert (found.count, found.differences) == (0, [])
-    assert found.given == 1  # a watermark: the event at which it ends was dropped
+    assert found.given == 1  # one watermark, whose last event was dropped
     assert (found.tables, found.rows, found.events) == (1, 3, 7)
 
 

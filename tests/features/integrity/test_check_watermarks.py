@@ -46,7 +46,7 @@ def checked(bench: Bench) -> Findings:
 
 
 def claim(bench: Bench, table: str, ms: int, *, site: int = 2, reached: int | None = None) -> None:
-    """Store a watermark as no honest path would."""
+    """Store a watermark directly, bypassing validation."""
     context = bench.engine.context
 
     def work(tx: Tx) -> None:
@@ -145,7 +145,7 @@ def test_a_watermark_over_removed_events_is_counted_as_given(bench: Bench) -> No
     sweep.finish()
     found = checked(bench)
     assert found.differences == []
-    given = 2 * 2 + 2 + 2  # of both rows a column and its value, and that they exist; both watermarks of the table
+    given = 2 * 2 + 2 + 2  # per row: a column clock, its value and existence; plus the table's two watermarks
     assert found.given >= given
 
 
@@ -157,7 +157,7 @@ def test_a_logged_event_is_not_missing_after_a_clock_change(bench: Bench) -> Non
 
 
 def test_an_event_sent_out_of_order_is_not_a_difference(bench: Bench) -> None:
-    """The watermark stood above it before it came, and watermarks are monotonic."""
+    """The watermark had already passed the event, and watermarks never decrease."""
     bench.sql("DROP TABLE t")
     assert bench.deliver([bench.event(2, 2, {"id": 2}, {"a": 2})]) == ["held"]
     found = checked(bench)

@@ -25,7 +25,7 @@ def checked(bench: Bench) -> Findings:
 
 
 def mend(bench: Bench) -> Findings:
-    """As the node does: in rounds, until nothing is left that can be mended."""
+    """Repair in rounds, as the node does, until nothing repairable remains."""
     found = checked(bench)
     for _ in range(3):
         if found.mendable:
@@ -102,7 +102,7 @@ def test_rows_below_a_horizon_stay_as_they_are(bench: Bench) -> None:
     bench.deliver([bench.event(3, 200, {"id": 1}, {"b": "new"})])
     bench.sql("UPDATE t SET a = 2, b = 'z' WHERE id = 1")
     mend(bench)
-    assert bench.sql("SELECT * FROM t WHERE id = 1") == [(1, 2, "new", None)]  # nothing tells what `a` was
+    assert bench.sql("SELECT * FROM t WHERE id = 1") == [(1, 2, "new", None)]  # the original `a` is unrecoverable
 
 
 def test_a_dropped_table_is_not_recreated(bench: Bench) -> None:
@@ -115,7 +115,7 @@ def test_repair_restarts_after_a_trigger_rolls_back_a_step(bench: Bench) -> None
     bench.sql("DELETE FROM t WHERE id = 3")
     bench.sql("CREATE TRIGGER no BEFORE UPDATE ON t WHEN new.b = 'y' BEGIN SELECT RAISE(ROLLBACK, 'no'); END")
     mend(bench)
-    assert bench.sql("SELECT id FROM t") == [(3,)]  # the other is withheld, and says so
+    assert bench.sql("SELECT id FROM t") == [(3,)]  # the other row is reported as withheld
     assert "withheld" in bench.notices()
 
 
@@ -193,7 +193,7 @@ def test_an_unrecoverable_event_stays_reported_and_the_stream_resumes(tmp_path: 
     assert first.rows() == {"a": "lost", "b": "kept"}
     left = look(first)
     assert [each.where for each in left.differences] == ['row id="a"']
-    first.write("a", "lost")  # what its owner can do: write it again
+    first.write("a", "lost")  # the user's remedy is to write it again
     wire.settle()
     assert second.rows() == first.rows()
     assert look(first).differences == []

@@ -244,7 +244,7 @@ async def test_an_invalid_approval_changes_nothing(
     await paired.both
 
 
-async def test_the_same_device_starts_again_with_another_invite(inviter: Device) -> None:
+async def test_the_same_device_can_retry_with_another_invite(inviter: Device) -> None:
     """Its answer was lost and the first invite is gone: the key that it kept is a member's already."""
     desk = StoreDesk(inviter)
     for _ in range(2):

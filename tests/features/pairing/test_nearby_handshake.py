@@ -223,7 +223,7 @@ async def test_a_guest_can_retry_after_a_lost_welcome(host: Device) -> None:
 
 
 @pytest.mark.parametrize("said", range(6))
-async def test_a_link_that_is_lost_at_any_step_leaves_both_able_to_start_again(host: Device, said: int) -> None:
+async def test_both_sides_can_retry_after_a_disconnect_at_any_step(host: Device, said: int) -> None:
     """`said` frames arrive, then the network is gone; both sides end, and the next ceremony works."""
     links = memory_links(FIRST, PHONE)
     arrived = 0
@@ -246,7 +246,7 @@ async def test_a_link_that_is_lost_at_any_step_leaves_both_able_to_start_again(h
     assert again.joined
 
 
-async def test_a_host_whose_disk_fails_lets_nobody_in(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_a_host_whose_disk_fails_admits_no_device(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     def fail(*_: object) -> None:
         raise StoreError("the disk is full")
 

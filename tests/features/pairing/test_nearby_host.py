@@ -90,7 +90,9 @@ async def test_pair_nearby_then_sync(desk: Node, tmp_path: Path) -> None:
         await until(lap, there)
 
 
-async def test_one_opening_shows_digits_once(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+async def test_the_code_is_shown_only_once_per_opening(
+    desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     opened = await desk.nearby_open()
     guest = pairing(tmp_path / "lap", opened)
     view = await asked(desk)
@@ -292,7 +294,7 @@ async def _founded(home: Path) -> None:
         pass
 
 
-async def test_an_opening_may_be_closed_at_any_moment(desk: Node, tmp_path: Path) -> None:
+async def test_pairing_mode_can_be_closed_at_any_moment(desk: Node, tmp_path: Path) -> None:
     """Also before the guest's ceremony has begun to run, and after both said yes: what is on disk counts."""
     opened = await desk.nearby_open()
     guest = pairing(tmp_path / "lap", opened)

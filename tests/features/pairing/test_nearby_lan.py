@@ -71,7 +71,7 @@ def look(lan: Lan, home: Path) -> list[dict[str, object]]:
     raise AssertionError("nobody was seen")
 
 
-async def test_two_people_compare_digits(tmp_path: Path, lan: Lan) -> None:
+async def test_matching_codes_pair_the_devices(tmp_path: Path, lan: Lan) -> None:
     desk, lap = tmp_path / "desk", tmp_path / "lap"
     async with Process(desk, "--name", "Desk", before=["ip", "netns", "exec", lan.namespace(HOST)]) as node:
         opening = start(lan, HOST, desk, "nearby", "--open")
@@ -98,7 +98,7 @@ async def test_two_people_compare_digits(tmp_path: Path, lan: Lan) -> None:
         assert (await node.client.nearby()).state == "joined"
 
 
-async def test_one_person_sees_other_digits_and_says_no(tmp_path: Path, lan: Lan) -> None:
+async def test_a_user_can_decline_a_mismatched_code(tmp_path: Path, lan: Lan) -> None:
     desk, lap = tmp_path / "desk", tmp_path / "lap"
     async with Process(desk, "--name", "Desk", before=["ip", "netns", "exec", lan.namespace(HOST)]) as node:
         opening = start(lan, HOST, desk, "nearby", "--open")
@@ -115,7 +115,7 @@ async def test_one_person_sees_other_digits_and_says_no(tmp_path: Path, lan: Lan
         assert await node.client.peers() == []
 
 
-async def test_an_opening_that_is_interrupted_is_closed(tmp_path: Path, lan: Lan) -> None:
+async def test_an_interrupt_closes_pairing_mode(tmp_path: Path, lan: Lan) -> None:
     desk = tmp_path / "desk"
     async with Process(desk, "--name", "Desk", before=["ip", "netns", "exec", lan.namespace(HOST)]) as node:
         opening = start(lan, HOST, desk, "nearby", "--open")

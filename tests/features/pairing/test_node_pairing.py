@@ -167,7 +167,7 @@ async def test_a_restarted_inviter_prompts_again(desk: Process, tmp_path: Path) 
     assert joined.code == 0, joined.err
 
 
-async def test_a_joiner_that_is_killed_while_it_waits_starts_again(desk: Process, tmp_path: Path) -> None:
+async def test_a_joiner_killed_while_waiting_can_retry(desk: Process, tmp_path: Path) -> None:
     view = await desk.client.invite(confirm=True)
     home = tmp_path / "lap"
     first = await start("join", view.invite, "--yes", "--name", "lap", home=home)
@@ -257,7 +257,7 @@ async def test_a_reinstalled_device_is_a_new_site(tmp_path: Path) -> None:
 
 
 @pytest.mark.parametrize(("word", "code"), [("y", 0), ("n", 2), ("", 2)])
-async def test_join_shows_whom_it_joins_and_waits_for_yes(tmp_path: Path, word: str, code: int) -> None:
+async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path, word: str, code: int) -> None:
     """At a terminal; without one, nothing but `--yes` says yes."""
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         status, invite = await desk.status(), (await desk.invite()).invite

@@ -39,7 +39,7 @@ FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
 
 class StoppedError(Exception):
-    """What a fault raises."""
+    """A simulated crash."""
 
 
 def make_invite(device: Device, *, confirm: bool = False) -> Invite:
@@ -98,7 +98,7 @@ def assert_one_vouch(device: Device) -> None:
 
 
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
-def test_an_inviter_that_fails_before_any_statement_has_done_nothing(inviter: Device, steps: list[Step]) -> None:
+def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, steps: list[Step]) -> None:
     """The process lives on: each step is tried until no statement of it fails."""
     invite, stops, answer = make_invite(inviter, confirm=steps is CONFIRMED), 0, None
     for step in steps:
@@ -167,7 +167,7 @@ def test_pairing_resumes_after_a_power_cut_at_the_inviter(
 
 
 @pytest.mark.parametrize("said", range(4))
-async def test_a_link_that_is_lost_at_any_step_leaves_the_invite_good(
+async def test_the_invite_stays_valid_after_a_disconnect_at_any_step(
     inviter: Device, time: TestTime, said: int
 ) -> None:
     """`said` frames arrive, then the network is gone; the same device with the same invite joins after all."""
@@ -288,9 +288,7 @@ class Answers:
         return Joined(answer.records, membership, "nas"), "127.0.0.1:4747"
 
 
-async def test_a_joiner_that_is_stopped_at_any_step_starts_again(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_a_joiner_stopped_at_any_step_can_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     """Its home as it lay before each step: `join` with the same invite makes a whole home of every one."""
     inviter = Device.founded(tmp_path / "inviter.db", FIRST, TestTime(wall_ms()))
     invite, home = make_invite(inviter), tmp_path / "home"

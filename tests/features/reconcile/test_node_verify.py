@@ -212,9 +212,7 @@ FIRST = CompareRequest(ID, 1, words.TABLES, (0,))
     ],
     ids=["out of turn", "no such table", "two at once", "an answer"],
 )
-async def test_a_peer_that_breaks_the_order_of_a_comparison_loses_its_link(
-    tmp_path: Path, frames: list[CompareFrame]
-) -> None:
+async def test_out_of_order_comparison_frames_close_the_connection(tmp_path: Path, frames: list[CompareFrame]) -> None:
     async with two(tmp_path) as (a, b):
         heard = Heard(a, b)
         heard.say(OPEN)

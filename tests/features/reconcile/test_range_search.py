@@ -82,7 +82,7 @@ def at_ranges() -> RangeSearch:
 
 
 @pytest.mark.parametrize("answer", [(), (bytes(CHILDREN_BYTES),) * 2], ids=["too few", "too many"])
-def test_an_answer_that_does_not_fit_the_question_breaks_the_protocol(answer: tuple[bytes, ...]) -> None:
+def test_a_mismatched_response_is_a_protocol_error(answer: tuple[bytes, ...]) -> None:
     with pytest.raises(ProtocolError):
         at_ranges().take((bytes(CHILDREN_BYTES),), answer)
 

@@ -25,7 +25,7 @@ POINTS = ("VACUUM", "PRAGMA wal_checkpoint", "DELETE FROM meshnode_meta WHERE na
 
 
 class Stopped(BaseException):
-    """The process ends here."""
+    """A simulated crash."""
 
 
 @pytest.fixture

@@ -59,7 +59,7 @@ def row_with_a_past(bench: Bench) -> None:
     bench.engine.write([LocalChange("main", "t", KEY, {"b": "SECRET four"})])
 
 
-def test_nothing_of_the_text_is_left_in_any_file(bench: Bench) -> None:
+def test_no_file_contains_the_forgotten_text(bench: Bench) -> None:
     row_with_a_past(bench)
     others = {key: row for key, row in bench.rows().items() if row.key != KEY}
     assert found(bench)

@@ -23,7 +23,7 @@ EVENTS = 9
 
 
 class Stopped(BaseException):
-    """The process ends here."""
+    """A simulated crash."""
 
 
 def filled(folder: Path) -> Bench:

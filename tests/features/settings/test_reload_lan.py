@@ -27,7 +27,7 @@ async def test_discovery_interfaces_and_peers_follow_the_settings(tmp_path: Path
             name = f"a-{(await a.client.status()).short}._meshnode._udp.local."
 
             def hears(wanted: str) -> None:
-                """A packet of host 0 that gives or takes back this instance."""
+                """Wait until host 0 announces or withdraws this instance."""
                 ear.until(lambda line: line.get("host") == lan.address(0) and name in line.get(wanted, ()))
 
             assert (await a.client.status()).discovery == "off"

@@ -187,7 +187,7 @@ def test_cards_tunnels_and_bridges_are_told_apart(sysfs: Sysfs) -> None:
 
 
 @pytest.mark.parametrize(("state", "up"), [("up", True), ("unknown", True), ("lowerlayerdown", False), ("down", False)])
-def test_a_cable_that_is_pulled_shows_although_the_addresses_stay(sysfs: Sysfs, state: str, up: bool) -> None:
+def test_an_unplugged_cable_is_detected_although_addresses_remain(sysfs: Sysfs, state: str, up: bool) -> None:
     sysfs.add("eth0", operstate=state)
     seen = local_interfaces(lambda name, index: sysfs.look("eth0"))
     assert {one.up for one in seen} == {up}

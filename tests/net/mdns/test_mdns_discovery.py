@@ -355,7 +355,7 @@ async def test_without_an_announcement_it_only_browses() -> None:
         assert rig.discovery.state.reason == ONLY_LOOPBACK
 
 
-async def test_stop_says_goodbye_and_may_be_called_again() -> None:
+async def test_stop_sends_a_goodbye_and_is_idempotent() -> None:
     async with running() as rig:
         await rig.until(lambda: rig.discovery.state.working)
         await rig.discovery.stop()
@@ -371,7 +371,7 @@ def test_interfaces_that_cannot_multicast_are_named_with_the_reason() -> None:
     assert paths.refused == ("ghost0: it has neither an IPv4 nor an IPv6 link-local address",)
 
 
-def test_loopback_stands_in_where_nothing_else_can_multicast() -> None:
+def test_loopback_is_used_if_no_other_interface_can_multicast() -> None:
     nowhere = Interface("ghost0", 9999, LOOPBACK.addresses[:0])
     paths = multicast_paths(Selection((nowhere,), spare=(LOOPBACK,)))
     assert (paths.hosts, paths.beyond) == (("127.0.0.1",), False)

@@ -212,7 +212,7 @@ async def test_shutting_down_tells_every_peer() -> None:
             assert again.endpoint.port
 
 
-async def test_a_port_that_is_taken_is_one_clear_error() -> None:
+async def test_a_port_in_use_gives_a_clear_error() -> None:
     async with station() as here:
         with pytest.raises(TransportError, match=f"UDP port {here.endpoint.port} cannot be used"):
             await Endpoint.create(

@@ -295,7 +295,7 @@ async def test_a_copy_of_a_node_that_meets_the_original_is_a_twin() -> None:
         assert one.kinds() == ["twin"]
 
 
-async def test_a_fresh_tls_key_each_start_and_nothing_secret_in_a_repr() -> None:
+async def test_tls_keys_are_fresh_at_each_start_and_reprs_hide_secrets() -> None:
     first, second = identity(ALICE), identity(ALICE)
     assert first.spki != second.spki
     assert "secret" not in repr(first)

@@ -229,7 +229,7 @@ def terminated(peer: Bare) -> bool:
     return peer.find(events.ConnectionTerminated) is not None
 
 
-async def test_a_peer_that_only_ever_pings_is_asked_to_acknowledge_now_and_then() -> None:
+async def test_a_peer_that_only_pings_is_periodically_asked_to_acknowledge() -> None:
     async with station(kept_packets=40) as here, bare_client(here.endpoint.port, "alice") as peer:
         link = (await here.first()).link
         for number in range(200):

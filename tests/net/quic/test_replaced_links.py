@@ -213,7 +213,7 @@ def test_both_ends_keep_the_same_one_of_two_responsive_links(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", sorted(name for name in CASES if CASES[name].restarted is not None))
-def test_two_starts_of_one_site_that_both_answer_are_twins(name: str) -> None:
+def test_two_responsive_boots_of_one_site_are_twins(name: str) -> None:
     async def runs() -> None:
         case = CASES[name]
         assert case.restarted is not None

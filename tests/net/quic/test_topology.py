@@ -19,7 +19,7 @@ SITES = [bytes([number]) * 16 for number in range(1, 8)]
 A, B, C, D, E, F, G = SITES
 
 
-def test_the_nearest_on_either_side_of_the_ring() -> None:
+def test_neighbours_are_the_nearest_on_each_side_of_the_ring() -> None:
     assert ring_neighbours(D, []) == ring_neighbours(D, [D]) == frozenset()
     assert ring_neighbours(D, [F]) == {F}
     assert ring_neighbours(D, SITES) == {C, E}
@@ -170,7 +170,7 @@ def test_the_mesh_stays_connected_when_members_leave_and_return(sites: list[byte
 
 
 @pytest.mark.parametrize("most", [6, 64])
-def test_with_enough_links_everybody_is_dialed(most: int) -> None:
+def test_every_member_is_dialed_if_the_link_limit_allows(most: int) -> None:
     crowd = Crowd(SITES, most, 1, named=True)
     crowd.run(10)
     assert all(len(peers) == len(SITES) - 1 for peers in crowd.links.values())
