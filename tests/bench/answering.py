@@ -55,7 +55,7 @@ async def _founded(home: Home) -> None:
 
 
 def build(folder: Path, events: int, rows: int) -> None:
-    """Create the home unless it already exists."""
+    """Create and fill the home, reusing one from an earlier run."""
     home = Home(folder)
     if not home.founded:
         home.prepare()

@@ -118,7 +118,7 @@ def one_round(folder: Path) -> dict[str, list[float]]:
 
 
 def measure_costs(folder: Path) -> None:
-    """Return the medians of the per-round ratios."""
+    """Print the medians of the per-round ratios."""
     rounds = [one_round(folder / str(number)) for number in range(ROUNDS)]
     for name in WORKS:
         found = [each[name] for each in rounds]

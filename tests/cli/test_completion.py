@@ -53,7 +53,7 @@ PREPARE = {
 
 @cache
 def known() -> dict[str, Entry]:
-    """Return the words that the parser accepts, by command."""
+    """Return the completion entries of the command tree, by command name."""
     return {entry.name: entry for entry in entries(build_command_tree())}
 
 

@@ -58,7 +58,7 @@ def test_a_crash_leaves_no_core_dump_with_keys() -> None:
         resource.setrlimit(resource.RLIMIT_CORE, before)
 
 
-def test_an_invite_view_hides_the_secret() -> None:
+def test_the_repr_of_an_invite_view_hides_the_invite() -> None:
     assert INVITE not in repr(InviteView(invite=INVITE, expires_ms=1))
 
 

@@ -77,7 +77,7 @@ def windows() -> Windows:
 
 
 def runnable(word: str) -> str:
-    """Remove the characters that systemd forbids in a program path."""
+    """Replace the characters that systemd forbids in a program path."""
     return re.sub(r"[\\'\"]", "_", word)
 
 

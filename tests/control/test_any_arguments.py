@@ -57,7 +57,7 @@ EXAMPLES: Final = 12  # per operation
 
 
 async def _left_in(*_: object) -> LeaveView:
-    """Exclude `leave`, which would end the node's membership."""
+    """Stand in for `leave`, which would end the node's membership."""
     return LeaveView(site="00" * 16, short="00" * 4, name="a", cutoff=(0, 0))
 
 

@@ -25,7 +25,7 @@ def path(tmp_path: Path) -> Path:
 
 
 def alone(path: Path) -> bool:
-    """Whether no draft lies beside the file."""
+    """Return whether no temporary file remains next to the file."""
     return list(path.parent.iterdir()) == [path]
 
 
@@ -98,7 +98,7 @@ def test_a_read_only_file_is_not_changed(path: Path) -> None:
     path.chmod(0o400)
     with pytest.raises(ConfigError, match=r"read-only.*chmod u\+w"):
         change_settings(path, {"port": 2})
-    assert change_settings(path, {"port": 1}).after.config == Config(port=1)  # it says so
+    assert change_settings(path, {"port": 1}).after.config == Config(port=1)  # already set
     assert path.read_text() == "# mine\nport = 1\n"
 
 

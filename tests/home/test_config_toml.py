@@ -35,7 +35,7 @@ def test_a_generated_file_describes_every_setting() -> None:
 
 
 def test_all_errors_are_reported_with_line_numbers() -> None:
-    """Lines within a text or a list are none of a setting."""
+    """Lines inside a multi-line string or list are not mistaken for settings."""
     text = (
         "prot = 1\nname = '''\nport = 2'''\npeers = [\n 'a:1', # port = 3\n 1,\n]\nport = 70000\n[tabel]\nlisten = 1\n"
     )

@@ -40,7 +40,7 @@ with open(sys.argv[1], "r+b") as file:
 
 
 def _is_locked(path: Path) -> bool:
-    """Whether another process is kept from what only the last connection to a database may do."""
+    """Return whether locks stop another process from acting as the database's last connection."""
     return subprocess.run([sys.executable, "-c", LOCKED, str(path)], check=False).returncode == 3
 
 

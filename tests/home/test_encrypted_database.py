@@ -28,7 +28,7 @@ MARK = "marked-text"  # in every value and key of every row here
 
 
 def secrets_of(home: Home) -> list[bytes]:
-    """What must not be readable: names, values, and pieces of every event, row state and record."""
+    """Return the data that must not leak: names, values, and fragments of every event, row state and record."""
     pieces = [MARK.encode(), TABLE.encode(), b"meshnode_log", b"SQLite format"]
     with closing(open_database(home)) as connection:
         for sql in (
@@ -45,14 +45,14 @@ def secrets_of(home: Home) -> list[bytes]:
 
 
 def leaks(home: Home, pieces: list[bytes]) -> list[str]:
-    """Files beside the keys and settings in which one of the pieces can be read."""
+    """Return the files, other than keys and settings, that contain any of the fragments."""
     files = {file: file.read_bytes() for file in home.path.iterdir() if file.name.startswith(("meshnode.db", "."))}
     assert files
     return [f"{file.name}: {piece!r}" for file, data in files.items() for piece in pieces if piece in data]
 
 
 async def worked(node: Node, peer: Node) -> None:
-    """Everything that writes: own rows, a peer's, an import, an invite, a deletion, an eviction, forgetting."""
+    """Exercise every write path: local and remote rows, import, invite, delete, evict and forget."""
     await add_notes(node, peer)
     await linked(node, peer)
     for number in range(40):
@@ -67,7 +67,7 @@ async def worked(node: Node, peer: Node) -> None:
 
 @pytest.mark.parametrize("encrypt", [True, False])
 async def test_no_file_contains_plaintext_events_or_rows(tmp_path: Path, encrypt: bool) -> None:
-    """The home that is not encrypted shows that the search finds what is there."""
+    """An unencrypted home is the control, which shows that the search works."""
     ports = free_port(), free_port()
     home = Home(tmp_path / "n", encrypt=encrypt)
     async with Node(home, config=loopback(port=ports[0], name="n")) as node:
@@ -93,7 +93,7 @@ async def test_no_file_contains_plaintext_events_or_rows(tmp_path: Path, encrypt
 
 
 def temporary_files() -> set[str]:
-    """SQLite's temporary files that this process has open; they have no name any more."""
+    """Return the unlinked SQLite temporary files that this process has open."""
     links = []
     for descriptor in os.listdir("/proc/self/fd"):
         try:
@@ -104,7 +104,7 @@ def temporary_files() -> set[str]:
 
 
 def spilled(connection: Any) -> bool:
-    """Whether sorting, a savepoint or VACUUM put something into a temporary file."""
+    """Return whether a sort, a savepoint or VACUUM wrote to a temporary file."""
     seen: set[str] = set()
 
     def look() -> int:
@@ -172,7 +172,7 @@ async def test_a_wrong_key_gives_a_clear_error(tmp_path: Path) -> None:
     for verb in (["status"], ["invite"], ["up"]):
         refused = await meshnode(*verb, home=tmp_path / "b")
         assert (refused.code, "site key" in refused.err) == (1, True), refused
-        assert refused.err.count("\n") == 1, refused  # nothing of the library's own
+        assert refused.err.count("\n") == 1, refused  # no extra output from the library
     (tmp_path / "b" / "meshnode.db").write_bytes(bytes(range(256)) * 16)
     damaged = await meshnode("status", home=tmp_path / "b")
     assert (damaged.code, "damaged" in damaged.err) == (1, True), damaged
@@ -211,11 +211,11 @@ async def test_an_application_opens_its_tables_through_the_package(tmp_path: Pat
         open_database(tmp_path / "nowhere")
     with pytest.raises(IdentityError, match="wrong passphrase"):
         open_database(Home(tmp_path / "e", passphrase="other"))
-    with closing(open_database(tmp_path / "p")) as connection:  # nothing is opened by a key
+    with closing(open_database(tmp_path / "p")) as connection:  # needs no key
         assert connection.execute("SELECT a FROM own").fetchall() == [(1,)]
 
 
-# Ends the process before, or behind, the one moment in which the database gets its other key.
+# Crashes the process just before or after the database is rekeyed.
 DIES = """
 import os, sys, asyncio
 from meshnode import Home
@@ -244,7 +244,7 @@ async def test_another_device_has_another_key(tmp_path: Path, when: str) -> None
             await renewal.renew(home, invite)
         else:
             assert (await run_code(DIES, when, str(home.path), invite)).code == 9
-            assert (await meshnode("status", home=home.path)).code == 0  # reading settles nothing, and reads
+            assert (await meshnode("status", home=home.path)).code == 0  # reads work without finishing the rekey
         async with Node(home, config=loopback(port)) as b:
             assert (await b.status()).publishing
             await add_notes(b)

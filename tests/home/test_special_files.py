@@ -23,7 +23,7 @@ def pipe(tmp_path: Path) -> Path:
 
 
 def test_a_pipe_is_rejected(pipe: Path) -> None:
-    """A node that waits for a writer in a thread cannot even be stopped."""
+    """A node with a thread blocked on a pipe could not even be stopped."""
     with pytest.raises(UsageError, match="not a regular file"):
         BundleReader(pipe)
     with pytest.raises(ConfigError, match="not a regular file"):

@@ -31,7 +31,7 @@ BETWEEN_CLASSES = {
     "Subscription": {"run"},
     "Home": None,  # accepted by `Node`, but its methods are internal
 }
-"""What classes of the package call of each other, and no program does."""
+"""Members that meshnode classes call on each other, and that applications do not use."""
 
 
 def public_members(name: str, value: Any) -> Iterator[Callable[..., Any]]:

@@ -35,19 +35,19 @@ from meshnode.limits import (
 CASES = int(os.environ.get("MESHNODE_CASES", "1"))
 OFFERED_BYTES = 64 * 2**20 * CASES
 GROWTH_BYTES = 64 * 2**20
-EVENTS, TITLE = 30, "x" * 60_000  # of each frame: nearly as large as frames can be
-ENOUGH_BYTES = 4 * 2**20  # unsent: flow control holds the rest back
-STILL_S = 0.3  # seconds without a byte leaving, after which a link is given up for a new one
+EVENTS, TITLE = 30, "x" * 60_000  # per frame, close to the maximum frame size
+ENOUGH_BYTES = 4 * 2**20  # this much unsent data means that flow control is blocking
+STILL_S = 0.3  # reconnect after this long without progress
 
 
 class Standing:
-    """A node in a process of its own, and the peer that is a member of its mesh."""
+    """A node subprocess, and an independent peer in its mesh."""
 
     def __init__(self, process: asyncio.subprocess.Process, port: int, peer: Foreigner) -> None:
         self.process, self.port, self.peer = process, port, peer
 
     async def turn(self) -> None:
-        """Let the writer stand still, or go on."""
+        """Block or release the writer."""
         assert self.process.stdin is not None
         assert self.process.stdout is not None
         self.process.stdin.write(b"\n")
@@ -56,7 +56,7 @@ class Standing:
 
 @asynccontextmanager
 async def standing_node(home: Path) -> AsyncIterator[Standing]:
-    """One whose writer can be made to stand still."""
+    """Run a node whose writer can be blocked."""
     script = Path(__file__).parent.parent / "support" / "standing_node.py"
     process = await asyncio.create_subprocess_exec(
         sys.executable,
@@ -83,20 +83,20 @@ async def standing_node(home: Path) -> AsyncIterator[Standing]:
 
 
 def unsent(link: Link) -> int:
-    """Bytes of the peer's event stream that its flow control holds back or nobody acknowledged."""
+    """Return the bytes on the peer's event stream that are unsent or unacknowledged."""
     stream = link.wire.quic._streams.get(link._out)
     return 0 if stream is None else len(stream.sender._buffer)
 
 
 def gone(link: Link) -> int:
-    """How many bytes of the peer's event stream were acknowledged by QUIC."""
+    """Return the bytes on the peer's event stream that QUIC has acknowledged."""
     return int(link.wire.quic._streams[link._out].sender._buffer_start)
 
 
 async def pour(link: Link, events: list[bytes]) -> tuple[int, int]:
-    """Frames without waiting for any ack, until no byte leaves any more or the node ends the link.
+    """Send frames without waiting for acks, until the stream blocks or the node disconnects.
 
-    How many bytes were offered, and how many of them left.
+    Return the number of bytes written and the number actually sent.
     """
     loop, offered, number = asyncio.get_running_loop(), 0, 0
     moved_at = loop.time()
@@ -142,7 +142,7 @@ async def test_flooding_a_blocked_writer_uses_bounded_memory(tmp_path: Path) -> 
 
 
 async def goes_on(node: Standing, event: bytes) -> bool:
-    """Whether an event is acknowledged, once the work of the links before has ended."""
+    """Return whether the node acknowledges an event after finishing the work of earlier connections."""
     async with asyncio.timeout(PATIENCE_S):
         while True:
             with suppress(Ended):
@@ -177,10 +177,10 @@ async def test_a_peer_that_never_acknowledges_costs_its_window_and_no_more(tmp_p
 
 @asynccontextmanager
 async def standing_writer(here: Here) -> AsyncIterator[None]:
-    """The writer of a node in this process stands still within the block."""
+    """Block an in-process node's writer for the duration of the context."""
     go = threading.Event()
     standing = asyncio.create_task(here.node.storage.write(lambda _engine: go.wait()))
-    await asyncio.sleep(0)  # it is queued before whatever comes now
+    await asyncio.sleep(0)  # queue the blocking job first
     try:
         yield
     finally:
@@ -200,7 +200,7 @@ async def test_uncommitted_frames_keep_the_receive_window_closed(tmp_path: Path)
                 link.open(epoch=random_bytes(8), at=1)
                 sent = [link.offer(events=[event] * EVENTS) for _ in range(WINDOW_FRAMES)]
                 before = -1
-                while before < gone(link):  # until no further byte leaves
+                while before < gone(link):  # until the stream blocks
                     before = gone(link)
                     await link.wire.ping()
                 held = driver.session.uncommitted_bytes

@@ -15,7 +15,7 @@ from support.foreign_wire import connection
 
 @asynccontextmanager
 async def process(home: Path) -> AsyncIterator[tuple[asyncio.subprocess.Process, int]]:
-    """`meshnode up` as a process of its own, from when it said that it runs."""
+    """Start `meshnode up` in a subprocess and wait until it reports that it is running."""
     port = free_port()
     command = ["-m", "meshnode", "--home", str(home), "up", "--listen", "127.0.0.1", "--port", str(port)]
     up = await asyncio.create_subprocess_exec(
@@ -34,13 +34,13 @@ async def process(home: Path) -> AsyncIterator[tuple[asyncio.subprocess.Process,
 
 
 async def killed(up: asyncio.subprocess.Process) -> None:
-    """As by a power cut, for all that a process can see."""
+    """Kill the process, which to the process looks like a power loss."""
     up.kill()
     await up.wait()
 
 
 async def prepared(home: Path) -> Foreigner:
-    """A member of the mesh of a node that has something to say."""
+    """Pair a peer with a node that has events to send."""
     async with running(home) as here:
         await here.put("a", "x" * 200_000)
         await here.put("b", "y" * 200_000)
@@ -76,7 +76,7 @@ async def test_frames_are_staged_before_they_are_sent(tmp_path: Path) -> None:
         assert [(await link.got()).data for _ in first] == [got.data for got in first]
         for got in first:
             link.keep(got)
-        await link.answered(what="table", schema="none", table="none")  # the acks before it were read
+        await link.answered(what="table", schema="none", table="none")  # barrier: the earlier acks were read
         await killed(up)
     async with process(tmp_path) as (_, port), peer.greeted(port) as link:
         assert (await link.opening())["next"] > first[-1].no, "what was settled is not sent again"

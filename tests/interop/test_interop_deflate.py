@@ -10,7 +10,7 @@ from support.foreign_peer import Got, Link
 
 
 async def until(link: Link, t: str) -> Got:
-    """The node's next frame of a kind, not acknowledged; those before it are."""
+    """Return the next frame of this type unacknowledged, after acknowledging those before it."""
     while (got := await link.got()).t != t:
         link.keep(got)
     return got

@@ -18,7 +18,7 @@ COUNTER_MAX = 2**63 - 1
 
 
 async def silent(link: Link) -> None:
-    """Nothing more is on the event stream once a frame of ours was handled."""
+    """Assert that the event stream is empty after the node has handled one of our frames."""
     if link.peer.last is None:
         link.open()
     await link.offered(link.peer.event({"id": random_bytes(4).hex()}, {"title": "barrier"}))
@@ -32,7 +32,7 @@ async def test_only_hello_is_sent_before_the_peers_hello(tmp_path: Path) -> None
         peer = await here.member()
         async with peer.dial(here.port) as link:
             hello = framed(encode(peer.greeting()))
-            link.wire.write(0, hello[:40])  # as the server, the node can say its own from now on
+            link.wire.write(0, hello[:40])  # opens the control stream, so the node can send its hello
             await link.greeting()
             await here.put("b")
             await link.wire.ping()
@@ -49,7 +49,7 @@ async def test_events_that_overtook_the_hello_wait_for_it(tmp_path: Path) -> Non
             hello = framed(encode(peer.greeting()))
             link.wire.write(0, hello[:40])
             await link.greeting()
-            link.open()  # the node's hello was read: this side may go on, though its own is still on its way
+            link.open()  # allowed after reading the node's hello, even while ours is in flight
             sent = link.offer(events=[peer.event({"id": "early"}, {})])
             await link.wire.ping()
             assert await here.node.get("notes", {"id": "early"}) is None
@@ -70,7 +70,7 @@ async def test_a_clock_offset_is_reported(tmp_path: Path) -> None:
         async def ended() -> bool:
             return await here.noticed("clock-offset") == 0
 
-        async with peer.greeted(here.port):  # set right
+        async with peer.greeted(here.port):  # with the correct clock
             await until(here.node, ended)
 
 

@@ -114,7 +114,7 @@ HELLOS: dict[str, tuple[int, dict[str, Any]]] = {
 
 
 async def ended(link: Link, case: str) -> int:
-    """The close code; says which case it was that did not end."""
+    """Return the close code. If the connection stays open, fail with the name of the case."""
     try:
         return (await link.wire.end())[0]
     except TimeoutError:
@@ -129,7 +129,7 @@ async def test_a_malformed_frame_is_a_protocol_error(tmp_path: Path) -> None:
                 misbehave(link)
                 assert await ended(link, case) == 1, case
             peer.last, peer.epoch = None, random_bytes(8)
-        async with peer.greeted(here.port) as link:  # the node lives on
+        async with peer.greeted(here.port) as link:  # the node is still running
             link.open()
             await link.offered(peer.event({"id": "a"}, {}))
 
@@ -207,7 +207,7 @@ async def test_frames_may_come_in_any_pieces(tmp_path: Path) -> None:
 
 
 async def test_extreme_64_bit_numbers_cause_at_most_a_protocol_error(tmp_path: Path) -> None:
-    """Never code 9: what a peer sends is no failure of the node."""
+    """Never code 9: peer input must not cause an internal error."""
     largest: dict[str, Say] = {
         "wall": lambda link: None,
         "open": lambda link: (link.open(at=U64), link.offer(no=U64, events=[])),
@@ -236,7 +236,7 @@ async def test_extreme_64_bit_numbers_cause_at_most_a_protocol_error(tmp_path: P
                     link.open(epoch=random_bytes(8), at=1)
                     link.offer(events=[peer.event({"id": "b"}, {})])
                     while (await link.control("ack"))["epoch"] != peer.epoch:
-                        pass  # of what the case itself offered
+                        pass  # skip replies to the case's own frames
                 except Ended:
                     ends[case] = (await link.wire.end())[0]
         assert {case: code for case, code in ends.items() if code != 1} == {}

@@ -25,7 +25,7 @@ def _is_ended_by_tls(wire: Any, alert: AlertDescription) -> bool:
 
 
 def _certificates(peer: Foreigner, member: Foreigner) -> dict[str, list[Certificate]]:
-    """Certificates that authenticate nobody."""
+    """Build certificates that must fail authentication."""
     site, mesh = peer.site, peer.mesh
     other = Site(random_bytes(32))
     own = certificate_for(site, mesh)
@@ -135,11 +135,11 @@ async def test_a_site_not_yet_known_introduces_itself(tmp_path: Path) -> None:
                 ack = await link.offered(new.event({"id": "new"}, {"title": "mine"}))
                 assert (ack["rejected"], ack["held"], ack["dropped"]) == ([], 0, 0)
             async with new.greeted(here.port):
-                pass  # it is known from now on
+                pass  # the site is now known
 
 
 def _chain(peer: Foreigner, founder: Site, new: Foreigner) -> list[bytes]:
-    """Records of an authority nobody heard of, and its vouch, in an order that does not help."""
+    """Build the records of an unknown authority and its vouch, out of dependency order."""
     authority = Site(random_bytes(32))
     chain = [
         founder.vouch(peer.mesh, authority, peer.hlc()),
@@ -201,7 +201,7 @@ async def test_retired_sites_get_code_4(tmp_path: Path) -> None:
 
 @asynccontextmanager
 async def crossed(tmp_path: Path, *, node_is_smaller: bool) -> AsyncIterator[tuple[Here, Foreigner, Link, Link]]:
-    """A link that the peer opened, and one that the node opened after it; both have greeted."""
+    """Open one connection from the peer and then one from the node, exchanging hellos on both."""
     async with AsyncExitStack() as stack:
         here_at = await stack.enter_async_context(running(tmp_path))
         site = Site(random_bytes(32))
@@ -246,7 +246,7 @@ async def test_simultaneous_dials_keep_the_live_connection(tmp_path: Path) -> No
     async with AsyncExitStack() as stack:
         here_at = await stack.enter_async_context(running(tmp_path))
         peer = await here_at.member()
-        while (await here_at.node.status()).site > peer.site.site.hex():  # the node's own link would stay
+        while (await here_at.node.status()).site > peer.site.site.hex():  # so that the node's connection is preferred
             peer = await here_at.member()
         await stack.aclose()
         listening = await stack.enter_async_context(listener(peer.certificate()))
@@ -322,7 +322,7 @@ async def test_an_invite_has_the_required_fields(tmp_path: Path) -> None:
 
 
 async def refusal(peer: Foreigner, here: Here, content: dict[str, Any], **hello: Any) -> tuple[int, str]:
-    """How a ceremony ends that gets no further than its first step."""
+    """Return how a handshake closes when it is refused at the first step."""
     async with pairing(peer, here.port, content) as ceremony:
         ceremony.hello(**hello)
         return await ceremony.wire.end()
@@ -330,7 +330,7 @@ async def refusal(peer: Foreigner, here: Here, content: dict[str, Any], **hello:
 
 async def test_expired_consumed_and_unknown_look_alike(tmp_path: Path) -> None:
     async with running(tmp_path) as here:
-        await here.node.invite(60_000)  # keeps the door open
+        await here.node.invite(60_000)  # keeps pairing enabled
         peer = Foreigner.create()
         consumed = (await here.node.invite(60_000)).invite
         await pair(Foreigner.create(), here.port, consumed)
@@ -349,7 +349,7 @@ async def test_expired_consumed_and_unknown_look_alike(tmp_path: Path) -> None:
 
 
 async def _end_of(ceremony: Any) -> tuple[int, str]:
-    """How it ends for somebody who holds the secret."""
+    """Return how the handshake closes for a joiner that has the secret."""
     from support.foreign_wire import Ended
 
     try:
@@ -361,7 +361,7 @@ async def _end_of(ceremony: Any) -> tuple[int, str]:
     return await ceremony.wire.end()
 
 
-PROOFS = {"mac", "sig", "public key"}  # what is no frame of §10 at all is a protocol-error instead
+PROOFS = {"mac", "sig", "public key"}  # the other cases are malformed under §10 and give protocol-error
 WRONG: dict[str, Callable[[Any], dict[str, Any]]] = {
     "mac": lambda ceremony: {"mac": bytes(32)},
     "sig": lambda ceremony: {"sig": bytes(64)},
@@ -393,7 +393,7 @@ async def test_five_wrong_proofs_burn_an_invite(tmp_path: Path, tries: int) -> N
         text = (await here.node.invite(60_000)).invite
         invite = peer.take_invite(text)
         for _ in range(3):
-            assert (await refusal(peer, here, invite, invite=random_bytes(8)))[0] == 2  # burns nothing
+            assert (await refusal(peer, here, invite, invite=random_bytes(8)))[0] == 2  # uses no attempt
         for _ in range(tries):
             async with pairing(peer, here.port, invite) as ceremony:
                 ceremony.hello()

@@ -23,7 +23,7 @@ BOTH = "ssp/1 ssp-pair/1"
 
 @asynccontextmanager
 async def joining(home: Path, **invite: Any) -> AsyncIterator[tuple[Foreigner, Listener, Inviter, asyncio.Task[Any]]]:
-    """A device that joins, at the moment its connection has come."""
+    """Start a joining device and wait for its connection."""
     peer, secret = found(), random_bytes(16)
     certificate = peer.certificate()
     async with listener(certificate, alpn=BOTH) as listening:
@@ -121,7 +121,7 @@ async def test_an_invite_that_was_mistyped_or_expired_is_not_dialed(tmp_path: Pa
 
 @asynccontextmanager
 async def dialed(tmp_path: Path, certificates: Callable[[Foreigner], list[Certificate]]) -> AsyncIterator[Any]:
-    """The node dials a listener with these certificates."""
+    """Make the node dial a listener that presents these certificates."""
     async with running(tmp_path) as here:
         member = await here.member()
     async with (
@@ -161,4 +161,4 @@ async def test_a_link_that_ends_while_the_node_stops_leaves_nothing_behind(tmp_p
 
 async def test_a_node_may_stop_at_the_moment_a_link_comes_up(tmp_path: Path) -> None:
     async with dialed(tmp_path, lambda member: [member.certificate()]) as (_, _, wire):
-        assert wire.connected  # and not a word was said on it
+        assert wire.connected  # no frames were exchanged

@@ -19,22 +19,22 @@ LONG_AGO = 3_600_000  # milliseconds
 
 
 async def told(link: Link, *records: bytes) -> Frame:
-    """Offer records; the ack."""
+    """Send records and return the ack."""
     return await link.acked(link.offer("records", records=list(records)))
 
 
 async def members(here: Here) -> dict[str, tuple[str, bool]]:
-    """Of each member its role and whether it is retired."""
+    """Return each member's role and whether it is retired."""
     return {view.site: (view.role, view.retired) for view in await here.node.members()}
 
 
 def known_to(peer: Foreigner, site: Site) -> Foreigner:
-    """A peer with that key, of the same mesh."""
+    """Create a peer with this key in the same mesh."""
     return Foreigner(site, "other", peer.mesh, peer.node, peer.founder, dict(peer.keys))
 
 
 async def turned_away(here: Here, peer: Foreigner, *shown: bytes) -> int:
-    """The code with which a site that introduces itself by these records is refused."""
+    """Introduce a site with these records and return the code with which it is refused."""
     async with peer.dial(here.port) as link:
         if shown:
             link.say({"t": "introduce", "records": list(shown)})
@@ -72,7 +72,7 @@ async def test_a_backdated_vouch_by_a_stolen_authority_admits_no_device(tmp_path
             assert (await here.title("g"), await here.title("h")) == (None, "by the honest one")
         assert await turned_away(here, known_to(thief, guest), *thief.records, *backdated) == 3
         async with known_to(thief, honest).greeted(here.port):
-            pass  # whom it let in before stays
+            pass  # devices that it admitted earlier remain members
         standing = await members(here)
         assert guest.site.hex() not in standing
         assert standing[member.site.site.hex()] == ("member", False)
@@ -84,12 +84,12 @@ async def test_a_junior_authority_cannot_affect_a_senior_one(tmp_path: Path) -> 
         junior, other = await here.member("junior"), await here.member("other")
         mesh, node, founder = junior.mesh, Site(random_bytes(32)), here.recovery()
         await here.node.set_role("junior", "authority")
-        node.site = junior.node  # as a subject of records nothing but the id counts
+        node.site = junior.node  # a record's subject needs only an id
         standing = await members(here)
         old = (now_ms() - LONG_AGO, 0)
         hostile = [
             record
-            for issued in (junior.hlc(), old)  # from now on, and as if it had been there first
+            for issued in (junior.hlc(), old)  # current and backdated
             for record in (
                 junior.site.role(mesh, node, "reader", issued),
                 junior.site.retirement(mesh, node, (0, 0), issued),
@@ -106,7 +106,7 @@ async def test_a_junior_authority_cannot_affect_a_senior_one(tmp_path: Path) -> 
             assert (ack["rejected"], ack["dropped"]) == ([], 0)
             assert await members(here) == standing
             await here.put("a", "the senior still writes")
-            await link.wire.ping()  # and its links stand
+            await link.wire.ping()  # the connection stays open
         assert (await here.node.retire("junior")).kind == "retirement", "and still retires the junior"
         assert (await members(here))[junior.site.site.hex()] == ("authority", True)
 
@@ -206,13 +206,13 @@ async def test_a_node_accepts_its_proven_retirement(tmp_path: Path) -> None:
             assert not (await here.node.status()).retired
 
         async def claimed() -> bool:
-            return await here.noticed("retired-claim") == 1  # one notice for a peer that says so all the time
+            return await here.noticed("retired-claim") == 1  # repeated claims give one notice
 
         await until(here.node, claimed)
         await here.put("b", "still written")
         await closed_by_peer(peer, here, [founder.retirement(mesh, node, at, at)])
 
-        async def retired() -> bool:  # the notice is on disk with the records, the walk's result is there before that
+        async def retired() -> bool:  # membership changes before the notice is committed with the records
             return (await here.node.status()).retired and await here.noticed("own-retirement") == 1
 
         await until(here.node, retired)
@@ -239,7 +239,7 @@ async def test_a_refused_node_redials_once_to_learn_why(tmp_path: Path) -> None:
         node.site = peer.node
         at = (now_ms() + 1, 0)
         link.say({"t": "introduce", "records": [here.recovery().retirement(peer.mesh, node, at, at)]})
-        with suppress(Ended):  # the node leaves, perhaps before it answers
+        with suppress(Ended):  # the node may disconnect before it answers
             await link.wire.ping()
         link.wire.close(4, "the site is retired")
 
@@ -250,11 +250,11 @@ async def test_a_refused_node_redials_once_to_learn_why(tmp_path: Path) -> None:
 
 
 async def closed_by_peer(peer: Foreigner, here: Here, shown: list[bytes]) -> None:
-    """The peer shows these records and closes with code 4."""
+    """Send these records, then close with code 4."""
     async with peer.dial(here.port) as link:
         link.say({"t": "introduce", "records": shown})
         link.hello()
         await link.greeting()
-        with suppress(Ended):  # a node that believes them leaves, perhaps before it answers
+        with suppress(Ended):  # a node that accepts the records may disconnect before it answers
             await link.wire.ping()
         link.wire.close(4, "the site is retired")

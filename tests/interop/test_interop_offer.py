@@ -16,7 +16,7 @@ DEFLATE = {"features": ["deflate"]}
 
 
 async def brought(here: Here, author: Foreigner, *titles: str) -> list[tuple[bytes, Any, bytes]]:
-    """Events of an author, which the node has from it: what an offer of them names, and their bytes."""
+    """Send an author's events to the node, and return their offer entries and bytes."""
     events = []
     async with author.greeted(here.port) as link:
         await link.took_until("records")
@@ -30,7 +30,7 @@ async def brought(here: Here, author: Foreigner, *titles: str) -> list[tuple[byt
 
 
 async def until(link: Link, t: str) -> Got:
-    """The node's next frame of a kind, not acknowledged; those before it are."""
+    """Return the next frame of this type unacknowledged, after acknowledging those before it."""
     while (got := await link.got()).t != t:
         link.keep(got)
     return got
@@ -41,7 +41,7 @@ def names(events: list[tuple[bytes, Any, bytes]]) -> list[bytes]:
 
 
 async def nothing_is_offered(link: Link) -> None:
-    """A barrier on both streams brings no offer."""
+    """Assert that no offer arrives before a barrier on both streams."""
     assert {got.t for got in await link.answered(what="table", schema="none", table="none")} == {"answered"}
 
 
@@ -90,7 +90,7 @@ async def test_an_event_waits_while_its_author_is_linked_and_is_offered_once_tha
         events = await brought(here, author, "one")
         async with peer.greeted(here.port, **OFFER) as link:
             await link.took_until("records")
-            await nothing_is_offered(link)  # this peer did not say yet whom it is linked to
+            await nothing_is_offered(link)  # the peer has not reported its connections yet
             link.say({"t": "links", "sites": [author.site.site]})
             await nothing_is_offered(link)
             link.say({"t": "links", "sites": []})

@@ -32,7 +32,7 @@ async def tries_of(here: Here, invite_id: str) -> int:
 
 
 async def test_approval_works_with_a_base_profile_peer(tmp_path: Path) -> None:
-    """It knows nothing of questions: it waits, and the answer comes."""
+    """The peer is unaware of approval and simply waits for the reply."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
         peer = Foreigner.create()
@@ -42,7 +42,7 @@ async def test_approval_works_with_a_base_profile_peer(tmp_path: Path) -> None:
             ceremony.prove()
             asked = await here.node.invited(view.id, timeout_s=PATIENCE_S)
             assert (asked.state, asked.who is not None and asked.who.name) == ("asks", "foreigner")
-            assert not ceremony.wire.received.get(0)  # not a word beyond `pair-open`
+            assert not ceremony.wire.received.get(0)  # nothing after `pair-open`
             await here.node.decide(peer.site.site.hex(), approve=True)
             peer.learn_all(await ceremony.paired())
             ceremony.wire.close(0)
@@ -64,7 +64,7 @@ async def test_an_unapproved_joiner_is_closed_with_code_2(tmp_path: Path, monkey
 
 
 async def test_a_non_member_cannot_use_up_an_invite(tmp_path: Path) -> None:
-    """Nobody without the secret knows the id, and whoever does not prove anything costs the invite nothing."""
+    """The id is derived from the secret, and a joiner that sends no proof uses no attempt."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000, confirm=True)
         stranger = Foreigner.create()
@@ -75,7 +75,7 @@ async def test_a_non_member_cannot_use_up_an_invite(tmp_path: Path) -> None:
                     link.hello(invite=random_bytes(8))
                     assert (await link.wire.end())[0] == 2
                 elif number % 3 == 1:
-                    link.hello()  # even with the id: it leaves without a proof
+                    link.hello()  # knows the id, but disconnects without a proof
                     await link.opened()
                     link.wire.close(0)
                 else:
@@ -107,7 +107,7 @@ async def test_swapped_nonces_and_another_invites_secret_are_wrong_proofs(tmp_pa
 
 
 async def test_a_proof_made_for_another_link_cannot_be_relayed(tmp_path: Path) -> None:
-    """Somebody in the middle has the joiner prove itself, and hands that on over a link of its own, on either key."""
+    """A man in the middle forwards the joiner's proof on its own connection, with either key."""
     async with running(tmp_path) as here:
         view = await here.node.invite(60_000)
         joiner, middle = Foreigner.create(), Foreigner.create()
@@ -128,7 +128,7 @@ async def test_a_proof_made_for_another_link_cannot_be_relayed(tmp_path: Path) -
 
 
 async def opened(here: Here) -> int:
-    """The port where the node is open to nearby devices."""
+    """Open nearby pairing and return its port."""
     return int((await here.node.nearby_open()).addresses[0].rpartition(":")[2])
 
 
@@ -156,7 +156,7 @@ async def test_an_independent_guest_is_admitted(tmp_path: Path) -> None:
 async def test_silent_connections_do_not_block_a_guest(tmp_path: Path) -> None:
     async with running(tmp_path) as here, AsyncExitStack() as strangers:
         port = await opened(here)
-        for _ in range(2 * MAX_HANDSHAKES):  # each is there, and says nothing
+        for _ in range(2 * MAX_HANDSHAKES):  # each connects and stays silent
             stranger = await strangers.enter_async_context(visiting(port, Site(random_bytes(32))))
             stranger.say("near-hello", commit=stranger.committed(), name="stranger")
         async with visiting(port, Site(random_bytes(32))) as guest:
@@ -238,7 +238,7 @@ async def test_a_welcome_requires_both_confirmations(tmp_path: Path) -> None:
 
 
 async def test_a_relayed_handshake_shows_no_code(tmp_path: Path) -> None:
-    """The middle hands every frame on as it is: commitments are of the ends that TLS proved, so the first one fails."""
+    """The relay forwards frames unchanged. Commitments are bound to the TLS endpoints, so the first one fails."""
     middle, asked = Site(random_bytes(32)), []
 
     async def yes(comparison: CodeComparison) -> bool:
@@ -265,12 +265,12 @@ async def test_a_relayed_handshake_shows_no_code(tmp_path: Path) -> None:
         with pytest.raises(PairingError):
             await guest
         assert asked == []
-        assert (await here.node.nearby()).state == "open"  # nothing was compared: it waits for an honest one
+        assert (await here.node.nearby()).state == "open"  # no code was shown, so pairing stays open
         assert await here.node.peers() == []
 
 
 async def test_a_guest_that_breaks_its_commitment_learns_no_nonce(tmp_path: Path) -> None:
-    """Or it could choose its own nonce after the host's, and with it the digits."""
+    """Otherwise the guest could control the code by choosing its nonce after seeing the host's."""
     async with running(tmp_path) as here:
         port = await opened(here)
         async with visiting(port, Site(random_bytes(32))) as guest:

@@ -14,13 +14,13 @@ from meshnode.limits import STORED_ACK_WINDOWS, WINDOW_FRAMES
 
 
 async def stored_bytes(link: Link, sent: Sent) -> bytes:
-    """Send a frame as it was and take the bytes of the ack."""
+    """Resend a frame unchanged and return the bytes of its ack."""
     link.show(sent.data)
     return await link.control_bytes("ack")
 
 
 async def barrier(link: Link) -> list[str]:
-    """Handled: all that was said before on both streams. The kinds of control frames that came so far."""
+    """Wait until all earlier frames on both streams are handled. Return the control frame types received."""
     await link.answered(what="table", schema="none", table="none")
     await link.wire.ping()
     while link.wire.received.get(0):
@@ -29,12 +29,12 @@ async def barrier(link: Link) -> list[str]:
 
 
 def ack_of(*, rejected: list[int] | None = None, held: int = 0, dropped: int = 0) -> dict[str, Any]:
-    """What an ack says of the events in a frame."""
+    """Build the expected event outcomes of an ack."""
     return {"rejected": rejected or [], "held": held, "dropped": dropped}
 
 
 def said(ack: dict[str, Any]) -> dict[str, Any]:
-    """The same of an ack."""
+    """Extract the event outcomes from an ack, for comparison with `ack_of`."""
     return {name: ack[name] for name in ("rejected", "held", "dropped")}
 
 
@@ -56,7 +56,7 @@ async def test_events_are_applied_and_duplicates_ignored(tmp_path: Path) -> None
 
 
 def _variants(peer: Foreigner) -> list[tuple[str, bytes]]:
-    """(what the ack counts it as, event) of every verdict that a peer can bring about by an event alone."""
+    """Return (ack category, event) for every verdict that an event alone can cause."""
     key, columns = {"id": "v"}, {"title": "v"}
     good = peer.event(key, columns)
     stranger, mesh = Site(random_bytes(32)), peer.mesh
@@ -102,7 +102,7 @@ def _variants(peer: Foreigner) -> list[tuple[str, bytes]]:
         (
             "rejected",
             peer.event(key, columns, (2**64 - 1, 2**64 - 1), table="reserved.name"),
-        ),  # skew is looked at first
+        ),  # skew is checked first
         ("dropped", peer.event(key, columns, table="meshnode_log")),
         ("dropped", peer.event(key, columns, table="SQLITE_master")),
         ("dropped", peer.event(key, columns, table="a.b")),
@@ -365,7 +365,7 @@ async def test_records_in_any_order_make_a_member(tmp_path: Path) -> None:
                 assert said(await link.offered(event)) == ack_of(dropped=1)
                 assert said(await link.acked(link.offer("records", records=[record]))) == ack_of()
             request = await link.control("request")
-            while request.get("site") != device.site:  # its history, dropped before
+            while request.get("site") != device.site:  # the node requests the history that it dropped
                 request = await link.control("request")
             assert said(await link.offered(event)) == ack_of()
             assert await here.title("a") == "relayed"

@@ -36,7 +36,7 @@ async def test_revoked_events_are_purged(tmp_path: Path) -> None:
             await link.offered(early, author.event({"id": "a"}, {"title": "late"}, late))
             assert await here.title("a") == "late"
             while sum(len(link.events_in([got])) for got in [await link.took()]) < 2:
-                pass  # both were relayed before one of them is taken back
+                pass  # both events are relayed before one is purged
             record = here.recovery().retirement(peer.mesh, author.site, cutoff, author.hlc())
             await link.acked(link.offer("records", records=[record]))
             answer = await link.answered(what="site", site=author.site.site)

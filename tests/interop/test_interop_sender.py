@@ -15,7 +15,7 @@ from meshnode.limits import WINDOW_FRAMES
 
 
 async def quiet(link: Link) -> None:
-    """Nothing more comes on the event stream: the node handled a frame of ours and a PING after whatever it had."""
+    """Assert that the event stream is empty after the node has handled one of our frames and a PING."""
     if link.peer.last is None:
         link.open()
     await link.offered(link.peer.event({"id": random_bytes(4).hex()}, {"title": "barrier"}))
@@ -24,7 +24,7 @@ async def quiet(link: Link) -> None:
 
 
 def keys_of(link: Link, frames: list[Got]) -> list[str]:
-    """The ids of the rows that frames carry, in order."""
+    """Return the row ids in the frames, in order."""
     return [event["row_key"]["id"] for event in link.events_in(frames)]
 
 
@@ -100,14 +100,14 @@ async def test_staged_frames_are_replayed_byte_for_byte(tmp_path: Path) -> None:
         held = peer.inbound
         assert held is not None
         assert held.next == 1
-        async with peer.greeted(here.port) as link:  # nothing of it was kept
+        async with peer.greeted(here.port) as link:  # the peer stored nothing
             assert (await link.opening())["epoch"] == held.epoch
             assert [(await link.got()).data for _ in first] == [got.data for got in first]
-        held.next, held.digest = 3, digest(first[1].data)  # all of it was kept, both acks were lost
+        held.next, held.digest = 3, digest(first[1].data)  # both frames stored, both acks lost
         async with peer.greeted(here.port) as link:
             assert await link.opening() == {"t": "open", "epoch": held.epoch, "next": 1}, "hello settles nothing"
             assert [(await link.got()).data for _ in first] == [got.data for got in first]
-    async with running(tmp_path) as here, peer.greeted(here.port) as link:  # the node was started anew
+    async with running(tmp_path) as here, peer.greeted(here.port) as link:  # after a restart
         assert await link.opening() == {"t": "open", "epoch": held.epoch, "next": 1}
         again = [await link.got(), await link.got()]
         assert [got.data for got in again] == [got.data for got in first]
@@ -143,13 +143,13 @@ async def test_absent_or_older_state_gets_a_new_epoch_at_genesis_once_a_minute(t
                 again = await link.took_until("batch")
                 assert [got.frame.get("records") for got in again] == [got.frame.get("records") for got in before]
                 assert keys_of(link, again) == keys_of(link, before), case
-                link.ack(before[0])  # an ack for an earlier epoch is no news
+                link.ack(before[0])  # an ack for an earlier epoch is ignored
                 await quiet(link)
             assert peer.inbound is not None
             peer.inbound = claim(peer.inbound)
             async with peer.greeted(here.port) as link:
                 await here.put("b")
-                await quiet(link)  # until a minute is over; the link stays
+                await quiet(link)  # paused for a minute, but still connected
 
 
 FORGED: dict[str, Any] = {
@@ -314,7 +314,7 @@ async def test_at_most_a_window_is_in_flight(tmp_path: Path) -> None:
                 settled += 1
                 await link.wire.ping()
                 all_there = len(keys_of(link, frames)) == WINDOW_FRAMES + 2
-                # How many follow an ack is the node's to choose, by how fast they come: never more than the window.
+                # The node adapts the number of frames to the ack rate, but never exceeds the window.
                 while not all_there and (settled == len(frames) or link.wire.received.get(link._in)):
                     frames.append(await link.got())
                     all_there = len(keys_of(link, frames)) == WINDOW_FRAMES + 2
@@ -387,7 +387,7 @@ async def test_only_what_is_in_the_peers_scope_is_sent(tmp_path: Path) -> None:
             await here.put("d", table="secret")
             await here.put("e")
             assert keys_of(link, await link.took_until("batch")) == ["e"]
-        async with peer.greeted(here.port, scope=["!*.*", "main.secret"]) as link:  # wider: the peer asks
+        async with peer.greeted(here.port, scope=["!*.*", "main.secret"]) as link:  # a wider scope needs a request
             answer = await link.answered(what="table", schema="main", table="*")
             assert sorted(keys_of(link, answer)) == ["b", "d"]
 

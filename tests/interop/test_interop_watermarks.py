@@ -20,7 +20,7 @@ from meshnode.node.local import open_local
 
 
 def tell(link: Link, *entries: list[Any], no: int = 0) -> None:
-    """Watermarks that count once the frame with this number has come."""
+    """Send watermarks that take effect after the given frame number."""
     link.say({"t": "watermarks", "after": {"epoch": link.peer.epoch, "no": no}, "entries": list(entries)})
 
 
@@ -29,13 +29,13 @@ async def view_of(here: Here, peer: Foreigner) -> PeerView:
 
 
 async def stopped(home: Path) -> Status:
-    """What the verb shows of a node that does not run."""
+    """Return the command's output for a stopped node."""
     async with open_local(Home.load(home), writing=False) as local:
         return await local.status()
 
 
 async def applied(here: Here, peer: Foreigner, table: str = "notes") -> tuple[int, int]:
-    """How far the node's own writes are applied, as it shows them against a peer that told nothing of them."""
+    """Return the node's own watermark, as shown in the lag of a peer that has reported none."""
     (group,) = [each for each in (await view_of(here, peer)).groups if each.table == table]
     assert group.applied is not None
     return group.applied
@@ -52,7 +52,7 @@ async def test_peer_lag_is_shown_and_survives_a_restart(tmp_path: Path) -> None:
         async with peer.greeted(here.port) as link:
             link.open()
             later = [peer.site.site, "main", "other", now_ms(), 0]
-            for behind_ms in (9_000, 4_000):  # the second goes to disk when the link ends
+            for behind_ms in (9_000, 4_000):  # the second is stored on disconnect
                 tell(link, [peer.node, "main", "notes", ours[0] - behind_ms, 3], later, no=5)
 
                 async def told(behind_ms: int = behind_ms) -> bool:

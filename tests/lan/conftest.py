@@ -13,5 +13,5 @@ HOMES = 4
 
 @pytest.fixture(scope="module")
 def homes(tmp_path_factory: pytest.TempPathFactory) -> list[Path]:
-    """`n0` to `n3`, members of one mesh that know no address of each other; not to be run, but copied."""
+    """Template homes `n0` to `n3` of one mesh, with no peer addresses. Copy them before use."""
     return asyncio.run(make_homes(tmp_path_factory.mktemp("homes"), HOMES))

@@ -21,11 +21,11 @@ pytestmark = pytest.mark.skipif(
     not (lan_available() and avahi_available()), reason="needs root, iproute2, avahi-daemon, avahi-utils and dbus"
 )
 
-FIRST, SECOND = 0, 1  # avahi is there before the node of the first host, and after that of the second
+FIRST, SECOND = 0, 1  # avahi starts before the node on the first host, and after it on the second
 
 
 def attested(entry: Entry, home: Home) -> bool:
-    """Whether a listed service is this device's, whole: its TXT record opens, under its key and for its port."""
+    """Return whether the service's TXT record has a valid attestation for this device's key and port."""
     with closing(sqlite3.connect(home.database_path)) as database:
         (mesh_id,) = database.execute("SELECT value FROM meshnode_meta WHERE name = 'mesh_id'").fetchone()
     key = home.site_key()
@@ -50,7 +50,7 @@ async def test_discovery_coexists_with_avahi_in_either_start_order(homes: list[P
             await asyncio.gather(
                 asyncio.to_thread(avahi[FIRST].publish, "A printer", "_ipp._tcp", 631, "rp=x"),
                 asyncio.to_thread(avahi[FIRST].publish, "bogus", "_meshnode._udp", PORT, "v=1", "site=zz", "att=x"),
-                # The very name that our service is about to ask for.
+                # Take the name that our service is about to request.
                 asyncio.to_thread(avahi[SECOND].publish, label, "_meshnode._udp", 9, "v=0"),
             )
             async with mesh.node(FIRST) as first:
@@ -65,7 +65,7 @@ async def test_discovery_coexists_with_avahi_in_either_start_order(homes: list[P
 
 
 def lists(avahi: Avahi, lan: Lan, keepers: list[Home]) -> set[str]:
-    """What avahi lists of our kind of service: both nodes with their addresses, among the names that come back."""
+    """Assert that avahi lists both nodes with their addresses, and return the listed names."""
     entries = avahi.browse("_meshnode._udp")
     for host, home in enumerate(keepers):
         found = [entry for entry in entries if entry.properties.get(b"site") == home.site_key().site.hex().encode()]

@@ -22,7 +22,7 @@ HOLD = "import socket,sys; s=socket.socket(socket.AF_INET,socket.SOCK_DGRAM); s.
 
 
 def hold_port(lan: Lan, host: int) -> subprocess.Popen[str]:
-    """A program that has port 5353 and does not share it."""
+    """Start a program that binds port 5353 exclusively."""
     command = [sys.executable, "-c", HOLD + "sys.stdin.read()"]
     program = lan.popen(host, command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
     Lines(program).until(lambda _: True)
@@ -30,7 +30,7 @@ def hold_port(lan: Lan, host: int) -> subprocess.Popen[str]:
 
 
 async def says(node: Process, state: str) -> None:
-    """Wait until that is, or begins, the state of discovery."""
+    """Wait until the discovery state starts with this text."""
 
     async def holds() -> bool:
         found = (await node.client.status()).discovery
@@ -40,7 +40,7 @@ async def says(node: Process, state: str) -> None:
 
 
 async def noticed(node: Process, words: str) -> None:
-    """Wait until the last notice about discovery has these words; without any, until there is none."""
+    """Wait until the latest discovery notice contains this text, or until there is none if the text is empty."""
 
     async def holds() -> bool:
         kept = [each.sample for each in (await node.client.status()).notices if each.kind == "discovery"]
@@ -54,24 +54,24 @@ async def test_discovery_recovers_from_a_busy_port_and_blocked_multicast(homes: 
         holder = hold_port(lan, TAKEN)
         lan.block_mdns(BLOCKED)
         mesh = LanMesh(lan, homes[:3], tmp_path)
-        told = ["--peer", f"{lan.address(FREE)}:{PORT}"]  # n0 is told where n1 is, n2 is not
+        told = ["--peer", f"{lan.address(FREE)}:{PORT}"]  # n0 is given n1's address; n2 is not
         nodes = [mesh.node(TAKEN, *told, limits=QUICK), *(mesh.node(host, limits=QUICK) for host in (FREE, BLOCKED))]
         async with started(nodes) as (taken, free, blocked):
             await says(taken, "UDP port 5353 is taken")
             await says(blocked, UNHEARD)
             await noticed(taken, "port 5353 is taken by a program that does not share it")
             await noticed(blocked, UNHEARD)
-            # All else goes on.
+            # Everything else keeps working.
             await links_to(taken.client, "n1")
             await links_to(free.client, "n0")
             await taken.client.put(TABLE, {"id": "without"}, {"done": 1})
             await row_at(free.client, "without")
             await noticed(free, "")
-            # It heals when the cause goes, and nobody is told to look again.
+            # Discovery recovers by itself once the cause is removed.
             lan.kill(holder)
             lan.unblock_mdns(BLOCKED)
             for node in (taken, blocked):
                 await says(node, "on")
-                await noticed(node, "")  # what ended is over
+                await noticed(node, "")  # the notice is cleared
             await links_to(blocked.client, "n0", "n1")
             await links_to(taken.client, "n1", "n2")

@@ -18,11 +18,11 @@ from meshnode.api.interface import Operations
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
-# A silent link is lost after 1.5 s in place of 45, and dials in vain grow the pauses between them soon.
+# Detect a silent connection after 1.5 s instead of 45 s, so that failed dials soon increase the backoff.
 IMPATIENT = {"KEEP_ALIVE_S": 0.5, "SILENCE_S": 1.5, "HANDSHAKE_S": 0.5}
-AWAY_S = 4.0  # how long a node is away: more than its peers wait for it
-RESUME_S = 3.5  # from when it could be reached again to the first row
-PAUSE_S = 0.005  # between two rows of an application that writes
+AWAY_S = 4.0  # outage duration, longer than the peers' silence timeout
+RESUME_S = 3.5  # from the end of the outage to the first row
+PAUSE_S = 0.005  # interval between application writes
 CHANGE_S = 5.0  # from a change of addresses to the next row, with the usual limits
 
 CABLE, INTERFACE, MACHINE = 1, 2, 3
@@ -34,7 +34,7 @@ UP = (
 
 
 async def test_sync_resumes_after_unplugging_interface_restart_and_sleep(homes: list[Path], tmp_path: Path) -> None:
-    """Three nodes go at once, each in its own way, and come back: what was written meanwhile is there soon."""
+    """Three nodes go offline at once in different ways, and catch up promptly when they return."""
     with Lan(4) as lan:
         async with LanMesh(lan, homes, tmp_path).running(0, 1, 2, 3, limits=IMPATIENT) as (here, *others):
             await links_to(here.client, "n1", "n2", "n3")
@@ -42,7 +42,7 @@ async def test_sync_resumes_after_unplugging_interface_restart_and_sleep(homes: 
             lan.interface_down(INTERFACE)
             os.kill(others[MACHINE - 1].pid, signal.SIGSTOP)
             started = time.monotonic()
-            # Nobody else can know that a cable was pulled: to its own host it has to be news.
+            # Only the affected host can detect an unplugged cable, so it must treat that as a network change.
             assert lan.run(CABLE, [sys.executable, "-c", UP]).stdout == "[False]\n"
             await links_to(here.client)
             await here.client.put(TABLE, {"id": "meanwhile"}, {"done": 1})
@@ -56,14 +56,14 @@ async def test_sync_resumes_after_unplugging_interface_restart_and_sleep(homes: 
 
 
 class Writing:
-    """A row every few milliseconds: as much as an application writes, and not what a machine can."""
+    """Writes a row every few milliseconds: a realistic load, not the maximum."""
 
     def __init__(self, node: Operations) -> None:
         self.written = 0
         self._node = node
 
     async def run(self) -> None:
-        """Goes on until it is cancelled."""
+        """Write until cancelled."""
         while True:
             await self._node.put(TABLE, {"id": f"n{self.written + 1}"}, {"done": 1})
             self.written += 1
@@ -71,7 +71,7 @@ class Writing:
 
 
 async def test_sync_survives_address_changes_during_writes(homes: list[Path], tmp_path: Path) -> None:
-    """The old address is gone at once, there is no other one, and nobody is told but by mDNS."""
+    """The only address is replaced abruptly, and peers learn the new one only through mDNS."""
     with Lan(2) as lan:
         for host in (WRITER, READER):
             lan.configure(host, "-6", "address", "flush", "dev", "eth0")
@@ -83,7 +83,7 @@ async def test_sync_survives_address_changes_during_writes(homes: list[Path], tm
                 await row_at(reader.client, "n10")
                 for changing in (READER, WRITER):
                     lan.readdress(changing, f"10.47.0.{90 + changing}/24")
-                    later = f"n{writing.written + 2}"  # the next one that is not on its way yet
+                    later = f"n{writing.written + 2}"  # the first row not yet in flight
                     print(f"a row again after {await row_at(reader.client, later, seconds=CHANGE_S):.1f} s")
             finally:
                 task.cancel()

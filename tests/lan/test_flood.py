@@ -23,13 +23,13 @@ from meshnode.model.site import mesh_tag, short_text
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
 NODE, MEMBER, HOSTILE = range(3)
-CPU_MOST = 0.9  # seconds of one core for a second of flood; about a third of a second is usual
+CPU_MOST = 0.9  # CPU seconds per second of flood; about a third is typical
 GROWTH_MOST_MB = 64.0
-DATAGRAMS_OF_A_DIAL = 10  # in the time that nobody answers
+DATAGRAMS_OF_A_DIAL = 10  # sent by one unanswered dial
 
 
 def spoofer(lan: Lan, member: Home) -> Lines:
-    """Ready to flood; it has an attestation of an earlier start of that member."""
+    """Start the spoofer with an attestation from an earlier boot of the member."""
     with closing(sqlite3.connect(member.database_path)) as database:
         (mesh_id,) = database.execute("SELECT value FROM meshnode_meta WHERE name = 'mesh_id'").fetchone()
     attestation = seal_record(member.site_key(), mesh_id, EndpointAttestation(MEMBER_PORT, b"earlier.", 1))
@@ -46,7 +46,7 @@ def spoofer(lan: Lan, member: Home) -> Lines:
 
 
 def cpu_s(node: Process) -> float:
-    """What the process has used by now."""
+    """Return the process's CPU time so far."""
     fields = Path(f"/proc/{node.pid}/stat").read_text().rpartition(")")[2].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 

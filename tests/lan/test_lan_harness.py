@@ -18,7 +18,7 @@ def namespaces() -> str:
 
 
 def refused(lan: Lan, host: int, address: str) -> bool:
-    """Whether the other host answers at all: nothing listens there, so it refuses at once."""
+    """Return whether the other host is reachable, in which case its closed port refuses immediately."""
     return "ConnectionRefusedError" in lan.run(host, [sys.executable, "-c", SAY, address]).stderr
 
 

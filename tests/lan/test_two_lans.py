@@ -12,26 +12,26 @@ from support.nodes import TABLE, Process
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
 LEFT, MIDDLE, RIGHT, OTHER = range(4)
-FORWARD_S = 10.0  # far more than passing a row on takes, far less than the next cycle that would bring it anyway
+FORWARD_S = 10.0  # far longer than relaying takes, far shorter than the periodic cycle that would hide a failure
 
 
 async def everything_everywhere(nodes: list[Process]) -> None:
-    """What each of them writes reaches all."""
+    """Assert that a write on each node reaches all the others."""
     for number, node in enumerate(nodes):
         await node.client.put(TABLE, {"id": f"by {number}"}, {"done": number})
-        for other in nodes:  # before anybody else writes, which would push it on
+        for other in nodes:  # check before the next write, which would flush this one along
             await row_at(other.client, f"by {number}", seconds=FORWARD_S)
     digests = [await node.client.digest(TABLE) for node in nodes]
     assert all(digest == digests[0] for digest in digests)
 
 
 async def address_of(node: Process, name: str) -> str | None:
-    """Where the node has its link to a member."""
+    """Return the address of the node's connection to a member."""
     return next(peer.address for peer in await node.client.peers() if peer.name == name)
 
 
 async def test_two_lans_with_the_same_addresses_and_a_node_on_both(homes: list[Path], tmp_path: Path) -> None:
-    """On the right LAN, whose hosts have addresses of the left one's network too, n3 has the very one that n1 tells."""
+    """Hosts on the right LAN also use the left LAN's subnet, and n3 has the address that n1 announces."""
     with Lan(4, bridges=[[0], [0, 1], [1], [1]]) as lan:
         lan.configure(RIGHT, "address", "add", "10.47.0.99/24", "dev", "eth0")
         lan.configure(OTHER, "address", "add", f"{lan.address(MIDDLE)}/24", "dev", "eth0")
@@ -48,7 +48,7 @@ async def test_two_lans_with_the_same_addresses_and_a_node_on_both(homes: list[P
 
 
 async def test_two_links_without_a_router_where_two_hosts_have_one_address(homes: list[Path], tmp_path: Path) -> None:
-    """IPv6 link-local addresses and nothing else; the two outer hosts have the same, each on its own link."""
+    """There are only IPv6 link-local addresses, and the two outer hosts use the same one on separate links."""
     same = "fe80::5"
     with Lan(3, bridges=[[0], [0, 1], [1]]) as lan:
         for host, device in ((LEFT, "eth0"), (MIDDLE, "eth0"), (MIDDLE, "eth1"), (RIGHT, "eth0")):
@@ -69,5 +69,5 @@ async def test_two_links_without_a_router_where_two_hosts_have_one_address(homes
 
 
 def _scoped(lan: Lan, host: int, other: int, device: str) -> str:
-    """The other host's link-local address on that interface of its, as the host itself has to write it."""
+    """Return the other host's link-local address, with the scope that this host needs to reach it."""
     return f"[{lan.link_local(other, device)}%{lan.cable(host).index}]:{PORT}"

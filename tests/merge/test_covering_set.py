@@ -32,7 +32,7 @@ def needed(events: Mapping[int, dict[str, Any] | None]) -> dict[int, dict[str, A
 
 
 def folded(events: Mapping[int, dict[str, Any] | None], types: Mapping[str, str], horizon: int) -> tuple[Any, ...]:
-    """The state and the values that a table with columns of these types gets; "" is an ordinary column."""
+    """Return the state and values for a table with these column types. "" is an ordinary column."""
     fold = RowFold(None)
     for number, columns in events.items():
         if number < horizon:

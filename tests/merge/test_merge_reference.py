@@ -33,7 +33,7 @@ class Anything:
 
 
 def _facts() -> list[Fact]:
-    """Few clocks and sites, so that ranks are decided by every one of their parts."""
+    """Use few clocks and sites, so that every component of a rank gets to break ties."""
     chooser = random.Random(1)
     found = []
     for number in range(3000):

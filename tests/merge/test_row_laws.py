@@ -24,7 +24,7 @@ Events = list[tuple[bytes, dict[str, Any] | None]]
 
 
 def _expected(events: Events) -> tuple[bool, dict[str, Any], bool]:
-    """Existence, surviving values and whether there is a tombstone, as the profile words them."""
+    """Compute existence, surviving values and tombstone presence directly from the profile's rules."""
     tombstone = max((rank for rank, columns in events if columns is None), default=b"")
     upserts = [(rank, columns) for rank, columns in events if columns is not None]
     exists = max((rank for rank, _ in upserts), default=b"") > tombstone

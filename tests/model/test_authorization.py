@@ -60,7 +60,7 @@ def test_a_record_is_refused_exactly_when_it_would_have_no_effect(
     records: list[Record], signer: SiteKey, body: RecordBody
 ) -> None:
     before = evaluate_membership(records, FOUNDER.public_key)
-    if isinstance(body, Retirement):  # whoever is retired already keeps what it was honoured for
+    if isinstance(body, Retirement):  # an already retired site keeps its honoured records
         member = before.by_site.get(body.site)
         assume(member is None or member.cutoff is None or not member.honours)
     record = parsed(seal_record(signer, MESH_ID, body))

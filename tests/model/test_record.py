@@ -127,7 +127,7 @@ def test_issuing_an_invalid_record_is_refused(body: record.Body) -> None:
 @law
 @given(hlcs, st.binary(min_size=32, max_size=32))
 def test_a_vouch_with_a_mismatched_key_still_parses(issued: Hlc, public_key: bytes) -> None:
-    # Whether the two match decides if it counts, not whether it is a record (profile §9).
+    # A mismatch makes the record ineffective, not malformed (profile §9).
     body = record.Vouch(OTHER.site, public_key, "", issued)
     assert opened(record.seal_record(KEY, MESH, body)).body == body
 

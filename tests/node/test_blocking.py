@@ -34,7 +34,7 @@ class Note:
 
 
 def alone() -> Settings:
-    """Settings that hear and say nothing beyond loopback."""
+    """Return settings that keep all traffic on loopback."""
     return {"listen": "127.0.0.1", "port": free_port(), "mdns_enabled": False}
 
 
@@ -153,7 +153,7 @@ def test_callbacks_run_on_the_chosen_thread_and_may_call_the_node(tmp_path: Path
             raise ZeroDivisionError
 
         again = notes.on_changes(wrong, since=0)
-        with pytest.raises(ZeroDivisionError):  # it comes up in the program, as whatever its toolkit makes of it
+        with pytest.raises(ZeroDivisionError):  # propagates to the program, for its toolkit to handle
             run_until(9)
         again.cancel()
 
@@ -178,7 +178,7 @@ def test_callbacks_get_their_own_thread_and_survive_exceptions(
 
 
 def test_a_write_right_after_subscribing_is_delivered(node: BlockingNode, notes: BlockingTable[Note]) -> None:
-    """Following begins on the node's thread, later than the call: a write must not come in between."""
+    """The subscription starts later, on the node's thread. A write in between must not be missed."""
     seen: SimpleQueue[Any] = SimpleQueue()
     following = node.changes(table="notes"), notes.changes()
     for _ in range(20):
@@ -191,7 +191,7 @@ def test_a_write_right_after_subscribing_is_delivered(node: BlockingNode, notes:
 
 
 def test_a_non_callable_callback_is_rejected(node: BlockingNode) -> None:
-    """In the order of `live`, the query would be the callback: nobody would ever hear that it is none."""
+    """With the argument order of `live`, the query would become the callback and fail silently."""
     swapped: Any = node.on_live
     with pytest.raises(UsageError, match="not 'SELECT 1'"):
         swapped("SELECT 1", print)
@@ -241,7 +241,7 @@ def test_calls_raise_after_closing_from_any_thread(tmp_path: Path) -> None:
 
 def test_a_forked_child_cannot_use_the_node(node: BlockingNode) -> None:
     assert in_a_fork(node.status).startswith("this node belongs to process")
-    assert in_a_fork(node.close) == ""  # and ends nothing
+    assert in_a_fork(node.close) == ""  # closing in the child is a no-op
     assert node.status().running
 
 

@@ -37,7 +37,7 @@ class Total:
 
 
 def alone() -> Settings:
-    """Settings that hear and say nothing beyond loopback."""
+    """Return settings that keep all traffic on loopback."""
     return {"listen": "127.0.0.1", "port": free_port(), "mdns_enabled": False}
 
 
@@ -80,7 +80,7 @@ async def test_until_waits_for_a_row_or_a_predicate(node: LocalNode, notes: Tabl
     await notes.upsert(Note("wanted", -1))
     async with asyncio.timeout(PATIENCE_S):
         assert (await waiting, await many) == ([Note("wanted", -1)], [{"n": 602}])
-    assert len(await node.until("SELECT * FROM notes WHERE n < 3", timeout_s=PATIENCE_S)) == 5  # they are there already
+    assert len(await node.until("SELECT * FROM notes WHERE n < 3", timeout_s=PATIENCE_S)) == 5  # already satisfied
     with pytest.raises(BehindError, match=r"after 0.1 s .* 'SELECT \* FROM notes WHERE n = 1000'"):
         await node.until("SELECT * FROM notes WHERE n = 1000", timeout_s=0.1)
 
@@ -116,7 +116,7 @@ async def test_many_rows_are_deleted_in_one_transaction(node: LocalNode, notes: 
     async with asyncio.timeout(PATIENCE_S):
         changes = notes.changes(since=before)
         assert {(await anext(changes)).op for _ in range(300)} == {"delete"}
-    assert (await notes.delete_where({"n": 0})).events == 0  # there is none any more
+    assert (await notes.delete_where({"n": 0})).events == 0  # already deleted
     assert (await notes.delete_where({"n": 1})).events == 1
     with pytest.raises(UsageError, match=r"pass \{\}"):
         await notes.delete_where(None)  # type: ignore[arg-type]
@@ -140,7 +140,7 @@ async def test_delete_where_includes_unsigned_rows_of_adopted_tables(node: Local
     with closing(sqlite3.connect(node.storage.file.path, isolation_level=None)) as connection:
         connection.execute("CREATE TABLE own (id TEXT PRIMARY KEY, n INTEGER)")
         await node.adopt("own")
-        connection.execute("INSERT INTO own VALUES ('a', 1), ('b', 2)")  # and nothing of it is signed yet
+        connection.execute("INSERT INTO own VALUES ('a', 1), ('b', 2)")  # not signed yet
         assert (await node.table("own").delete_where(Where("n < 5"))).events == 2
         assert connection.execute("SELECT * FROM own").fetchall() == []
     assert (await node.check()).count == 0

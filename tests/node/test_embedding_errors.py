@@ -30,7 +30,7 @@ class Note:
 
 
 def alone() -> Settings:
-    """Settings that hear and say nothing beyond loopback."""
+    """Return settings that keep all traffic on loopback."""
     return {"listen": "127.0.0.1", "port": free_port(), "mdns_enabled": False}
 
 
@@ -129,7 +129,7 @@ async def test_use_before_open_after_close_or_from_another_loop_raises(tmp_path:
     await ask_all("after")
     assert set(told["before"].values()) == {"enter the node first: `async with Node.open(…) as node:`"}
     assert {text[:42] for text in told["elsewhere"].values()} == {"this node belongs to another event loop: c"}
-    del told["after"]["until"]  # that waits for something which does not come any more
+    del told["after"]["until"]  # `until` would wait for a change that never comes
     assert set(told["after"].values()) == {"this node is closed; open it again to use it"}
     assert {len(each) for each in told.values()} == {len(CALLS), len(CALLS) - 1}
 
@@ -145,8 +145,8 @@ def test_a_closed_blocking_node_raises_instead_of_returning_nothing(tmp_path: Pa
         with pytest.raises(ClosedError, match="this node was closed"):
             ask()
     with pytest.raises(ClosedError, match="this node was closed"):
-        list(rows)  # it had read some of them, and more were to come
-    assert list(waiting) == []  # what follows something ends with the node
+        list(rows)  # closed partway through iteration
+    assert list(waiting) == []  # subscriptions end when the node closes
 
 
 async def refused(error: type[Exception], told: str, home: Path, **given: Any) -> None:
@@ -158,7 +158,7 @@ async def refused(error: type[Exception], told: str, home: Path, **given: Any) -
 async def test_an_unusable_database_is_rejected_before_the_home_is_created(tmp_path: Path) -> None:
     text, noise, home = tmp_path / "text.db", tmp_path / "noise.db", tmp_path / "n"
     text.write_text("no database " * 1000)
-    noise.write_bytes(random_bytes(8192))  # as an encrypted one looks
+    noise.write_bytes(random_bytes(8192))  # looks like an encrypted database
     for each in (text, noise):
         await refused(StoreError, "not a SQLite database.*`database`", home, database=each)
     await refused(StoreError, "folder .*absent.* does not exist", home, database=tmp_path / "absent" / "app.db")

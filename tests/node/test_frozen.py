@@ -24,7 +24,7 @@ KEY, COLUMNS = {"id": "TEXT"}, {"title": "TEXT", "text": "TEXT"}
 
 
 def freeze(script: Path, folder: Path) -> Path:
-    """The program of a script. PyInstaller finds the hooks by itself: the package is installed."""
+    """Freeze a script. PyInstaller finds the hooks automatically because the package is installed."""
     places = ["--distpath", folder / "dist", "--workpath", folder / "work", "--specpath", folder]
     command = [sys.executable, "-m", "PyInstaller", "--log-level", "WARN", *map(str, places), str(script)]
     built = subprocess.run(command, cwd=ROOT, stderr=subprocess.PIPE, text=True)
@@ -52,21 +52,22 @@ def test_a_frozen_app_syncs_with_a_regular_node(tmp_path: Path) -> None:
         desk.put("notes", {"id": "n2"}, {"title": "Bread"})
         desk.table("notes").on_changes(arrived.put)
         desk.set_online(True)
-        alone = {"DISPLAY": display, "HOME": str(tmp_path), "PATH": ""}  # nothing of this interpreter and its packages
+        # Isolated from this interpreter and its packages.
+        alone = {"DISPLAY": display, "HOME": str(tmp_path), "PATH": ""}
         with subprocess.Popen([program, tmp_path / "lap"], env=alone, stderr=subprocess.PIPE, text=True) as window:
             try:
                 arrived.get(timeout=PATIENCE_S)
                 assert desk.wait_synced("lap", timeout_s=PATIENCE_S).complete
             finally:
                 window.terminate()
-                print(window.communicate()[1])  # shown where the test fails
+                print(window.communicate()[1])  # shown if the test fails
         with BlockingNode.open(tmp_path / "lap") as lap:
             for node in (desk, lap):
                 assert [row["title"] for row in node.table("notes").rows()] == ["Milk", "Bread"]
 
 
 def test_the_hooks_include_every_command_page_and_file() -> None:
-    """Of the verbs and pages, frozen: what names alone lead to. To freeze them too would take as long again."""
+    """Commands and pages are loaded by name. Freezing them too would double the run time, so inspect the hooks."""
     found: dict[str, set[str]] = {"hiddenimports": set(), "datas": set()}
     for hook in Path(get_hook_dirs()[0]).glob("hook-*.py"):
         told = runpy.run_path(str(hook))

@@ -23,8 +23,8 @@ from meshnode.store.log import event_counts
 from meshnode.store.sqlite.database import Tx, no_fault
 from meshnode.store.tables import queries
 
-STEP = 100  # instructions between two counts
-SHORT, LONG = 20_000, 60_000  # events: both beyond every bound on what is looked at
+STEP = 100  # SQLite instructions per progress callback
+SHORT, LONG = 20_000, 60_000  # events; both exceed every scan limit
 ROWS_COUNTED = 2_000
 
 VERBS: dict[str, Callable[[LocalNode], Awaitable[object]]] = {
@@ -40,9 +40,9 @@ VERBS: dict[str, Callable[[LocalNode], Awaitable[object]]] = {
 
 
 async def of_length(folder: Path, events: int) -> Home:
-    """A home with that many events, of which two members that never linked have none, and as many rows.
+    """Create a home with that many events and rows, and two members that have never synced.
 
-    They are copies of one event and one row: nobody who reads them looks at more than their clocks.
+    They are copies of one event and one row, which is enough because the commands read only their clocks.
     """
     home = Home(folder)
     home.prepare()
@@ -68,7 +68,7 @@ async def of_length(folder: Path, events: int) -> Home:
 
 
 async def work_of(home: Home, monkeypatch: pytest.MonkeyPatch) -> tuple[dict[str, int], set[str]]:
-    """What each verb makes SQLite do, in instructions, and the statements."""
+    """Return the SQLite instruction count and the statements of each command."""
     counts, statements = Counts(), set[str]()
     verb = ""
 
@@ -102,7 +102,7 @@ async def test_command_cost_does_not_grow_with_the_log(tmp_path: Path, monkeypat
 
 
 def walks(home: Home, statements: set[str]) -> list[str]:
-    """The statements that read all of the log or of a table without a bound: a plain count is one instruction."""
+    """Return the statements with unbounded scans. A plain count is one instruction, so totals would miss it."""
     with closing(sqlite3.connect(home.database_path)) as connection:
         return [
             statement

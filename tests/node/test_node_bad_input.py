@@ -44,7 +44,7 @@ def home(founded: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, capsys:
 
 
 def complains(capsys: Capture, home: Path, *arguments: str, code: int, says: str) -> None:
-    """The command fails with this code and one line that says so, and with nothing else."""
+    """Assert that the command fails with this exit code and prints only a one-line error."""
     assert main(["--home", str(home), *arguments]) == code
     out, err = capsys.readouterr()
     assert out == ""
@@ -55,7 +55,7 @@ def complains(capsys: Capture, home: Path, *arguments: str, code: int, says: str
 
 
 def sealed(fields: object) -> str:
-    """An invite's text around any CBOR, its check bytes right."""
+    """Wrap arbitrary CBOR in an invite string with a valid checksum."""
     body = cbor.encode(fields)  # type: ignore[arg-type]
     return PREFIX + base64.b32encode(body + blake3_256(body)[:4]).decode().rstrip("=").lower()
 
@@ -89,7 +89,7 @@ async def test_an_invite_that_cannot_be_used(tmp_path: Path) -> None:
         other = replace(parse_invite_untrusted(invite), secret=b"y" * 16).text()
         wrong = await meshnode("join", other, "--yes", home=tmp_path / "j")
         assert (wrong.code, wrong.err.count("\n")) == (1, 1)
-        assert (await meshnode("join", invite, "--yes", home=tmp_path / "j")).code == 0  # the same home goes on
+        assert (await meshnode("join", invite, "--yes", home=tmp_path / "j")).code == 0  # the same home can retry
         used = await meshnode("join", invite, "--yes", home=tmp_path / "k")
         assert (used.code, used.err.count("\n"), "Traceback" in used.err) == (1, 1, False)
 

@@ -45,7 +45,7 @@ async def test_entering_creates_a_mesh_and_exiting_releases_resources(tmp_path: 
         assert (await again.status()).site == site
         row = await again.get(TABLE, {"id": "n1"})
         assert row is not None
-        assert row.columns == {"title": "Milk"}  # a column that no write reached is absent
+        assert row.columns == {"title": "Milk"}  # an unwritten column is absent
     assert Home.load(tmp_path / "n").recovery_key_path.exists()
 
 
@@ -73,7 +73,7 @@ async def test_a_second_node_on_one_home_names_the_holder(tmp_path: Path) -> Non
         with pytest.raises(BusyError, match=rf"process {os.getpid()} \(an embedded Node\) is using the node in .*/n;"):
             async with Node(tmp_path / "n", config=loopback(), patience_s=0.1):
                 pass
-        await add_notes(node)  # the first one did not notice
+        await add_notes(node)  # the first node is unaffected
 
 
 async def test_errors_of_writing_and_reading_name_what_is_wrong(tmp_path: Path) -> None:
@@ -97,7 +97,7 @@ async def test_errors_of_writing_and_reading_name_what_is_wrong(tmp_path: Path) 
             await node.put(TABLE, {"id": "x"}, {"title": "x" * 2**20})
         with pytest.raises(UsageError, match="nothing to write"):
             await node.import_rows(TABLE, [])
-        with pytest.raises(UsageError):  # all rows of one call or none
+        with pytest.raises(UsageError):  # a call writes all rows or none
             await node.import_rows(TABLE, [note(1), RowChange(key={"id": "x"}, columns={"zzz": 1})])
         with pytest.raises(NotFoundError, match="no row"):
             await node.remove(TABLE, {"id": "x"})
@@ -132,7 +132,7 @@ async def test_an_offline_node_accepts_writes_and_catches_up_later(tmp_path: Pat
             await add_notes(a, b)
             await linked(a, b)
             await b.set_online(False)
-            await b.set_online(False)  # twice is once
+            await b.set_online(False)  # idempotent
             status = await b.status()
             assert (status.online, status.running, [peer.linked for peer in status.peers]) == (False, True, [False])
 
@@ -169,7 +169,7 @@ async def test_changes_resume_without_a_gap_across_a_restart(tmp_path: Path) -> 
         assert (rest[-1].op, rest[-1].exists) == ("delete", False)
         only = await take(node.changes(since=400, table="other"), 1)
         assert (only[0].table, only[0].seq) == ("other", 401)
-    assert [change async for change in following] == []  # its node ended: it does too
+    assert [change async for change in following] == []  # the subscription ends with its node
     with pytest.raises(UsageError, match="is closed"):
         await node.get(TABLE, {"id": "n000001"})
     with pytest.raises(UsageError, match="is closed"):
@@ -211,7 +211,7 @@ async def test_a_subscriber_too_far_behind_gets_a_restartable_snapshot(tmp_path:
             "n000003",
             "new",
         ]
-        everything = await take(node.changes(since=10**9, table=TABLE), 21)  # a number of another, newer copy
+        everything = await take(node.changes(since=10**9, table=TABLE), 21)  # a cursor from a newer copy
         assert everything[-1].seq == 22
 
 

@@ -13,7 +13,7 @@ from support.nodes import free_port, linked, loopback, pair_of_homes
 
 from meshnode import Node
 
-HANDSHAKES = 2000  # at once, as far as one process can; without a bound a member waits for the last of them
+HANDSHAKES = 2000  # sent as fast as possible; without a limit, a member would wait behind all of them
 LINKED_S = 3.0
 TESTS = Path(__file__).parents[1]
 

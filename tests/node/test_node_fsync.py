@@ -18,10 +18,10 @@ from support.trace import Call
 from meshnode import Node, join
 
 FRAMES = 12
-ROW_CHARACTERS = 8000  # several datagrams of a frame
-FRAME_WRITES = 2 * ROW_CHARACTERS  # bytes at least that it adds to the WAL: the log has the event, the table the row
-FULL_DATAGRAM = 1000  # bytes from which a received datagram is part of such a frame
-ACK_DATAGRAM = 100  # an ack holds a digest and more; what QUIC itself sends between frames is smaller
+ROW_CHARACTERS = 8000  # a frame spans several datagrams
+FRAME_WRITES = 2 * ROW_CHARACTERS  # minimum WAL growth: the event in the log plus the row in the table
+FULL_DATAGRAM = 1000  # a received datagram this large is part of such a frame
+ACK_DATAGRAM = 100  # an ack includes a digest, so it is larger than QUIC's own packets
 
 
 async def test_each_ack_leaves_after_an_fdatasync_of_the_wal_that_follows_the_frames_last_write(tmp_path: Path) -> None:
@@ -30,7 +30,7 @@ async def test_each_ack_leaves_after_an_fdatasync_of_the_wal_that_follows_the_fr
     async with Node(tmp_path / "a", config=loopback()) as sender:
         await join(tmp_path / "b", (await sender.invite()).invite, name="b")
         before = trace.command(output)
-        # The receiver alone knows where the other is, so there is one link and nothing to decide between two.
+        # Only the receiver knows its peer's address, so there are no duplicate connections.
         async with Process.on_loopback(tmp_path / "b", free_port(), before=before) as receiver:
             await add_notes(sender, receiver.client)
             assert (await sender.wait(timeout_s=PATIENCE_S)).complete
@@ -51,7 +51,7 @@ async def test_each_ack_leaves_after_an_fdatasync_of_the_wal_that_follows_the_fr
 
 
 def check_frame(calls: list[Call]) -> None:
-    """The frame came, was written, was synced; and only then did anything of an ack's size leave."""
+    """Assert that the frame was received, written and synced before any ack-sized datagram was sent."""
     datagrams = [call for call in calls if call.path.startswith("UDP")]
     came = [call for call in datagrams if call.name in ("recvfrom", "recvmsg") and call.result >= FULL_DATAGRAM]
     sent = [call for call in datagrams if call.name in ("sendto", "sendmsg") and call.result >= ACK_DATAGRAM]
@@ -63,7 +63,7 @@ def check_frame(calls: list[Call]) -> None:
 
 
 def sync_of_frame(calls: list[Call]) -> Call:
-    """The sync of the transaction that wrote the frame: the one that is large. Small ones may surround it."""
+    """Find the sync of the large transaction that wrote the frame. Small transactions may surround it."""
     size, last = 0, -1
     for call in calls:
         if call.name in ("pwrite64", "write"):

@@ -18,13 +18,13 @@ LAST = "n999999"
 
 
 async def events_on_disk(home: Path) -> int:
-    """How many events a node holds that does not run."""
+    """Return the number of events on a stopped node."""
     async with open_local(Home.load(home), writing=False) as node:
         return (await node.status()).events
 
 
 async def settled(a: Process, b: Process) -> None:
-    """`wait --all` ends well at both, and they hold the same."""
+    """Assert that `wait --all` succeeds on both nodes and that their data match."""
     for node in (a, b):
         waited = await meshnode("wait", "--all", "--timeout", str(PATIENCE_S), home=node.home)
         assert (waited.code, waited.err) == (0, "")
@@ -33,9 +33,9 @@ async def settled(a: Process, b: Process) -> None:
 
 
 def assert_once_each(changes: list[ChangeView], rows: int) -> None:
-    """Every row and the last one appeared once, under numbers without gap.
+    """Assert that every row, including the last, appeared once, with contiguous sequence numbers.
 
-    What is written while a peer catches up may go ahead of what was written before (feature `live`).
+    Writes made during a catch-up may overtake earlier ones (feature `live`).
     """
     assert sorted(ids(changes)) == [*(str(note(number).key["id"]) for number in range(rows)), LAST]
     assert [change.seq for change in changes] == list(range(1, rows + 2))
@@ -51,7 +51,7 @@ async def test_a_receiver_killed_in_a_bulk_load(tmp_path: Path, seen: int) -> No
         before = await take(b.client.changes(since=0), seen)
         await b.kill()
         kept = await events_on_disk(b.home)
-        load.stop()  # what is under way is written after the kill, so it came in the middle
+        load.stop()  # the current batch finishes after the kill, so the kill was mid-load
         await loading
         assert seen <= kept < load.written
         await b.start()
@@ -76,7 +76,7 @@ async def test_a_sender_killed_in_a_bulk_load(tmp_path: Path) -> None:
         with pytest.raises((MeshError, OSError)):
             await loading
         written = await events_on_disk(a.home)
-        assert written >= load.written >= 500  # what was acknowledged to the writer is there
+        assert written >= load.written >= 500  # every acknowledged write survived
         await a.start()
         await a.client.import_rows(TABLE, [note(written + each) for each in range(300)])
         await a.client.put(TABLE, {"id": LAST}, {})

@@ -19,12 +19,12 @@ pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and ipro
 
 
 def without_addresses(invite: str) -> str:
-    """The invite as it would be without a word about where the inviter is."""
+    """Return the invite with its addresses removed."""
     return replace(parse_invite_untrusted(invite), addrs=()).text()
 
 
 def join(lan: Lan, host: int, home: Path, invite: str) -> subprocess.Popen[str]:
-    """`meshnode join -` in a host, the invite on its standard input."""
+    """Run `meshnode join -` in a host, with the invite on stdin."""
     command = [sys.executable, "-m", "meshnode", "--home", str(home), "join", "-", "--yes", "--name", home.name]
     program = lan.popen(host, command, stdin=subprocess.PIPE, stdout=subprocess.DEVNULL, text=True)
     assert program.stdin is not None
@@ -60,7 +60,7 @@ async def test_three_hosts_discover_pair_and_sync(tmp_path: Path) -> None:
 
 
 async def _everybody_with_everybody(nodes: list[Operations]) -> None:
-    """Also the two that met only by discovery are linked, and what they write reaches all."""
+    """Assert that all nodes connect and sync, including the two that met only through discovery."""
     for number, node in enumerate(nodes):
         await node.put(TABLE, {"id": f"by {number}"}, {"done": number})
     for node in nodes:

@@ -9,13 +9,13 @@ from support.nodes import PATIENCE_S, TABLE, Process, add_notes, free_port, loop
 from meshnode import Node, join
 
 HALF = 5_000  # events
-TITLE = "x" * 1_000  # so that keeping even only the bytes of half the events would show
+TITLE = "x" * 1_000  # large enough that retaining half of the events would be visible
 BATCH = 500
-GROWTH_BYTES = 4 * 2**20  # below the bytes of half the events; the allocator and SQLite's page cache move within it
+GROWTH_BYTES = 4 * 2**20  # less than half the events' size; allows for the allocator and SQLite's page cache
 
 
 def resident_bytes(pid: int) -> int:
-    """What a process has in memory."""
+    """Return a process's resident memory."""
     for line in Path(f"/proc/{pid}/status").read_text().splitlines():
         if line.startswith("VmRSS:"):
             return int(line.split()[1]) * 1024
@@ -34,7 +34,7 @@ async def test_the_receivers_memory_does_not_grow_with_history(tmp_path: Path) -
 
 
 async def _load(sender: Node, receiver: Process, part: int) -> int:
-    """Write half of the events, wait until they are there, and look at the receiver's memory."""
+    """Write half of the events, wait for them to sync, and measure the receiver's memory."""
     for first in range(part * HALF, (part + 1) * HALF, BATCH):
         await sender.import_rows(TABLE, [note(first + each, TITLE) for each in range(BATCH)])
     assert (await sender.wait(timeout_s=PATIENCE_S)).complete

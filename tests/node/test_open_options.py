@@ -25,7 +25,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 def alone(*peers: int) -> Settings:
-    """Settings that hear and say nothing beyond loopback."""
+    """Return settings that keep all traffic on loopback."""
     dialed = [f"127.0.0.1:{peer}" for peer in peers]
     return {"listen": "127.0.0.1", "port": free_port(), "mdns_enabled": False, "peers": dialed}
 
@@ -40,7 +40,7 @@ async def test_a_node_joins_by_its_invite_once_and_both_wait_for_each_other(tmp_
     async with Node.open(tmp_path / "a", name="desk", **alone()) as desk:
         invite = (await desk.invite()).invite
         port = (await desk.status()).port or 0
-        for _ in range(2):  # the program is started again with the same words
+        for _ in range(2):  # restart with the same arguments
             async with Node.open(tmp_path / "b", name="lap", invite=invite, **alone(port)) as lap:
                 assert (await lap.status()).name == "lap"
                 await linked(lap, desk)
@@ -79,7 +79,7 @@ async def test_the_program_keeps_its_own_database(tmp_path: Path) -> None:
     with closing(sqlite3.connect(path)) as own:
         names = {name for (name,) in own.execute("SELECT name FROM sqlite_master")}
     assert {"mine", "meshnode_log"} <= names
-    async with Node.open(tmp_path / "n", **alone()) as node:  # it is remembered
+    async with Node.open(tmp_path / "n", **alone()) as node:  # the database path is remembered
         assert (await node.status()).database == str(path)
     with pytest.raises(ConfigError, match=r"keeps its tables in .*app\.db, not in .*other\.db"):
         await _enter(Node.open(tmp_path / "n", database=tmp_path / "other.db", **alone()))
@@ -154,7 +154,7 @@ async def _enter(context: Any) -> None:
 
 
 async def test_the_event_loop_never_waits_for_disk(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """From founding to leaving: statements, connections, syncs and new keys, each on some other thread."""
+    """SQL statements, database opens, fsyncs and key generation stay off the loop for the node's whole life."""
     here: list[str] = []
     loop_thread = threading.get_ident()
 

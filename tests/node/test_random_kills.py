@@ -21,13 +21,13 @@ from meshnode.errors import MeshError
 NODES = 5
 SECONDS = 7.0 * int(os.environ.get("MESHNODE_CASES", "1"))
 SEED = int(os.environ.get("MESHNODE_SEED", "1"))
-SHARED_ROWS = 20  # that all of them write
-BATCH = 25  # rows of every fourth write
-GONE = (MeshError, OSError)  # what a write at a node that is killed ends with
+SHARED_ROWS = 20  # rows that every node writes
+BATCH = 25  # rows in every fourth write
+GONE = (MeshError, OSError)  # raised by a write to a killed node
 
 
 async def homes_of_five(folder: Path) -> list[Path]:
-    """The homes of one mesh, each with the table; none of the nodes runs."""
+    """Create the stopped homes of one mesh, each with the test table."""
     homes = [folder / f"n{number}" for number in range(NODES)]
     async with Node(homes[0], config=loopback(name="n0")) as founder:
         await add_notes(founder)
@@ -39,7 +39,7 @@ async def homes_of_five(folder: Path) -> list[Path]:
 
 
 class Writer:
-    """Writes at one node whenever it runs; knows which rows of its own were acknowledged."""
+    """Writes to one node whenever it is running, and tracks the acknowledged rows."""
 
     def __init__(self, process: Process, chance: random.Random) -> None:
         self.acknowledged: set[str] = set()
@@ -49,7 +49,7 @@ class Writer:
         self._count = 0
 
     async def run(self) -> None:
-        """Goes on until it is cancelled."""
+        """Write until cancelled."""
         while True:
             await self.up.wait()
             with suppress(*GONE):
@@ -75,7 +75,7 @@ class Writer:
 
 
 async def kill_at_random(processes: list[Process], writers: list[Writer], chance: random.Random) -> int:
-    """Kill one or two, let each lie for a moment and start again, and so on; how often."""
+    """Repeatedly kill one or two nodes and restart them after a pause. Return the number of kills."""
     loop = asyncio.get_running_loop()
     end, kills = loop.time() + SECONDS, 0
     async with asyncio.TaskGroup() as revivals:
@@ -97,7 +97,7 @@ async def _revive(process: Process, writer: Writer, pause_s: float) -> None:
 
 
 async def ids_at(process: Process) -> set[str]:
-    """The ids of every row."""
+    """Return all row ids."""
     found: set[str] = set()
     page = await process.client.rows(TABLE, limit=ROWS_PER_PAGE)
     while page:

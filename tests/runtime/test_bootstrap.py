@@ -23,7 +23,7 @@ from meshnode.store.log.notices import Notice
 
 
 async def founded(path: Path) -> Home:
-    """A mesh of one."""
+    """Create a single-node mesh."""
     home = Home(path)
     home.prepare()
     await create_mesh(home, name="desk")
@@ -31,7 +31,7 @@ async def founded(path: Path) -> Home:
 
 
 def query(path: Path, sql: str) -> list[tuple[object, ...]]:
-    """What a database says."""
+    """Run a query on a database."""
     connection = sqlite3.connect(path)
     try:
         return connection.execute(sql).fetchall()
@@ -69,7 +69,7 @@ async def test_an_unfinished_join_prevents_implicit_mesh_creation(tmp_path: Path
         assert (await join(tmp_path / "b", invite)).site == site_text(key.site)
         async with Node(tmp_path / "b", config=loopback(port)) as b:
             assert {each.site for each in await b.members()} == {each.site for each in await a.members()}
-    said = await meshnode("init", "--name", "c", "--output", "json", home=tmp_path / "c")  # whoever says so
+    said = await meshnode("init", "--name", "c", "--output", "json", home=tmp_path / "c")  # explicit `init` works
     assert (said.code, said.json["name"]) == (0, "c"), said
 
 

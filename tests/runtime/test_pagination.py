@@ -17,7 +17,7 @@ from meshnode.features.tables import change_cursor
 from meshnode.node.local import LocalNode, open_local
 from meshnode.node.node import Node
 
-LARGE, ROWS = PAGE_BYTES // 4, 11  # bytes of a value, and how many rows have one
+LARGE, ROWS = PAGE_BYTES // 4, 11  # value size in bytes, number of rows
 IDS = [f"n{number:02}" for number in range(ROWS)]
 
 
@@ -56,7 +56,7 @@ async def test_rows_page_backward_from_a_key(node: LocalNode) -> None:
 
 
 async def test_change_and_snapshot_pages_are_limited_by_bytes(node: LocalNode) -> None:
-    for since in (0, -2):  # from the changes; as one who was away for too long
+    for since in (0, -2):  # from the change feed, then as a snapshot
         place, sizes, told = change_cursor.ChangeCursor(since), [], []
         if since < 0:
             place = change_cursor.ChangeCursor(0, change_cursor.RowPlace(0, 0, b""))

@@ -25,7 +25,7 @@ from meshnode.sync.effects import Advance, RolledBack
 
 @asynccontextmanager
 async def writer_held(node: Node) -> AsyncIterator[None]:
-    """Jobs that are asked for inside wait."""
+    """Block the writer, so that jobs submitted in the context are queued."""
     there, go = threading.Event(), threading.Event()
     holding = node.storage.submit(lambda _engine: (there.set(), go.wait(PATIENCE_S)))
     await asyncio.to_thread(there.wait, PATIENCE_S)
@@ -51,7 +51,7 @@ async def test_a_write_and_its_frame_have_one_commit(pair: tuple[Node, Node]) ->
     a, b = pair
     statements: list[str] = []
     a.storage.engine.context.db._fault = statements.append
-    for number in range(10):  # a link that has a job under way at that moment stages afterwards
+    for number in range(10):  # a connection with a running job stages its frame later
         await a.wait(timeout_s=PATIENCE_S, live_only=True)
         async with writer_held(a):
             written = asyncio.create_task(a.put(TABLE, {"id": f"n{number}"}, {}))
@@ -132,7 +132,7 @@ async def test_a_write_that_fails_after_its_caller_was_cancelled_logs_nothing(
 
 
 async def test_a_reconnected_node_is_not_synced_until_it_has_the_backlog(pair: tuple[Node, Node]) -> None:
-    """Neither by what it heard before it left, nor by the newest events, which come first."""
+    """Neither watermarks from before the disconnect nor live events, which arrive first, count as synced."""
     a, b = pair
     await b.wait_synced(timeout_s=PATIENCE_S)
     await b.set_online(False)
@@ -143,7 +143,7 @@ async def test_a_reconnected_node_is_not_synced_until_it_has_the_backlog(pair: t
 
 
 async def test_staging_does_not_overtake_earlier_jobs_of_its_connection(monkeypatch) -> None:
-    """A restored copy asks for its own history first: only then does it claim nothing of it (SSP/1 §14.2)."""
+    """A restored node must request its own history first, which suppresses its watermarks (SSP/1 §14.2)."""
     session, jobs = MagicMock(**{"next_timer.return_value": None}), MagicMock()
     monkeypatch.setattr(session_setup, "request_own_history", jobs.request_own_history)
     monkeypatch.setattr(outbox, "advance", jobs.advance)

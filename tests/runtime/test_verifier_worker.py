@@ -30,7 +30,7 @@ ONE_REFUSED = repr(encode([None]))
 
 
 def signed(number: int, key: object = None, mesh_id: bytes = MESH_ID) -> bytes:
-    """One event by a member."""
+    """Sign an event as a member."""
     return author_event(
         AUTHOR if key is None else STRANGER,
         mesh_id,
@@ -43,7 +43,7 @@ def signed(number: int, key: object = None, mesh_id: bytes = MESH_ID) -> bytes:
 
 
 def all_sorts() -> list[bytes]:
-    """More than a process is asked for, every tenth of another kind that is refused."""
+    """Build enough events to use a worker, including several kinds of invalid ones."""
     events = [signed(number) for number in range(2 * SOME_EVENTS)]
     events[3], events[13], events[23] = b"", b"\x84" * 300, signed(23, STRANGER)
     events[33], events[43] = signed(33, mesh_id=bytes(16)), events[43][:-1] + bytes([events[43][-1] ^ 1])
@@ -52,25 +52,25 @@ def all_sorts() -> list[bytes]:
 
 
 def here(events: Sequence[bytes]) -> list[VerificationResult]:
-    """What is found without a process."""
+    """Verify the events in-process."""
     return verify_untrusted(events, mesh_id=MESH_ID, keyring=DOOR.keyring, generation=DOOR.generation)
 
 
 def ordinary() -> VerifierProcess:
-    """The process as a node starts it."""
+    """Start a worker process as a node does."""
     line = command()
     assert line is not None
     return VerifierProcess(line)
 
 
 def saying(program: str, answer_s: float = verifier_client.ANSWER_S) -> VerifierProcess:
-    """A process that runs another program."""
+    """Start a worker process that runs a different program."""
     return VerifierProcess([sys.executable, "-I", "-S", "-c", program], answer_s=answer_s)
 
 
 @pytest.fixture
 def rush() -> list[bytes]:
-    """As many events as make a process worth while; none of them is worth verifying."""
+    """Enough dummy events to make the pool start a worker."""
     return [b""] * MANY_EVENTS
 
 
@@ -89,7 +89,7 @@ def test_worker_results_match_local_results(rush: list[bytes]) -> None:
     events = all_sorts()
     with closing(VerifierPool(ordinary)) as pool:
         assert pool.verify(events, DOOR).result() == here(events)
-        assert not pool.pids  # few events are no reason to start one
+        assert not pool.pids  # too few events to start a worker
         pool.verify(rush, DOOR).result()
         assert pool.pids
         assert pool.verify(events, DOOR).result() == here(events)
@@ -97,7 +97,7 @@ def test_worker_results_match_local_results(rush: list[bytes]) -> None:
 
 
 def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
-    """What comes in the course of minutes is no rush, however much it is in the end."""
+    """Events spread over minutes are not a burst, whatever their total."""
     seconds = iter(range(0, 10_000, 2))
     with closing(VerifierPool(ordinary, now=lambda: float(next(seconds)))) as pool:
         for _ in range(4):
@@ -108,8 +108,8 @@ def test_a_trickle_starts_no_process(rush: list[bytes]) -> None:
 @pytest.mark.parametrize(
     "program",
     [
-        "",  # ends at once
-        "import sys; sys.stdin.buffer.read(9)",  # dies at work
+        "",  # exits immediately
+        "import sys; sys.stdin.buffer.read(9)",  # exits mid-request
         "import sys; sys.stdin.buffer.read(9); sys.stdout.write('garbage' * 99)",
         f"import sys; sys.stdout.buffer.write({ONE_REFUSED}); sys.stdout.flush(); sys.stdin.buffer.read()",
     ],
@@ -160,7 +160,7 @@ def test_a_frozen_or_embedding_program_starts_no_worker(
 
 
 def test_an_idle_worker_is_stopped(rush: list[bytes]) -> None:
-    """And the next rush has another."""
+    """The next burst starts a new worker."""
     line = command()
     assert line is not None
     with closing(VerifierPool(lambda: VerifierProcess(line, idle_s=0.01))) as pool:
@@ -209,7 +209,7 @@ def test_a_backlog_starts_one_worker_per_core(cores: int, processes: int, rush: 
 
 
 def test_a_worker_exits_when_the_node_is_killed() -> None:
-    """Nobody is left to end it: its input ends."""
+    """The node cannot stop the worker, so the worker exits on EOF."""
     program = (
         "import sys\n"
         "from meshnode.runtime.verifier_client import VerifierProcess, command\n"
@@ -230,7 +230,7 @@ def test_a_worker_exits_when_the_node_is_killed() -> None:
 
 
 def _runs(pid: int) -> bool:
-    """Whether it runs: one that ended and that nobody waits for is still listed."""
+    """Return whether the process is running and not a zombie."""
     try:
         return Path(f"/proc/{pid}/stat").read_text(encoding="ascii").rpartition(")")[2].split()[0] != "Z"
     except OSError:
@@ -238,7 +238,7 @@ def _runs(pid: int) -> bool:
 
 
 def test_closing_does_not_wait_for_a_process_to_read_the_end_of_its_input() -> None:
-    """That never comes where the program has forked meanwhile."""
+    """EOF never arrives if the program has forked in the meantime."""
     process = ordinary()
     process.close()
     assert process._process.returncode == -signal.SIGKILL

@@ -19,7 +19,7 @@ STAGED = (Staged(5, ONE, 1), Staged(6, TWO, 1))
     [
         (None, False),
         (Inbound(OTHER, 5, SETTLED), False),
-        (Inbound(EPOCH, 5, SETTLED), True),  # holds what is settled
+        (Inbound(EPOCH, 5, SETTLED), True),  # the last settled frame
         (Inbound(EPOCH, 6, ONE), True),  # holds a staged frame whose ack was lost
         (Inbound(EPOCH, 7, TWO), True),
         (Inbound(EPOCH, 5, ONE), False),  # another digest
@@ -42,7 +42,7 @@ def test_an_unsettled_epoch_resumes_from_its_start() -> None:
 def test_an_epoch_begun_at_the_settled_cursor_resumes_from_its_predecessor() -> None:
     replaces = (ReplacedEpoch(OTHER, 4, SETTLED), ReplacedEpoch(OTHER, 5, ONE))
     for inbound, resumes in (
-        (Inbound(OTHER, 5, SETTLED), True),  # what was settled
+        (Inbound(OTHER, 5, SETTLED), True),  # the last settled frame
         (Inbound(OTHER, 6, ONE), True),  # a frame that was discarded meanwhile, whose ack was lost
         (Inbound(OTHER, 5, ONE), False),
         (Inbound(OTHER, 4, TWO), False),  # an earlier number: a restored copy

@@ -9,11 +9,11 @@ import pytest
 from meshnode.limits import BATCH_EVENTS, COMMIT_EVENTS, WINDOW_FRAMES, WINDOW_MS
 from meshnode.sync.send_window import FIRST_EVENTS, LEAST_EVENTS, LEAST_FRAMES, SAMPLE_MS, SendWindow
 
-JOB_MS = 2  # milliseconds that a transaction takes besides its events
+JOB_MS = 2  # fixed cost of a transaction
 
 
 class Peer:
-    """A sender with an endless backlog and a receiver that takes so many events in a millisecond, in virtual time."""
+    """A sender with an endless backlog and a receiver with a fixed apply rate, in virtual time."""
 
     def __init__(self, rate: float, way_ms: int) -> None:
         self.pace, self.rate, self.way_ms = SendWindow(), rate, way_ms
@@ -21,7 +21,7 @@ class Peer:
         self.settled = self.no = self.in_flight = 0
         self.worked_ms = 0.0
         self.transactions = 0
-        self.waits: list[int] = []  # of each frame, from the sending to the ack
+        self.waits: list[int] = []  # time from send to ack, per frame
         self._arriving: deque[tuple[int, int, int]] = deque()  # when, number, load
         self._queue: deque[tuple[int, int]] = deque()
         self._done_ms = 0.0
@@ -68,14 +68,14 @@ def test_a_peer_stays_busy_with_a_short_queue(rate: float, way_ms: int) -> None:
     peer.waits.clear()
     before = peer.worked_ms
     peer.run(5_000)
-    full = BATCH_EVENTS * WINDOW_FRAMES / (2 * way_ms + 1)  # events that the plain window lets through in a millisecond
+    full = BATCH_EVENTS * WINDOW_FRAMES / (2 * way_ms + 1)  # events per millisecond with a fixed window
     assert peer.worked_ms - before >= 0.9 * 5_000 * min(1.0, full / rate)
     assert sorted(peer.waits)[len(peer.waits) * 95 // 100] <= 2 * way_ms + 2 * WINDOW_MS
 
 
 @pytest.mark.parametrize("rate", [5.0, 6.0, 7.0, 8.0])
 def test_whole_frames_fill_a_transaction_of_the_peer(rate: float) -> None:
-    """A frame of a few events more than half of one would have a transaction, and an fsync, for itself."""
+    """A frame just over half the transaction size would need its own transaction and fsync."""
     peer = Peer(rate, 1)
     peer.run(3_000)
     settled, transactions = peer.settled, peer.transactions

@@ -149,7 +149,7 @@ def only(kind: type[Any], effects: list[Effect]) -> Any:
 
 
 def started(state: LinkState | None = None, **changes: Any) -> Session:
-    """A session that read the peer's hello."""
+    """Return a session that has read the peer's hello."""
     session = Session(GREETING, PEER)
     session.start(state or LinkState(None, None), NOW)
     session.control_untrusted(hello(**changes), NOW)
@@ -157,7 +157,7 @@ def started(state: LinkState | None = None, **changes: Any) -> Session:
 
 
 def resumed(*frames: StagedFrame) -> Session:
-    """A session whose stream goes on with these frames in flight, already sent again; nothing else to stage."""
+    """Return a resumed session that has resent these frames and has nothing else to stage."""
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
     if frames:
@@ -373,7 +373,7 @@ def test_a_nak_outside_the_staged_frames_starts_a_new_epoch() -> None:
 
 @pytest.mark.parametrize("expected", [0, 10])
 def test_naks_force_one_epoch_a_second_while_nothing_settles(expected: int) -> None:
-    """However a peer goes on: each begins with a window of frames that have to be staged."""
+    """Each new epoch stages a window of frames, so a peer must not be able to force them faster."""
     session = resumed(staged(1))
     nak = wire(Nak(epoch=EPOCH, expected=expected, reason="never"))
     assert isinstance(jobs(session.control_untrusted(nak, NOW))[0], NewEpoch)
@@ -426,7 +426,7 @@ def test_a_new_filter_discards_staged_frames() -> None:
     effects = session.epoch_opened(OutboundStream(NEXT_EPOCH, 0, b"", (), 0), NOW)
     assert sent_events(effects) == [Open(epoch=NEXT_EPOCH, next=1)]
     session.advanced(AdvanceResult(0, (), False), NOW)
-    assert session.control_untrusted(ack(staged(1)), NOW) == []  # a late ack of the epoch before
+    assert session.control_untrusted(ack(staged(1)), NOW) == []  # a late ack for the previous epoch
 
 
 def test_opting_out_discards_at_once_and_opting_in_stages_what_the_store_queued() -> None:
@@ -489,7 +489,7 @@ def test_a_new_event_triggers_a_retry_of_rejected_ones() -> None:
     session.control_untrusted(ack(frames[0], rejected=(0,)), NOW)
     session.advanced(AdvanceResult(1, (), False), NOW)
     assert only(Advance, session.log_grew(NOW)).retry
-    # Rejected again: the next time it waits.
+    # After a second rejection, the retry is delayed.
     session.advanced(AdvanceResult(1, (staged(2),), False), NOW)
     session.control_untrusted(ack(staged(2), rejected=(0,)), NOW)
     session.advanced(AdvanceResult(2, (), False), NOW)
@@ -770,7 +770,7 @@ def test_events_from_the_peer_are_scanned_after_a_delay() -> None:
 
 
 def live_session(*frames: StagedFrame) -> Session:
-    """As `resumed`, the feature `live` agreed; what goes ahead was looked for once."""
+    """Return a `resumed` session with the feature `live`, after its first scan for live events."""
     session = Session(replace(GREETING, features=("live",)), PEER)
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session.start(state, NOW)

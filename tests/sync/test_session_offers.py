@@ -85,7 +85,7 @@ def advances(effects: list[Effect]) -> bool:
 
 
 def rested(result: AdvanceResult | None = None, **changes: Any) -> Session:
-    """A session whose peer said hello; its stream goes on in the same epoch, and the first look is done."""
+    """Return a session that has resumed its epoch after the peer's hello and finished its first scan."""
     session = Session(replace(GREETING, **changes), PEER)
     session.start(LinkState(OutboundStream(EPOCH, 0, b"", (), 0), None), NOW)
     session.control_untrusted(wire(HELLO), NOW)
@@ -142,7 +142,7 @@ def test_offer_frames_require_the_negotiated_feature() -> None:
     assert effects[-1].code is CloseCode.PROTOCOL_ERROR
 
 
-# --- When what waits is due.
+# --- Timing of delayed offers.
 
 
 def test_late_events_wait_for_the_next_offer_round() -> None:

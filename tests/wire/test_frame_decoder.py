@@ -294,7 +294,7 @@ def test_a_deflate_bomb_uses_bounded_memory() -> None:
     ],
 )
 def test_items_of_a_frame_are_bounded(frame: frames.Frame, decode: Any, limit: int) -> None:
-    # Both end in the head of an empty array: put one with any number of empty arrays in its place.
+    # Both end with an empty array. Replace it with an array of any number of empty arrays.
     opening = frames.encode_frame(frame)[:-1]
     around = 1 + 2 * len(plain(frame)) + 4 * isinstance(frame, frames.Watermarks)
 

@@ -70,10 +70,10 @@ def test_frames_are_rejected_without_the_feature(frame: frames.Frame) -> None:
         (OFFER, {"events": {A: {0: ID}}}),
         (OFFER, {"events": {A[:15]: [5, 0, ID]}}),
         (OFFER, {"events": {"a" * 16: [5, 0, ID]}}),
-        (OFFER, {"events": {A: [5, 0, ID, 0, 0, ID]}}),  # twice the same
-        (OFFER, {"events": {A: [5, 0, LATER_ID, 0, 0, ID]}}),  # ids of one clock in their order
-        (OFFER, {"events": {A: [5, 1, ID, 0, 0, ID]}}),  # clocks in theirs
-        (OFFER, {"events": {A: [U64_MAX, 0, ID, 1, 0, ID]}}),  # beyond what a clock can say
+        (OFFER, {"events": {A: [5, 0, ID, 0, 0, ID]}}),  # duplicate entry
+        (OFFER, {"events": {A: [5, 0, LATER_ID, 0, 0, ID]}}),  # ids with equal clocks out of order
+        (OFFER, {"events": {A: [5, 1, ID, 0, 0, ID]}}),  # clocks out of order
+        (OFFER, {"events": {A: [U64_MAX, 0, ID, 1, 0, ID]}}),  # clock overflow
         (OFFER, {"no": 0}),
         (OFFER, {"epoch": b""}),
         (OFFER, {"clock": {}}),

@@ -38,12 +38,12 @@ class StoppedError(Exception):
 
 
 def deliver(*writes: tuple[int, int, dict[str, object], dict[str, object] | None], table: str = "t") -> Step:
-    """Deliver a batch from a peer."""
+    """Return a step that delivers a batch from a peer."""
     return lambda bench: bench.deliver([bench.event(*write, table=table) for write in writes])
 
 
 def author(*writes: tuple[str, dict[str, object] | None]) -> Step:
-    """Make local writes, skipping those already applied so that a retry does not duplicate them."""
+    """Return a step that writes locally. It skips rows already written, so a retry adds no duplicates."""
 
     def step(bench: Bench) -> None:
         wanted = {name: columns for name, columns in writes if bench.get({"id": name}) != columns}
@@ -54,7 +54,7 @@ def author(*writes: tuple[str, dict[str, object] | None]) -> Step:
 
 
 def change_table(*statements: str) -> Step:
-    """Apply any outstanding schema changes. The next batch detects them."""
+    """Return a step that applies any outstanding schema changes. The next batch detects them."""
 
     def step(bench: Bench) -> None:
         for statement in statements:
@@ -65,7 +65,7 @@ def change_table(*statements: str) -> Step:
 
 
 def swept(begin: Callable[[Bench], Sweep]) -> Step:
-    """Run eviction and compaction in small transactions that can restart after a crash."""
+    """Return a step that evicts or compacts in small transactions, and can restart after a crash."""
 
     def step(bench: Bench) -> None:
         bench.time.now_ms = START_MS + 1000  # a horizon must be in the past

@@ -66,7 +66,7 @@ def test_a_bundle_repeats_unacknowledged_events(tmp_path: Path, file: Path) -> N
     assert take(right, second).verdicts == {"duplicate": 2}
     assert take(right, first).verdicts == {"duplicate": 1}  # an old bundle is harmless
     carry(right, left, file)
-    assert export(left, right, file).events == 1  # the old bundle is now the latest information
+    assert export(left, right, file).events == 1  # the last ack was for the old bundle
     assert not take(right, file).gap
     carry(right, left, file)
     assert export(left, right, file).events == 0

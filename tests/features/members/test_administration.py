@@ -21,7 +21,7 @@ from meshnode.runtime.storage import wall_ms
 
 @asynccontextmanager
 async def mesh(folder: Path, *names: str) -> AsyncIterator[list[Node]]:
-    """Nodes that are linked to each other; the first founded the mesh, and its recovery key was moved to `recovery`."""
+    """Run connected nodes. The first created the mesh, and its recovery key was moved to `recovery`."""
     ports = [free_port() for _ in names]
     async with AsyncExitStack() as running:
         nodes: list[Node] = []
@@ -39,13 +39,13 @@ async def mesh(folder: Path, *names: str) -> AsyncIterator[list[Node]]:
 
 
 async def of(node: Node, name: str) -> MemberView:
-    """What the node says of a member; of two with one name, of that which is not retired."""
+    """Return the node's view of a member. If two share the name, prefer the one that is not retired."""
     found = [view for view in await node.members() if view.name == name]
     return next((view for view in found if not view.retired), found[0])
 
 
 async def agree(*nodes: Node) -> None:
-    """Wait until all of them say the same of roles and ends."""
+    """Wait until all nodes agree on roles and retirements."""
 
     async def same() -> bool:
         seen = [
@@ -70,13 +70,13 @@ async def test_members_lists_role_voucher_and_join_time(tmp_path: Path) -> None:
             ("c", "member", None, "a", True),
         ]
 
-        async def heard() -> bool:  # what a hello said is stored a moment after it came
+        async def heard() -> bool:  # hello details are stored shortly after they arrive
             others = [view for view in await c.members() if not view.own]
             return all(view.linked and view.software and view.last_seen_ms and view.address for view in others)
 
         await until(c, heard)
         assert (await a.status()).warnings == []
-        invited = await join(tmp_path / "d", (await b.invite()).invite, name="d")  # it may let others in now
+        invited = await join(tmp_path / "d", (await b.invite()).invite, name="d")  # b can now invite
         await agree(a, b, c)
         assert (await of(a, "d")).by == "b"
         with pytest.raises(MembershipError, match=r"senior to 'b'.*recovery key"):
@@ -90,7 +90,7 @@ async def test_members_lists_role_voucher_and_join_time(tmp_path: Path) -> None:
 
 
 async def test_a_member_was_last_seen_when_its_link_ended(tmp_path: Path) -> None:
-    """Not when it began: somebody may go by it for when a device was lost."""
+    """The start time would mislead a user who relies on it to tell when a device was lost."""
     async with mesh(tmp_path, "a", "b") as (a, b):
         await b.put(TABLE, {"id": "1"}, {"title": "after the greeting"})
         assert (await b.wait(timeout_s=PATIENCE_S)).complete
@@ -161,7 +161,7 @@ async def test_a_former_authority_cannot_retire_itself(tmp_path: Path) -> None:
         with pytest.raises(MembershipError, match="senior authority can retire it; it can be done by 'a'"):
             await b.leave()
         assert (await b.status()).retired is False
-        await a.leave(timeout_s=PATIENCE_S)  # an authority may
+        await a.leave(timeout_s=PATIENCE_S)  # an authority can leave
 
         async def gone() -> bool:
             return (await of(b, "a")).retired
@@ -216,7 +216,7 @@ async def test_rows_of_devices_added_by_a_stolen_device_survive_its_retirement(t
 
 
 async def test_a_proven_retirement_is_not_reported_as_a_claim(tmp_path: Path) -> None:
-    """The link that ends with code 4 is told of while the records that it brought are still being stored."""
+    """Close code 4 is reported while the records from that connection are still being stored."""
     async with mesh(tmp_path, "a", "b") as (a, b):
         peer = a.storage.engine.context.site
         assert b._network is not None
@@ -257,7 +257,7 @@ async def test_a_device_added_after_the_cutoff_needs_a_new_vouch(tmp_path: Path)
         recovery = str(tmp_path / "recovery")
         await a.set_role("b", "authority")
         await agree(a, b, c)
-        await asyncio.sleep(0.002)  # two records of one millisecond would be above the time that is named
+        await asyncio.sleep(0.002)  # a second record in the same millisecond would fall after the cutoff
         theft = wall_ms()
         await join(tmp_path / "d", (await b.invite()).invite, name="d")
         await agree(a, b, c)

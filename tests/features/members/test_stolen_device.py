@@ -23,7 +23,7 @@ from meshnode.node.local import open_local
 
 
 async def holds(client: ControlClient, what: Callable[[], Awaitable[bool]]) -> None:
-    """Look again after every change there, and now and then."""
+    """Recheck the condition after every change, and periodically."""
     async with asyncio.timeout(PATIENCE_S):
         while not await what():
             await client.wait(timeout_s=LOOK_S / 4)
@@ -61,14 +61,14 @@ async def test_a_stolen_first_device_is_retired_by_the_recovery_key(tmp_path: Pa
             await holds(process.client, lambda process=process: has(process, "1"))  # type: ignore[misc]
         await c.stop()
 
-        # The thief keeps the device from the others; its owner retires it on b, which alone is at hand.
+        # The thief keeps the device offline. Its owner retires it on b, the only device available.
         await b.client.set_online(False)
         refused = await meshnode("retire", "a", "--yes", home=homes[1])
         assert (refused.code, "the recovery key (--recovery FILE)" in refused.err) == (1, True), refused
         retired = await meshnode("retire", "a", "--recovery", recovery, "--yes", "--output", "json", home=homes[1])
         assert (retired.code, retired.json["name"], retired.json["by"]) == (0, "a", "the recovery key"), retired
 
-        # Meanwhile c, which was away, hears of the thief alone.
+        # Meanwhile c, which was offline, syncs only with the thief.
         await c.start()
         await a.client.put(TABLE, {"id": "1"}, {"title": "the thief's"})
         await a.client.put(TABLE, {"id": "2"}, {"title": "the thief's"})
@@ -96,8 +96,8 @@ async def equals(process: Process, rows: dict[str, str]) -> bool:
 
 
 async def is_told(process: Process, home: Path) -> None:
-    """It says so to its user, over a restart too, writes nothing, and is refused by everybody."""
-    start = 0  # of what it said in the present run
+    """Assert that the device reports its retirement across restarts, cannot write, and is refused by all peers."""
+    start = 0  # where the current run's output starts
     for restarted in (False, True):
         await holds(process.client, lambda: knows(process))
         with pytest.raises(MembershipError, match="retired"):

@@ -30,7 +30,7 @@ def make_invite(device: Device) -> Invite:
 
 
 class Ceremony:
-    """One joiner at the inviter's door; `both` are the results, exceptions included."""
+    """One pairing handshake. `both` gives the results of both sides, including exceptions."""
 
     def __init__(self, desk: StoreDesk, invite: Invite, key: SiteKey, *, name: str = "phone") -> None:
         time = desk.device.time
@@ -62,7 +62,7 @@ class Ceremony:
 
 
 async def asked(desk: StoreDesk, invite: Invite, key: SiteKey, **how: Any) -> Ceremony:
-    """A ceremony that has come to where the person is asked."""
+    """Run a handshake until it awaits approval."""
     desk.asked.clear()
     ceremony = Ceremony(desk, invite, key, **how)
     async with asyncio.timeout(60):
@@ -245,7 +245,7 @@ async def test_an_invalid_approval_changes_nothing(
 
 
 async def test_the_same_device_can_retry_with_another_invite(inviter: Device) -> None:
-    """Its answer was lost and the first invite is gone: the key that it kept is a member's already."""
+    """The reply was lost and the first invite is gone, but the device's key is already a member."""
     desk = StoreDesk(inviter)
     for _ in range(2):
         paired = await asked(desk, make_invite(inviter), PHONE)

@@ -98,7 +98,7 @@ def test_one_wrong_character_is_noticed(index: int, character: str) -> None:
 
 @pytest.mark.parametrize("address", ["h:1", "hh:1", "hhh:1", "hhhh:1", "hhhhh:1"])
 def test_a_different_last_character_never_decodes_to_the_same_invite(address: str) -> None:
-    # One of these has each count of unused bits in its last character that base32 can have.
+    # These cover every possible number of unused bits in the last base32 character.
     invite = replace(parse_invite_untrusted(VECTOR["invite"]), addrs=(address,))
     text = invite.text()
     assert parse_invite_untrusted(text) == invite

@@ -81,13 +81,13 @@ def joining(device: Device, link: MemoryLink, invite: Invite, key: SiteKey) -> C
 
 
 async def pair(device: Device, invite: Invite, key: SiteKey) -> tuple[Any, Any, MemoryLink]:
-    """Both honest sides to the end: what the inviter admitted, what the joiner got, and the joiner's link."""
+    """Run an honest handshake. Return the inviter's result, the joiner's result and the joiner's connection."""
     theirs, ours = memory_links(FIRST, key)
     return *await both(device, theirs, ours, invite, key), ours
 
 
 async def both(device: Device, theirs: MemoryLink, ours: MemoryLink, invite: Invite, key: SiteKey) -> tuple[Any, Any]:
-    """The two results, exceptions included."""
+    """Return the results of both sides, including exceptions."""
     admitted, joined = await asyncio.gather(
         serve(device, theirs), joining(device, ours, invite, key), return_exceptions=True
     )
@@ -95,7 +95,7 @@ async def both(device: Device, theirs: MemoryLink, ours: MemoryLink, invite: Inv
 
 
 class RawJoiner:
-    """A joiner that says what the test wants."""
+    """A joiner that sends arbitrary frames."""
 
     def __init__(self, link: MemoryLink) -> None:
         self.link = link
@@ -113,7 +113,7 @@ class RawJoiner:
 
 
 async def attack(device: Device, joiner: SiteKey, hostile: Hostile) -> MemoryLink:
-    """A hostile joiner against the inviter; returns the joiner's end of the closed link."""
+    """Run a hostile joiner against the inviter and return its end of the closed connection."""
     theirs, ours = memory_links(FIRST, joiner)
     raw = RawJoiner(ours)
     admitted, _ = await asyncio.gather(serve(device, theirs), hostile(raw))
@@ -171,7 +171,7 @@ async def test_one_of_two_concurrent_joiners_is_admitted(inviter: Device) -> Non
     admitted = [each[0] for each in results if each[0] is not None]
     assert len(admitted) == 1
     assert len(inviter.context.membership.by_site) == 2
-    assert tries(inviter, invite) == 0  # the later one was right, only late
+    assert tries(inviter, invite) == 0  # a valid but late proof is not a failed attempt
 
 
 async def test_a_lost_reply_is_repeated(inviter: Device) -> None:
@@ -247,7 +247,7 @@ async def test_four_wrong_proofs_leave_one_attempt(inviter: Device) -> None:
 def bad_pair(
     invite: Invite, change: Callable[[PairingParties, bytes, bytes], tuple[PairingParties, bytes, bytes]]
 ) -> Hostile:
-    """A joiner that knows the secret but whose transcript is not that of this link."""
+    """Return a joiner that has the right secret but the transcript of a different connection."""
 
     async def hostile(raw: RawJoiner) -> None:
         nonce_j = b"n" * 16
@@ -301,7 +301,7 @@ async def test_a_replayed_pair_frame_is_rejected(inviter: Device) -> None:
 
     async def replay_all(raw: RawJoiner) -> None:
         raw.link.send_control(hello)
-        assert await raw.hear() is None  # consumed by another key: not even opened
+        assert await raw.hear() is None  # used by another key, so no `pair-open` is sent
         raw.link.send_control(proof)
 
     await attack(inviter, LAPTOP, replay_all)
@@ -325,7 +325,7 @@ async def test_a_key_that_differs_from_the_binding_is_rejected(inviter: Device) 
 
 
 async def test_a_false_inviter_is_rejected(inviter: Device) -> None:
-    """Somebody between the two, with a link of its own to each, cannot pass the frames on."""
+    """A man in the middle with a separate connection to each side cannot relay the frames."""
     invite = make_invite(inviter)
     theirs, ours = memory_links(FIRST, PHONE)
     ours.spki = b"m" * 32
@@ -434,7 +434,7 @@ async def test_replies_to_unknown_invites_are_rate_limited(inviter: Device, time
     assert [await answered(guess, LAPTOP) for _ in range(2)] == [REFUSAL] * 2
     kept_waiting = memory_links(FIRST, LAPTOP)[1]
     waiting = asyncio.create_task(attempt(guess, LAPTOP, kept_waiting))
-    # An invite that exists is never kept waiting, and guesses burn none of its tries.
+    # A valid invite is never delayed, and guesses do not use up its attempts.
     assert await answered(invite, PHONE) == CloseInfo(CloseCode.DONE, "", True)
     assert tries(inviter, invite) == 0
     assert kept_waiting.ending is None
@@ -448,7 +448,7 @@ def test_refusals_in_a_minute_are_counted_inclusively(time: TestTime) -> None:
     unknown = UnknownInvites(time.wall_ms)
     assert [unknown.may_answer() for _ in range(limits.UNKNOWN_INVITES_PER_MINUTE)].count(False) == 0
     assert not unknown.may_answer()
-    time.now_ms -= 3_600_000  # the wall clock steps back: nobody is kept waiting for an hour
+    time.now_ms -= 3_600_000  # a backward clock step must not cause an hour's delay
     assert unknown.may_answer()
 
 

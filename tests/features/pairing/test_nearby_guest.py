@@ -68,7 +68,7 @@ async def test_a_device_that_appears_during_the_search_is_found() -> None:
     nearby = Nearby()
     finding = asyncio.create_task(nearby.find("desk", 5.0))
     await asyncio.sleep(0)
-    nearby._saw(seen(ONE, "desk", port=0))  # there, and not open
+    nearby._saw(seen(ONE, "desk", port=0))  # announced, but not open for pairing
     await asyncio.sleep(0)
     assert nearby.devices() == []
     nearby._saw(seen(ONE, "desk"))

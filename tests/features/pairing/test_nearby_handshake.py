@@ -44,7 +44,7 @@ def host(inviter: Device) -> Device:
 
 
 class HostDesk:
-    """The host's store, asked directly."""
+    """Direct access to the host's store."""
 
     def __init__(self, device: Device) -> None:
         self.device = device
@@ -63,12 +63,12 @@ class HostDesk:
 
 
 class Person:
-    """Sees the digits, and answers at once, when told, or never."""
+    """A user who sees the code and answers immediately, on command, or never."""
 
     def __init__(self, word: bool | None = True) -> None:
         self.seen: list[CodeComparison] = []
         self.asked = asyncio.Event()
-        self.left = False  # the question was taken back
+        self.left = False  # whether the prompt was cancelled
         self._word: asyncio.Future[bool] = asyncio.get_running_loop().create_future()
         if word is not None:
             self.say(word)
@@ -107,7 +107,7 @@ def visiting(device: Device, link: MemoryLink, person: Person, key: SiteKey = PH
 async def both(
     device: Device, links: tuple[MemoryLink, MemoryLink], at_host: Person, at_guest: Person
 ) -> tuple[Any, Any]:
-    """The two results, exceptions included."""
+    """Return the results of both sides, including exceptions."""
     theirs, ours = links
     async with asyncio.timeout(60):
         visit, came = await asyncio.gather(
@@ -174,7 +174,7 @@ async def test_the_guest_declines(host: Device) -> None:
 
 
 async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
-    """The host's person had agreed already: without the guest's word it counts for nothing."""
+    """The host's confirmation has no effect without the guest's."""
     at_host, at_guest = Person(True), Person(None)
     running = asyncio.ensure_future(both(host, memory_links(FIRST, PHONE), at_host, at_guest))
     await at_guest.asked.wait()
@@ -224,7 +224,7 @@ async def test_a_guest_can_retry_after_a_lost_welcome(host: Device) -> None:
 
 @pytest.mark.parametrize("said", range(6))
 async def test_both_sides_can_retry_after_a_disconnect_at_any_step(host: Device, said: int) -> None:
-    """`said` frames arrive, then the network is gone; both sides end, and the next ceremony works."""
+    """The network fails after `said` frames. Both sides finish, and the next handshake succeeds."""
     links = memory_links(FIRST, PHONE)
     arrived = 0
     for end in links:
@@ -284,18 +284,18 @@ async def test_an_inadmissible_guest_is_refused_before_any_prompt(
     assert at_host.seen == at_guest.seen == []
 
 
-# --- somebody between the two
+# --- man in the middle
 
 
 def forwards(one: MemoryLink, other: MemoryLink) -> None:
-    """What arrives at one end leaves at the other, and so does the end."""
+    """Forward data and the close from one connection to the other."""
     one.on_control, other.on_control = other.send_control, one.send_control
     one.on_closed = lambda code, reason, _local: other.close(code or CloseCode.DONE, reason)
     other.on_closed = lambda code, reason, _local: one.close(code or CloseCode.DONE, reason)
 
 
 def between() -> tuple[MemoryLink, MemoryLink, MemoryLink, MemoryLink]:
-    """Links to the host and to the guest, the far ends of both with a third device and keys of its own."""
+    """Connect both the host and the guest to a third device with its own keys."""
     at_host, near_host = memory_links(FIRST, MALLORY)
     near_guest, at_guest = memory_links(MALLORY, PHONE)
     near_guest.own_spki = at_guest.spki = b"m" * 32
@@ -303,7 +303,7 @@ def between() -> tuple[MemoryLink, MemoryLink, MemoryLink, MemoryLink]:
 
 
 async def test_a_relayed_handshake_shows_no_code(host: Device) -> None:
-    """Commitments are bound to the ends that TLS proved, and those are not the two that are relayed."""
+    """Commitments are bound to the TLS-authenticated endpoints, which differ on the two connections."""
     at_host, near_host, near_guest, at_guest = between()
     forwards(near_host, near_guest)
     host_person, guest_person = Person(), Person()
@@ -316,7 +316,7 @@ async def test_a_relayed_handshake_shows_no_code(host: Device) -> None:
 
 
 async def test_a_man_in_the_middle_cannot_make_the_codes_match(host: Device) -> None:
-    """Two honest ceremonies, one each way: only chance, one in a million, gives both screens the same digits."""
+    """Two separate valid handshakes give the same code with a probability of one in a million."""
     at_host, near_host, near_guest, at_guest = between()
     host_person, guest_person = Person(None), Person(None)
     with_host = asyncio.gather(
@@ -337,11 +337,11 @@ async def test_a_man_in_the_middle_cannot_make_the_codes_match(host: Device) -> 
     assert members(host) == {FIRST.site}
 
 
-# --- frames that are not due
+# --- unexpected frames
 
 
 class Raw:
-    """An end that says what the test wants."""
+    """A peer that sends arbitrary frames."""
 
     def __init__(self, link: MemoryLink) -> None:
         self.link = link
@@ -433,7 +433,7 @@ async def test_a_host_that_breaks_the_protocol_is_rejected(host: Device, case: s
     ],
 )
 async def test_a_welcome_with_invalid_records_is_rejected(host: Device, change: dict[str, Any], says: str) -> None:
-    """The last one: a device that is no member hands on the records of a mesh that vouched for this one."""
+    """In the last case, a non-member forwards the records of a mesh that vouched for the guest."""
     near_guest, at_guest = memory_links(MALLORY, PHONE)
     raw, nonce = Raw(near_guest), b"h" * 32
     running = asyncio.ensure_future(visiting(host, at_guest, Person()))
@@ -449,14 +449,14 @@ async def test_a_welcome_with_invalid_records_is_rejected(host: Device, change: 
         await running
 
 
-# --- the digits
+# --- the pairing code
 
 
 ENDS = NearbyParties(Party(b"H" * 32, b"h" * 32), Party(b"G" * 32, b"g" * 32))
 
 
 def test_the_code_depends_on_every_input() -> None:
-    """Each of the six inputs, and which side each belongs to."""
+    """The code depends on all six inputs and on which side supplied each."""
     one, two = b"1" * 32, b"2" * 32
     variants = [
         (ENDS, one, two),

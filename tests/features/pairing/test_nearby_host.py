@@ -45,12 +45,12 @@ async def no(_: CodeComparison) -> bool:
 def pairing(
     home: Path, opened: NearbyView, ask: Callable[[CodeComparison], Awaitable[bool]] = yes
 ) -> asyncio.Task[JoinView]:
-    """A guest at the address that the host showed."""
+    """Start a guest that pairs with the host's displayed address."""
     return asyncio.create_task(pair_nearby(home, opened.addresses[0], ask=ask, name=home.name))
 
 
 async def asked(node: Node) -> NearbyView:
-    """The digits at the host."""
+    """Wait for the host to show the code."""
     view = await node.nearby(seen="open", timeout_s=PATIENCE_S)
     assert view.state == "asks", view
     return view
@@ -80,7 +80,7 @@ async def test_pair_nearby_then_sync(desk: Node, tmp_path: Path) -> None:
     assert (joined.site, joined.inviter_name) == (view.who.site, "desk")
     assert seen == [CodeComparison(view.code, "desk")]
     assert (await desk.nearby(seen="agreed", timeout_s=PATIENCE_S)).state == "joined"
-    async with Node(tmp_path / "lap", config=loopback(name="lap")) as lap:  # it was told no address but by pairing
+    async with Node(tmp_path / "lap", config=loopback(name="lap")) as lap:  # knows the address from pairing
         await add_notes(lap)
         await linked(lap, desk)
 
@@ -106,7 +106,7 @@ async def test_the_code_is_shown_only_once_per_opening(
     with pytest.raises(NotFoundError, match="not awaiting confirmation"):
         await desk.nearby_answer(view.code, yes=True)
     assert await desk.peers() == []
-    await _pairs(desk, tmp_path / "lap")  # opened again, the same home goes on
+    await _pairs(desk, tmp_path / "lap")  # the same home can pair after reopening
 
 
 async def _pairs(desk: Node, home: Path) -> None:
@@ -139,7 +139,7 @@ async def test_confirming_a_different_code_has_no_effect(desk: Node, tmp_path: P
 
 
 async def test_pairing_mode_expires(desk: Node, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(nearby_guest, "DIAL_S", 0.2)  # nobody listens there any more
+    monkeypatch.setattr(nearby_guest, "DIAL_S", 0.2)  # the port is now closed
     opened = await desk.nearby_open(50)
     closed = await desk.nearby(seen="open", timeout_s=PATIENCE_S)
     assert (closed.state, closed.reason) == ("closed", "no device connected in time")
@@ -196,7 +196,7 @@ async def test_a_retired_guest_is_refused(desk: Node, tmp_path: Path) -> None:
     )
     opened = await desk.nearby_open()
     assert "was retired" in await refused(pairing(tmp_path / "lap", opened))
-    assert (await desk.nearby()).state == "open"  # nobody was asked, so it waits for another
+    assert (await desk.nearby()).state == "open"  # no prompt was shown, so pairing stays open
     await desk.nearby_close()
 
 
@@ -225,7 +225,7 @@ async def bare(identity: EndpointIdentity) -> Endpoint:
 
 
 async def dialing(key: SiteKey, mesh: bytes, port: int, alpn: str) -> Link:
-    """A bare endpoint's link, closed again."""
+    """Dial from a bare endpoint and close the connection afterwards."""
     endpoint = await bare(EndpointIdentity.create(mesh, key, 0))
     try:
         return await endpoint.dial("127.0.0.1", port, alpn=alpn, timeout=PATIENCE_S)
@@ -234,7 +234,7 @@ async def dialing(key: SiteKey, mesh: bytes, port: int, alpn: str) -> Link:
 
 
 async def test_pairing_and_sync_endpoints_are_separate(desk: Node) -> None:
-    """No other ALPN and no binding of a mesh at the one; neither that ALPN nor such a binding at the other."""
+    """Each endpoint rejects the other's ALPN and the other's kind of binding."""
     status, opened = await desk.status(), await desk.nearby_open()
     assert status.port is not None
     near = int(opened.addresses[0].rpartition(":")[2])
@@ -254,7 +254,7 @@ async def test_pairing_and_sync_endpoints_are_separate(desk: Node) -> None:
 
 
 async def test_a_guest_cannot_use_another_sites_binding(desk: Node) -> None:
-    """An unknown-key share: the binding of a third device, taken from its own certificate, under another TLS key."""
+    """An unknown key-share attack: a third device's binding is presented with a different TLS key."""
     opened = await desk.nearby_open()
     near = int(opened.addresses[0].rpartition(":")[2])
     victim = EndpointIdentity.create(NO_MESH, GUEST, 0)
@@ -267,7 +267,7 @@ async def test_a_guest_cannot_use_another_sites_binding(desk: Node) -> None:
         link.on_closed = lambda code, _reason, _local: closed.set_result(code)
         async with asyncio.timeout(PATIENCE_S):
             code = link.ending.code if link.ending is not None else await closed
-    except TransportError as error:  # the refusal may arrive while it still dials, or just after
+    except TransportError as error:  # the refusal may arrive during the dial or just after it
         code = error.code
     finally:
         await endpoint.close()
@@ -295,7 +295,7 @@ async def _founded(home: Path) -> None:
 
 
 async def test_pairing_mode_can_be_closed_at_any_moment(desk: Node, tmp_path: Path) -> None:
-    """Also before the guest's ceremony has begun to run, and after both said yes: what is on disk counts."""
+    """This includes before the handshake starts and after both confirm. The stored state decides the outcome."""
     opened = await desk.nearby_open()
     guest = pairing(tmp_path / "lap", opened)
     view = await asked(desk)
@@ -315,7 +315,7 @@ async def test_pairing_mode_can_be_closed_at_any_moment(desk: Node, tmp_path: Pa
 def test_both_endpoints_wait_for_people_to_compare() -> None:
     config = nearby_handshake.endpoint_config()
     assert config.pairing_s > limits.HANDSHAKE_S + limits.NEARBY_CONFIRM_S
-    assert config.keep_alive_s < config.idle_s  # nobody says anything meanwhile
+    assert config.keep_alive_s < config.idle_s  # the connection is idle while users compare
 
 
 @pytest.mark.parametrize("side", [nearby_guest, nearby_host], ids=["guest", "host"])

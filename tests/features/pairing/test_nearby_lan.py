@@ -24,14 +24,14 @@ def lan() -> Iterator[Lan]:
 
 
 def start(lan: Lan, host: int, home: Path, *arguments: str) -> subprocess.Popen[str]:
-    """A verb with a person at its standard streams."""
+    """Start a command whose prompts the test answers."""
     command = [sys.executable, "-u", "-m", "meshnode", "--home", str(home), *arguments]
     pipe = subprocess.PIPE
     return lan.popen(host, command, stdin=pipe, stdout=pipe, stderr=pipe, text=True)
 
 
 def question(program: subprocess.Popen[str]) -> str:
-    """What it asks, up to where the answer goes."""
+    """Read the output up to the end of the prompt."""
     assert program.stderr is not None
     text = ""
     while not text.endswith("[y/N] "):
@@ -51,7 +51,7 @@ def digits(text: str) -> str:
 
 
 def look(lan: Lan, home: Path) -> list[dict[str, object]]:
-    """`meshnode nearby` at the guest, until it sees somebody or has looked often enough."""
+    """Run `meshnode nearby` on the guest until it finds a device or runs out of attempts."""
     for _ in range(10):
         command = [
             sys.executable,
@@ -78,7 +78,7 @@ async def test_matching_codes_pair_the_devices(tmp_path: Path, lan: Lan) -> None
         (seen,) = look(lan, lap)
         status = await node.client.status()
         assert (seen["name"], seen["site"], seen["mesh_tag"]) == ("Desk", status.site, status.mesh_tag)
-        assert not lap.exists()  # looking around makes nothing
+        assert not lap.exists()  # browsing creates no home
         pairing = start(lan, GUEST, lap, "pair", "desk", "--name", "Lap")
         here, there = question(opening), question(pairing)
         assert len(digits(here)) == 6
@@ -109,7 +109,7 @@ async def test_a_user_can_decline_a_mismatched_code(tmp_path: Path, lan: Lan) ->
         code, _, err = answer(opening, "n")
         assert code == 1
         assert err.endswith("no device joined: declined here; run `meshnode nearby --open` to try again")
-        # It does not wait for somebody to press Enter: its question has become pointless.
+        # The prompt is now obsolete, so the command exits without waiting for Enter.
         code, _, err = pairing.wait(PATIENCE_S), *pairing.communicate(timeout=PATIENCE_S)
         assert (code, err.strip().splitlines()[-1]) == (1, "meshnode: declined at the other device")
         assert await node.client.peers() == []

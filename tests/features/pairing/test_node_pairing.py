@@ -25,7 +25,7 @@ from meshnode.runtime.engine import Engine
 
 
 class Asking:
-    """`meshnode invite …` that stays in the foreground."""
+    """A `meshnode invite …` command running in the foreground."""
 
     def __init__(self, process: Running, invite: str) -> None:
         self._process = process
@@ -38,20 +38,20 @@ class Asking:
         return cls(process, (await process.stdout.readline()).decode().strip())
 
     async def until(self, text: str) -> str:
-        """What it said on standard error up to this."""
+        """Read stderr up to the given text."""
         assert self._process.stderr is not None
         async with asyncio.timeout(PATIENCE_S):
             return (await self._process.stderr.readuntil(text.encode())).decode()
 
     async def end(self, said: str = "") -> Result:
-        """Answer its question, then what it said at the end."""
+        """Answer the prompt and return the final output."""
         async with asyncio.timeout(PATIENCE_S):
             out, err = await self._process.communicate(said.encode())
         assert self._process.returncode is not None
         return Result(self._process.returncode, out.decode(), err.decode())
 
     async def interrupt(self) -> None:
-        """As Ctrl-C does."""
+        """Simulate Ctrl-C."""
         self._process.kill()
         await self.end()
 
@@ -201,11 +201,11 @@ async def test_json_says_who_joined(desk: Process, tmp_path: Path) -> None:
     assert (process.returncode, who["site"], who["name"]) == (0, lap.site, "lap")
 
 
-# --- what is told where it cannot be
+# --- errors
 
 
 async def complains(home: Path, invite: Invite | str, says: str, *, timeout_s: float = 30.0) -> None:
-    """Joining fails with one line that says so."""
+    """Assert that joining fails with this one-line error."""
     text = invite if isinstance(invite, str) else invite.text()
     with pytest.raises(MeshError) as error:
         await join(home, text, name=home.name, timeout_s=timeout_s)
@@ -218,14 +218,14 @@ async def test_each_unusable_invite_gives_a_one_line_error(tmp_path: Path) -> No
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         text = (await desk.invite()).invite
         invite = parse_invite_untrusted(text)
-        await complains(lap, replace(invite, secret=bytes(16)), refused)  # none that it knows
+        await complains(lap, replace(invite, secret=bytes(16)), refused)  # unknown invite
         await complains(lap, replace(invite, mesh_id=bytes(16)), refused)
         await complains(lap, replace(invite, expires_ms=1), "this invite has expired")
         await complains(lap, replace(invite, site=bytes(16)), "cannot be reached (tried 127.0.0.1:", timeout_s=0.3)
         nowhere = replace(invite, addrs=("127.0.0.1:9", "[::1]:9"))
         await complains(lap, nowhere, "tried 127.0.0.1:9: no answer; [::1]:9: no answer", timeout_s=0.3)
         await complains(lap, text[:-3] + ("aaa" if text[-3:] != "aaa" else "bbb"), "mistyped or cut short")
-        await join(lap, text, name="lap")  # after all of that the same home joins
+        await join(lap, text, name="lap")  # the same home can still join
         await complains(lap, text, f"already a node in {lap}")
         await complains(tmp_path / "phone", text, refused)  # used
         await complains(tmp_path / "desk", text, "already a node in")
@@ -244,11 +244,11 @@ async def test_a_retired_device_cannot_rejoin_with_its_key(tmp_path: Path) -> No
         await desk.storage.write(retire)
         again = (await desk.invite()).invite
         await complains(lap, again, "was retired from the mesh and cannot rejoin with its old key")
-        await join(tmp_path / "new", again)  # nothing was used up, and a new key is welcome
+        await join(tmp_path / "new", again)  # the invite is unused and works with a new key
 
 
 async def test_a_reinstalled_device_is_a_new_site(tmp_path: Path) -> None:
-    """Its home is gone and its key with it: it joins by a new invite, beside what it was (which its owner retires)."""
+    """The device lost its home and key, so it joins with a new invite. Its old site remains until retired."""
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         for _ in range(2):
             await join(tmp_path / "lap", (await desk.invite()).invite, name="lap")
@@ -258,7 +258,7 @@ async def test_a_reinstalled_device_is_a_new_site(tmp_path: Path) -> None:
 
 @pytest.mark.parametrize(("word", "code"), [("y", 0), ("n", 2), ("", 2)])
 async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path, word: str, code: int) -> None:
-    """At a terminal; without one, nothing but `--yes` says yes."""
+    """This needs a terminal. Without one, only `--yes` confirms."""
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         status, invite = await desk.status(), (await desk.invite()).invite
         ours, theirs = os.openpty()
@@ -282,7 +282,7 @@ async def test_join_shows_the_inviter_and_waits_for_confirmation(tmp_path: Path,
 
 
 async def test_approval_may_outlast_the_search_timeout(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """`--timeout` is of looking alone; the question lasts as long as the invite, over one link and over several."""
+    """`--timeout` limits only the search. Approval can take until the invite expires, across reconnects."""
     monkeypatch.setattr(invite_handshake, "ASKED_S", 0.0)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         for name, hold_s in (("one", 15.0), ("several", 0.1)):
@@ -292,7 +292,7 @@ async def test_approval_may_outlast_the_search_timeout(tmp_path: Path, monkeypat
             started = asyncio.get_running_loop().time()
             lap = asyncio.create_task(join(tmp_path / name, view.invite, name=name, timeout_s=1.0, tell=told.append))
             assert (await desk.invited(view.id, timeout_s=PATIENCE_S)).state == "asks"
-            await asyncio.sleep(started + 1.3 - asyncio.get_running_loop().time())  # past the time of looking
+            await asyncio.sleep(started + 1.3 - asyncio.get_running_loop().time())  # past the search timeout
             await desk.decide(name, approve=True)
             joined = await lap
             assert told == [
@@ -307,7 +307,7 @@ async def test_waiting_for_approval_ends_when_the_invite_expires(
     monkeypatch.setattr(invite_handshake, "CONFIRM_HOLD_S", 0.1)
     async with Node(tmp_path / "desk", config=loopback(name="desk")) as desk:
         view = await desk.invite(1_000, confirm=True)
-        either = r"expired before the inviter approved|is used, expired"  # whose clock says so first
+        either = r"expired before the inviter approved|is used, expired"  # either side may notice first
         with pytest.raises(PairingError, match=either):
             await join(tmp_path / "lap", view.invite, name="lap")
         assert (await desk.invited(view.id)).state == "expired"

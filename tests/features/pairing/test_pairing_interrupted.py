@@ -84,7 +84,7 @@ NEARBY: list[Step] = [let_in]
 
 
 def rows(path: Path) -> list[Any]:
-    """What of the ceremony is on disk: the invite without its secret, and who was vouched for."""
+    """Return the stored pairing state: the invite without its secret, and the vouched sites."""
     with closing(sqlite3.connect(path)) as connection:
         invite = "SELECT tries, consumed_by, candidate, candidate_name FROM meshnode_invites ORDER BY invite_id"
         vouched = "SELECT count(*), sum(counts) FROM meshnode_records"
@@ -99,7 +99,7 @@ def assert_one_vouch(device: Device) -> None:
 
 @pytest.mark.parametrize("steps", [PLAIN, CONFIRMED, NEARBY], ids=["plain", "confirmed", "nearby"])
 def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, steps: list[Step]) -> None:
-    """The process lives on: each step is tried until no statement of it fails."""
+    """The process survives, and retries each step until no statement fails."""
     invite, stops, answer = make_invite(inviter, confirm=steps is CONFIRMED), 0, None
     for step in steps:
         allowed = 0
@@ -132,7 +132,7 @@ def test_an_inviter_failure_at_any_statement_changes_nothing(inviter: Device, st
 def test_pairing_resumes_after_a_power_cut_at_the_inviter(
     inviter: Device, tmp_path: Path, time: TestTime, steps: list[Step]
 ) -> None:
-    """Database and WAL as they lay before each statement: from each, the same joiner does everything again."""
+    """Copy the database and WAL before each statement, and repeat the same join against each copy."""
     invite = make_invite(inviter, confirm=steps is CONFIRMED)
     images: list[Path] = []
 
@@ -151,7 +151,7 @@ def test_pairing_resumes_after_a_power_cut_at_the_inviter(
     for image in images:
         states.append(rows(image))
         if states[-1:] == states[-2:-1]:
-            continue  # equal to the one before
+            continue  # same as the previous image
         time.created.add(image)
         device = Device(image, FIRST, time)
         for step in steps:
@@ -163,14 +163,14 @@ def test_pairing_resumes_after_a_power_cut_at_the_inviter(
     assert len({str(state) for state in states}) >= len({str(each) for each in steps})
 
 
-# --- the link, cut after any frame
+# --- disconnects after any frame
 
 
 @pytest.mark.parametrize("said", range(4))
 async def test_the_invite_stays_valid_after_a_disconnect_at_any_step(
     inviter: Device, time: TestTime, said: int
 ) -> None:
-    """`said` frames arrive, then the network is gone; the same device with the same invite joins after all."""
+    """The network fails after `said` frames. The device then joins with the same invite."""
     invite = make_invite(inviter)
 
     async def ceremony(arrive: int) -> tuple[Any, Any]:
@@ -220,7 +220,7 @@ async def test_the_invite_stays_valid_after_a_disconnect_at_any_step(
 
 @dataclass(frozen=True)
 class Image:
-    """A joiner's home as it lay before one step, and whether the inviter had vouched by then."""
+    """A copy of the joiner's home before one step, and whether the inviter had vouched by then."""
 
     path: Path
     vouched: bool
@@ -265,7 +265,7 @@ def _digest(folder: Path) -> str:
 
 
 class Answers:
-    """An inviter that answers the same key again, as a real one does, and no other once it has vouched."""
+    """A fake inviter. Like a real one, it accepts only the same key again once it has vouched."""
 
     def __init__(self, device: Device, watching: Watching) -> None:
         self._device = device
@@ -289,7 +289,7 @@ class Answers:
 
 
 async def test_a_joiner_stopped_at_any_step_can_retry(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """Its home as it lay before each step: `join` with the same invite makes a whole home of every one."""
+    """Copy the home before each step. `join` with the same invite must complete every copy."""
     inviter = Device.founded(tmp_path / "inviter.db", FIRST, TestTime(wall_ms()))
     invite, home = make_invite(inviter), tmp_path / "home"
     (tmp_path / "images").mkdir()
@@ -316,7 +316,7 @@ async def test_a_joiner_stopped_at_any_step_can_retry(tmp_path: Path, monkeypatc
 
 
 def _has_key(home: Path) -> bool:
-    """Without one it is a new device, which takes an invite of its own."""
+    """Return whether the home has a key. Without one it is a new device and needs a new invite."""
     return (home / "site.key").exists()
 
 

@@ -29,7 +29,7 @@ FIRST, PHONE, LAPTOP = site_key(1), site_key(2), site_key(3)
 
 
 def by_membership(membership: Callable[[], Membership]) -> Callable[[bytes, bytes, str], Admitted]:
-    """How a node judges sites: strangers may pair, members may sync."""
+    """Return a node's admission rule: non-members can pair, and members can sync."""
 
     def admit(site: bytes, public_key: bytes, _alpn: str) -> Admitted:
         if membership().retired(site) is not None:
@@ -135,7 +135,7 @@ async def test_refusals_and_their_codes(inviting: Inviting) -> None:
         assert refused.value.code is CloseCode.NOT_AUTHENTICATED
         await join(endpoint, invite, LAPTOP, device.time)
         device.run(lambda tx: issue_retirement(device.context, tx, LAPTOP.site))
-        # The refusal may arrive while the joiner still dials, or just after.
+        # The refusal may arrive during the dial or just after it.
         with pytest.raises(MeshError) as retired:
             await join(endpoint, invite_of(inviting), LAPTOP, device.time)
         assert getattr(retired.value, "code", None) is CloseCode.RETIRED or "was retired" in str(retired.value)

@@ -40,7 +40,7 @@ Pair: TypeAlias = tuple[Bench, Bench]
 
 
 def settle(bench: Bench, peer: Bench) -> None:
-    """As far as this side knows, the other one has got everything."""
+    """Mark all events as delivered to the other side."""
     with bench.engine.context.transaction() as tx:
         stream = stream_of(bench.engine.context, tx, peer.key.site, PATH)
         outbound_stream.write_outbound(tx, stream, Outbound(b"epoch--1", cursor=bench.engine.context.next_position - 1))
@@ -54,7 +54,7 @@ def both(pair: Pair, events: list[Event]) -> None:
 
 
 def events(bench: Bench) -> list[Event]:
-    """Forty rows; two of them written again, one deleted."""
+    """Build events for forty rows, of which two are overwritten and one is deleted."""
     make = bench.event
     rows = [make(2, number, {"id": f"r{number}"}, {"a": number, "b": "x"}) for number in range(40)]
     again = [make(2, 100, {"id": "r7"}, {"a": 107}), make(3, 101, {"id": "r8"}, {"c": b"\x00"})]
@@ -63,7 +63,7 @@ def events(bench: Bench) -> list[Event]:
 
 @pytest.fixture
 def pair(tmp_path: Path) -> Pair:
-    """Two benches that hold the same."""
+    """Two benches with identical data."""
     keys = [site_key(number).public_key for number in (1, 2, 3, OTHER)]
     benches = tuple(
         Bench(tmp_path, own=own, name=f"{own}.db", membership=members(keys), time=TestTime()) for own in (1, OTHER)
@@ -76,7 +76,7 @@ def pair(tmp_path: Path) -> Pair:
 
 
 def said(found: Divergence) -> list[tuple[str, str, str]]:
-    """Of each row that differs its key, kind, and what is said of it."""
+    """Return the key, kind and description of each differing row."""
     return [
         (str(cbor.decode_untrusted(each.key)["id"]) if each.key else "?", each.kind.text, each.what)  # type: ignore[index,call-overload]
         for each in found.differences
@@ -88,7 +88,7 @@ def last_log_row(bench: Bench) -> None:
 
 
 def lose(bench: Bench, row: str) -> None:
-    """The first event of a row is taken out of the log by hand."""
+    """Delete a row's first event directly from the log."""
     bench.sql(
         "DELETE FROM meshnode_log WHERE position ="
         " (SELECT min(position) FROM meshnode_log WHERE instr(event, CAST(? AS BLOB)) > 0)",
@@ -149,7 +149,7 @@ def test_a_fault_is_found_and_its_row_named_by_either_side(pair: Pair, planted: 
     holder, victim = ("there", "here") if here else ("here", "there")
     found = said(compared(*pair))
     assert (row, "fault", what.format(holder, victim)) in found
-    assert len(found) == (2 if planted == "the bytes of an event" else 1)  # there is the event that they were as well
+    assert len(found) == (2 if planted == "the bytes of an event" else 1)  # the original is missing too
 
 
 def test_missing_events_are_listed_for_resending(pair: Pair) -> None:
@@ -184,7 +184,7 @@ def test_events_after_the_bound_are_excluded_with_their_rows(pair: Pair) -> None
     own.deliver([own.event(2, 101_000, {"id": "r3"}, {"a": "later"}), own.event(2, 101_000, {"id": "n"}, {"a": 1})])
     settle(own, other)
     comparison = Compared(own, other).begin()
-    # The row that it wrote again is older on the other side, and the same is said of it there.
+    # The overwritten row is older on the other side, which reports the same result.
     assert said(comparison.run()) == [("r3", "pending", "the rows differ because of undelivered events")]
     assert [each.above for each in comparison.narrowing.own_totals] == [2]
 
@@ -257,7 +257,7 @@ def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_pat
     own.engine.register_table(table)
     both(pair, [own.event(2, 500 + each, {"id": f"u{each}"}, {"a": "x"}, table="u") for each in range(3)])
     comparison = Compared(own, other).begin()
-    assert said(comparison.run()) == []  # there they are held
+    assert said(comparison.run()) == []  # held on the other side
     at = next(at for at, each in enumerate(comparison.agreement.tables) if each.name == "u")
     assert [each.size for each in comparison.narrowing.own_totals[at].sets] == [3, 0, 0]
     assert schema_note(*comparison.pairs[at]) == "no table there"
@@ -357,7 +357,7 @@ def test_uncached_item_locations_are_looked_up_again(pair: Pair, monkeypatch: py
     assert [each[:2] for each in found] == [("r5", "fault"), ("r6", "fault")]
 
 
-# --- What crosses.
+# --- Table selection.
 
 
 def test_an_unreplicated_table_is_not_advertised(pair: Pair) -> None:

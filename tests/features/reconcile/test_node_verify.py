@@ -28,11 +28,11 @@ ROWS = 300
 
 @asynccontextmanager
 async def two(folder: Path) -> AsyncIterator[tuple[Node, Node]]:
-    """Linked nodes that hold the same rows."""
+    """Run two connected nodes with identical rows."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     with closing(sqlite3.connect(homes[0] / "meshnode.db", isolation_level=None)) as connection:
-        connection.execute("DELETE FROM meshnode_addresses")  # one side dials: no link replaces another one
+        connection.execute("DELETE FROM meshnode_addresses")  # one side dials, so no duplicate connections
     a = Node(homes[0], config=loopback(port=ports[0], name="a"))
     b = Node(homes[1], config=loopback(ports[0], port=ports[1], name="b"))
     async with a, b:
@@ -49,7 +49,7 @@ def by_hand(node: Node, sql: str, *values: object) -> None:
 
 
 def driver(node: Node, peer: Node) -> SessionDriver:
-    """This node's end of the link."""
+    """Return the node's session driver."""
     assert node._network is not None
     found = node._network.driver_to(peer.storage.engine.context.site)
     assert found is not None
@@ -65,7 +65,7 @@ async def test_differences_are_reported_and_repaired_in_both_directions(tmp_path
         assert {each.state for each in told} == {"waiting", "reading", "comparing"}
         assert told[-1].items == 2 * ROWS
 
-        # Of what others wrote nothing stops: b carries no events of a to anybody here.
+        # No stream stalls, because b does not relay a's events to any peer here.
         by_hand(b, "DELETE FROM meshnode_log WHERE position = 77")
         by_hand(b, f"UPDATE {TABLE} SET title = 'by hand' WHERE id = ?", note(3).key["id"])
         for one, other, where in ((a, "b", "here"), (b, "a", "there")):
@@ -83,7 +83,7 @@ async def test_differences_are_reported_and_repaired_in_both_directions(tmp_path
         mended = await a.verify("b", repair=True)
         assert (mended.counts, mended.asked_again, mended.sent_again) == ({"fault": 1}, 0, 1)
 
-        checked = await b.check(repair=True)  # what a hand changed, which no event mends
+        checked = await b.check(repair=True)  # resending events cannot repair direct edits
         assert (checked.count, [each.where for each in checked.mendings][-1]) == (0, f"row {key_text(note(3).key)}")
         assert (await a.verify("b")).equal
 
@@ -143,7 +143,7 @@ async def test_a_closed_connection_aborts_the_comparison_unless_replaced(
             return ()
 
         async def cut() -> None:
-            """The link ends while the other side reads; on the next one it answers."""
+            """Close the connection while the peer is scanning. The peer answers on the next connection."""
             reading.clear()
             monkeypatch.setattr(responder, "answer_request", never)
             await reading.wait()
@@ -164,11 +164,11 @@ async def _served(node: Node) -> bool:
     return not node._network.comparisons._responders
 
 
-# --- A member that is hostile: it says what it likes, over its honest link.
+# --- A hostile member that sends arbitrary frames on a real connection.
 
 
 class Heard:
-    """What a node is answered while a test speaks for it."""
+    """Records the responses to frames that the test sends on a node's behalf."""
 
     def __init__(self, node: Node, peer: Node) -> None:
         assert node._network is not None
@@ -237,7 +237,7 @@ async def test_concurrent_and_unknown_comparisons_are_refused(tmp_path: Path) ->
         heard.say(CompareRequest(ID, 2, words.ITEMS, everything))
         told = await heard.next()
         assert isinstance(told, CompareResponse)
-        assert [len(each) for each in told.of] == [ROWS * words.ITEM_BYTES, 0]  # it told of no table, so of no rows
+        assert [len(each) for each in told.of] == [ROWS * words.ITEM_BYTES, 0]  # no table advertised, so no rows
         heard.say(CompareEnd(ID, "enough"), CompareRequest(ID, 3, words.NAMES, (bytes(16),)))
         assert await heard.next() == CompareEnd(ID, "no such comparison here")
         assert not heard.ended.is_set()

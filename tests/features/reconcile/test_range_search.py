@@ -18,8 +18,8 @@ from meshnode.wire import comparison as words
 from meshnode.wire.comparison import ITEM_BYTES, EventName, Range, TableTotals, Total
 from meshnode.wire.range_tree import CHILDREN_BYTES, DEPTH, FANOUT, RangeTree, pack_total, subranges, unpack_totals
 
-BYTES_EACH = 900  # bytes of one difference, for each halving of the set: what a level of the tree and a list take
-BYTES_FIRST = 4_000  # bytes that are exchanged in any case
+BYTES_EACH = 900  # per difference and per halving of the set: one tree level and one list
+BYTES_FIRST = 4_000  # fixed overhead
 
 
 def items(seed: int, count: int) -> list[bytes]:
@@ -71,7 +71,7 @@ def test_the_empty_tree_equals_a_tree_built_from_no_items() -> None:
 
 
 def at_ranges() -> RangeSearch:
-    """A narrowing that asks for the first ranges."""
+    """Return a search that is requesting its first ranges."""
     narrowing = RangeSearch([0])
     narrowing.step()
     empty = Total(0, bytes(ITEM_BYTES))
@@ -88,7 +88,7 @@ def test_a_mismatched_response_is_a_protocol_error(answer: tuple[bytes, ...]) ->
 
 
 def test_the_search_ends_even_if_every_range_differs() -> None:
-    """It makes sums up at random: what is looked into, and remembered, is bounded, and so is what is asked."""
+    """The peer returns random sums. Search work, memory and requests all stay bounded."""
     chance = random.Random(1)
 
     def lie(what: str, of: tuple[Any, ...]) -> tuple[Any, ...]:

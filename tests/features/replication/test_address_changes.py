@@ -23,14 +23,14 @@ pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and ipro
 
 RESUMED_S = 5.0
 PORT = 4747
-ROWS = 20  # of one batch, written every 50 ms at each end
+ROWS = 20  # per batch, written every 50 ms on each side
 
 
 @asynccontextmanager
 async def pair(
     lan: Lan, folder: Path, smaller_dials: bool, monkeypatch: pytest.MonkeyPatch
 ) -> AsyncIterator[tuple[Node, Node]]:
-    """The dialer of a link and its acceptor: nodes of this process, each in its own host; no mDNS."""
+    """Run a dialer and an acceptor in this process, each in its own host and without mDNS."""
     homes = await pair_of_homes(folder, [free_port(), free_port()])
     sites = [await site_of(home) for home in homes]
     dialer = (0 if sites[0] < sites[1] else 1) if smaller_dials else (0 if sites[0] > sites[1] else 1)
@@ -65,7 +65,7 @@ async def site_of(home: Path) -> str:
 
 
 async def write_on(node: Node, written: list[int], start: int) -> None:
-    """Until cancelled; the keys that batches begin with go into `written`."""
+    """Write batches until cancelled, recording the first key of each in `written`."""
     for first in range(start, start + 500_000, ROWS):
         await node.import_rows(TABLE, [note(first + row) for row in range(ROWS)])
         written.append(first)
@@ -94,7 +94,7 @@ async def test_sync_survives_an_address_change_under_load(
             await until(still, lambda: has(still, 0))
             lan.readdress(0 if (await mover.status()).name == "a" else 1, "10.47.0.77/24")
             begun = time.monotonic()
-            for node, other in ((mover, still), (still, mover)):  # what is written from now on arrives at the other
+            for node, other in ((mover, still), (still, mover)):  # new writes replicate in both directions
                 key = written[node][-1] + ROWS
                 await until(other, partial(has, other, key))
             took_s = time.monotonic() - begun
@@ -104,7 +104,7 @@ async def test_sync_survives_an_address_change_under_load(
 
 
 async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    """A tunnel comes into the way under load; the interfaces would take more."""
+    """The path MTU drops under load, as with a new tunnel, while the interface MTUs stay larger."""
     with Lan(2) as lan:
         async with pair(lan, tmp_path, True, monkeypatch) as nodes, AsyncExitStack() as stack:
             one, other = nodes
@@ -119,7 +119,7 @@ async def test_sync_works_with_an_mtu_of_1280(tmp_path: Path, monkeypatch: pytes
             await until(other, partial(has, other, written[-1] + ROWS), RESUMED_S)
             await until(one, partial(sized, one, 1200), RESUMED_S)
             assert [link.live for link in (*links(one), *links(other))] == [True, True]
-            for link in (*links(one), *links(other)):  # as a search begins a minute later, or on a new path
+            for link in (*links(one), *links(other)):  # like the search a minute later, or on a new path
                 link.connection.rerouted()
             await until(one, partial(sized, one, 1232))
             await until(other, partial(has, other, written[-1] + ROWS), RESUMED_S)

@@ -13,7 +13,7 @@ from support.nodes import PATIENCE_S, Process, free_port, pair_of_homes
 
 ROWS = 10_000 * int(os.environ.get("MESHNODE_CASES", "1"))
 PEAK_BYTES = 150 * 10**6
-LATE_MS = 500  # of every second live row, on a machine that does other things too; alone it is a fifth of that
+LATE_MS = 500  # median live-write latency on a busy machine; an idle one needs a fifth of this
 
 
 async def test_a_live_write_does_not_wait_behind_a_bootstrap(tmp_path: Path) -> None:

@@ -113,7 +113,7 @@ def test_a_node_is_not_behind_in_partially_replicated_tables() -> None:
     hole, stopped = (StalledGroup(group(), Hlc(1, 0), Hlc(3, 0), reason) for reason in (HOLE, HELD))
     missing = lagging_views([hole], {}, {LAP: told}, takes, NAMES.__getitem__)
     assert [(each.table, each.reason) for each in missing] == [("t", MISSING)]
-    waiting = lagging_views([stopped], {}, {}, takes, NAMES.__getitem__)  # whatever may come: these events are here
+    waiting = lagging_views([stopped], {}, {}, takes, NAMES.__getitem__)  # these events are already stored
     assert [(each.table, each.reason) for each in waiting] == [("notes", HELD)]
 
 

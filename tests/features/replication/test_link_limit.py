@@ -18,7 +18,7 @@ MEMBERS = 6
 
 
 async def homes_of(folder: Path, ports: Sequence[int]) -> list[Path]:
-    """Six homes of one mesh, each with the table and the addresses at which the others were; nobody runs."""
+    """Create six stopped homes of one mesh, each with the test table and its peers' last addresses."""
     homes = [folder / str(number) for number in range(MEMBERS)]
     sites = []
     async with Node(homes[0], config=loopback(port=ports[0], name="0")) as founder:
@@ -57,11 +57,11 @@ async def links(node: Node) -> int:
 @pytest.mark.parametrize(("most", "by_address"), [(2, False), (3, False), (2, True)])
 @pytest.mark.usefixtures("soon_again")
 async def test_six_nodes_with_few_links_converge(tmp_path: Path, most: int, by_address: bool) -> None:
-    """Whether they know who is at which address, or were only told all addresses."""
+    """This holds with remembered peer addresses, and with only a configured address list."""
     ports = [free_port() for _ in range(MEMBERS)]
     homes = await homes_of(tmp_path, ports)
     if by_address:
-        ports = [free_port() for _ in range(MEMBERS)]  # those that were remembered lead nowhere
+        ports = [free_port() for _ in range(MEMBERS)]  # invalidates the remembered addresses
     async with running(homes, ports, most, ports if by_address else []) as nodes:
         for number, node in enumerate(nodes):
             await node.import_rows(TABLE, [note(number)])
@@ -72,7 +72,7 @@ async def test_six_nodes_with_few_links_converge(tmp_path: Path, most: int, by_a
 
         await until(nodes[0], equal)
         assert max([await links(node) for node in nodes]) <= most
-        # Later writes need no luck: they go along the links that are there.
+        # Later writes propagate over the existing connections.
         await nodes[3].import_rows(TABLE, [note(100)])
 
         async def arrived() -> bool:

@@ -14,15 +14,15 @@ from support.relay import Relay, Weather, relay
 
 from meshnode import Node
 
-EVENTS = 2000  # of the bulk
-LIVE = 20  # writes meanwhile, at the other end
-FLOOR = 100  # events a second; what Reno makes of such a path is 80 kB/s, three times as much
+EVENTS = 2000  # size of the bulk load
+LIVE = 20  # concurrent writes on the other node
+FLOOR = 100  # events per second; Reno achieves 80 kB/s on this path, three times as much
 REBOUND_S = 5.0
 
 
 @asynccontextmanager
 async def through_relay(folder: Path, weather: Weather) -> AsyncIterator[tuple[Node, Node, Relay]]:
-    """The dialer and the acceptor of a link that goes through the relay."""
+    """Run a dialer and an acceptor connected through the relay."""
     homes = await pair_of_homes(folder, [free_port(), free_port()])
     port = free_port()
     async with (

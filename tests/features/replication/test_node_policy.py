@@ -31,7 +31,7 @@ from meshnode.home.config_file import load_config
 
 @asynccontextmanager
 async def two_nodes(folder: Path, **settings: object) -> AsyncIterator[tuple[Node, Node]]:
-    """A and B, linked, with the shared table; `settings` are B's."""
+    """Run connected nodes A and B with the test table. `settings` apply to B."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     other = msgspec.structs.replace(loopback(ports[0], port=ports[1]), **settings)

@@ -11,7 +11,7 @@ from meshnode import Node, join
 
 
 async def level(*nodes: Node) -> None:
-    """Wait until no node shows any difference between its watermarks and what the others told."""
+    """Wait until every node's watermarks match those reported by its peers."""
 
     async def holds() -> bool:
         statuses = [await node.status() for node in nodes]

@@ -47,7 +47,7 @@ async def test_an_answer_in_a_bundle_ends_history_recovery(tmp_path: Path) -> No
             await b.set_online(False)
             await a.request_sync("b")
             assert a._network is not None
-            a._network._own_history.claimed(b.storage.engine.context.site)  # as its link would say
+            a._network._own_history.claimed(b.storage.engine.context.site)  # as a connection would report
             for giver, taker, name in ((a, b, "to b"), (b, a, "to a")):
                 with pytest.raises(BusyError, match="restored"):
                     await a.put(TABLE, {"id": "n1"}, {"title": "too early"})

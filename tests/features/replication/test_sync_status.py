@@ -18,7 +18,7 @@ from meshnode.store.log import removed_ranges
 
 @asynccontextmanager
 async def two_nodes(folder: Path) -> AsyncIterator[tuple[Node, Node]]:
-    """A and B, linked, with a row by each that the other has."""
+    """Run connected nodes A and B that have exchanged one row each."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     async with (
@@ -39,7 +39,7 @@ async def complete(*nodes: Node) -> None:
 
 
 async def unlinked(node: Node) -> None:
-    """Wait until this node has seen its only peer go."""
+    """Wait until the node sees its only peer disconnect."""
 
     async def gone() -> bool:
         return not (await node.sync_state())[0].linked
@@ -48,7 +48,7 @@ async def unlinked(node: Node) -> None:
 
 
 def sql(node: Node, *statements: str) -> None:
-    """What somebody does to the file of a node that runs."""
+    """Run SQL directly on a running node's database."""
     with closing(sqlite3.connect(node.home.database_path, isolation_level=None, timeout=10)) as connection:
         for statement in statements:
             connection.execute(statement)
@@ -58,7 +58,7 @@ async def test_sync_state_shows_the_backlog_of_each_peer(tmp_path: Path) -> None
     async with two_nodes(tmp_path) as (a, b):
 
         async def settled() -> bool:
-            """What the peer itself wrote is passed over after that, and this alone is not stored at once."""
+            """Check only a lower bound: skipping the peer's own events advances the cursor, but is stored later."""
             view = (await a.sync_state())[0]
             return view.cursor >= 1 and not view.staged
 
@@ -114,7 +114,7 @@ async def test_a_sync_request_fetches_missing_events_immediately(tmp_path: Path)
     async with two_nodes(tmp_path) as (a, b):
 
         def lose(engine: Engine) -> None:
-            """The node loses a row without knowing it."""
+            """Remove a row without the node noticing."""
             with engine.context.transaction() as tx:
                 (position,) = tx.execute("SELECT position FROM meshnode_log WHERE site_no <> 1 LIMIT 1").fetchone()
                 tx.execute("DELETE FROM meshnode_log")
@@ -140,7 +140,7 @@ async def test_a_stalled_stream_is_reported_and_resumes_after_repair(tmp_path: P
     async with two_nodes(tmp_path) as (a, b):
         newest = "position = (SELECT max(position) FROM meshnode_log)"
         await b.set_online(False)
-        await unlinked(a)  # the link that ends is not the one that gets stuck
+        await unlinked(a)  # the stall must happen on the next connection
         await a.import_rows(TABLE, [note(3)])
         sql(a, f"UPDATE meshnode_log SET event = CAST(event || x'00' AS BLOB) WHERE {newest}")
         await b.set_online(True)

@@ -19,7 +19,7 @@ async def test_c_joins_through_a_and_syncs_with_b_while_a_is_offline(tmp_path: P
             await b.import_rows(TABLE, [note(number, "b's") for number in range(600)])
             assert (await b.wait(timeout_s=PATIENCE_S)).complete
             await join(tmp_path / "c", (await a.invite()).invite, name="c")
-            await a.set_online(False)  # B has not heard of C when it meets it: C shows its records
+            await a.set_online(False)  # B does not know C yet, so C must present its records
             await _meet_without(a, b, tmp_path / "c", ports)
 
 

@@ -12,12 +12,12 @@ from meshnode.wire.stream_state import ReceivedFrame
 
 
 def frame(no: int, epoch: bytes = b"epoch..1") -> ReceivedFrame:
-    """A batch of no events."""
+    """Build an empty batch."""
     return ReceivedFrame(no, epoch + bytes([no]), Batch(epoch=epoch, no=no, clock={}, events=[]))
 
 
 class Pool:
-    """Notes what it is given, and finds nothing in it until a test says so."""
+    """A fake verifier pool that records its input and returns results only on the test's command."""
 
     def __init__(self) -> None:
         self.begun: list[tuple[ReceivedFrame, Future[Sequence[VerificationResult]]]] = []
@@ -49,7 +49,7 @@ def test_an_unqueued_frame_is_verified_when_taken() -> None:
 
 
 def test_verification_is_cancelled_when_the_epoch_changes() -> None:
-    """A peer that opens epoch after epoch makes nothing pile up."""
+    """Repeatedly opening new epochs must not accumulate work."""
     pool = Pool()
     ahead = VerifyAhead(pool.verify)
     ahead.begin([frame(1), frame(2)])

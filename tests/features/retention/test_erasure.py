@@ -21,7 +21,7 @@ from meshnode.features.retention.erasure import ERASURE_DUE, erase, forget, resu
 KEY = {"id": "PRIVATE-KEY-of-the-row"}
 WORDS = (b"PRIVATE", b"SECRET")
 WAIT_MS = 20
-POINTS = ("VACUUM", "PRAGMA wal_checkpoint", "DELETE FROM meshnode_meta WHERE name = ?")  # what follows the forgetting
+POINTS = ("VACUUM", "PRAGMA wal_checkpoint", "DELETE FROM meshnode_meta WHERE name = ?")  # the steps after a forget
 
 
 class Stopped(BaseException):
@@ -30,9 +30,9 @@ class Stopped(BaseException):
 
 @pytest.fixture
 def bench(tmp_path: Path) -> Bench:
-    """A row with long and short values between others, so that free pages and free space of pages hold its text.
+    """A row with long and short values among other rows, so that its text ends up in free pages and free space.
 
-    Some builds of SQLite overwrite what is deleted; not all do, and not what moves from one page to another.
+    Only some SQLite builds overwrite deleted data, and not data that moved between pages.
     """
     bench = Bench(tmp_path)
     bench.engine.context.db._connection.execute("PRAGMA secure_delete = OFF")
@@ -46,7 +46,7 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def found(bench: Bench) -> list[str]:
-    """The files of the database that hold any of the words: itself, its WAL, its shared memory."""
+    """Return the database, WAL and shared memory files that contain any of the words."""
     files = [each for each in bench.path.parent.iterdir() if each.name.startswith(bench.path.name)]
     assert bench.path in files
     return sorted(each.name for each in files if any(word in each.read_bytes() for word in WORDS))
@@ -59,7 +59,7 @@ def due(bench: Bench) -> str | None:
 
 @contextmanager
 def reading(bench: Bench) -> Iterator[None]:
-    """Another program in the middle of a snapshot."""
+    """Keep a read snapshot open, as another program might."""
     with closing(sqlite3.connect(bench.path, isolation_level=None)) as reader:
         reader.execute("BEGIN")
         reader.execute("SELECT count(*) FROM meshnode_log").fetchone()
@@ -80,7 +80,7 @@ def assert_erased(bench: Bench) -> None:
 
 @pytest.mark.parametrize("point", POINTS)
 def test_an_interrupted_erasure_finishes_after_restart(bench: Bench, point: str) -> None:
-    """The files are taken as they lie when the power goes."""
+    """Copy the files as a power loss would leave them."""
     image = bench.path.with_name("image.db")
 
     def fault(statement: str) -> None:
@@ -141,7 +141,7 @@ def test_the_notice_stays_active_from_restart_to_completion(bench: Bench) -> Non
 
 
 def test_a_blocking_reader_is_reported_and_the_file_is_rewritten_once(bench: Bench) -> None:
-    """A busy checkpoint is not done; but what it waits for is the WAL alone."""
+    """A busy checkpoint leaves the erasure unfinished, but only the WAL step needs a retry."""
     points: list[str] = []
     bench.fault = points.append
     bench.engine.context.db._connection.execute(f"PRAGMA busy_timeout = {WAIT_MS}")
@@ -160,7 +160,7 @@ def test_a_blocking_reader_is_reported_and_the_file_is_rewritten_once(bench: Ben
     assert_erased(bench)
     assert points.count("VACUUM") == 1
     assert points.count("PRAGMA wal_checkpoint") == 5
-    assert bench.path.with_name(bench.path.name + "-wal").stat().st_size < 25_000  # the taking away of the note alone
+    assert bench.path.with_name(bench.path.name + "-wal").stat().st_size < 25_000  # only the marker's removal
 
 
 def test_erasure_completes_despite_a_reader_that_outlives_the_process(bench: Bench) -> None:

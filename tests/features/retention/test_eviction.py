@@ -72,7 +72,7 @@ def filled(bench: Bench) -> Bench:
 
 def test_eviction_keeps_rows_and_winning_events(bench: Bench) -> None:
     before = filled(bench).digest()
-    assert evict(bench, 60) == 2  # the second write of a, and the write under the delete
+    assert evict(bench, 60) == 2  # the second write of a, and the write before the delete
     assert (bench.digest(), log_size(bench)) == (before, 3)
     assert bench.get(ROW) == {"a": 3, "b": "first"}
 
@@ -193,7 +193,7 @@ def test_a_resurrection_above_the_horizon_is_not_partial(bench: Bench) -> None:
 
 
 def test_own_history_that_was_evicted_is_still_known(bench: Bench) -> None:
-    """Watermarks and the clock stand: the node does not take itself for one restored from an old copy."""
+    """Watermarks and the clock are kept, so the node does not mistake the eviction for a restore."""
     context = bench.engine.context
     (event,) = bench.engine.write([LocalChange("main", "t", ROW, {"a": 1})])
     bench.time.now_ms += 10
@@ -206,7 +206,7 @@ def test_own_history_that_was_evicted_is_still_known(bench: Bench) -> None:
 
 
 def hear_from(bench: Bench, number: int) -> Stream:
-    """A peer whose stream this node holds a part of."""
+    """Store inbound stream state for a peer."""
     context = bench.engine.context
     with context.transaction() as tx:
         stream = Stream(site_key(number).site, context.sites.number(tx, site_key(number).site), "quic")
@@ -248,7 +248,7 @@ def test_compaction_drops_what_is_superseded_and_changes_no_row(bench: Bench) ->
     assert compact(bench) == 2
     assert (bench.digest(), log_size(bench)) == (before, 3)
     assert compact(bench) == 0
-    assert bench.deliver([bench.event(2, 20, ROW, {"a": 2})]) == ["applied"]  # unknown by now, and without effect
+    assert bench.deliver([bench.event(2, 20, ROW, {"a": 2})]) == ["applied"]  # no longer known, and has no effect
     assert bench.digest() == before
 
 
@@ -261,5 +261,5 @@ def test_compaction_keeps_values_that_a_stricter_peer_would_show(bench: Bench) -
     """A STRICT INTEGER column ignores the later text and shows the earlier number (profile §5)."""
     bench.deliver([bench.event(2, 10, ROW, {"a": 1}), bench.event(2, 20, ROW, {"a": "text"})])
     assert compact(bench) == 0
-    bench.deliver([bench.event(2, 30, ROW, {"a": None})])  # null is taken by every column
+    bench.deliver([bench.event(2, 30, ROW, {"a": None})])  # every column type accepts null
     assert compact(bench) == 2

@@ -36,14 +36,14 @@ def bench(tmp_path: Path) -> Bench:
 
 
 def found(bench: Bench) -> list[str]:
-    """The files of the database that hold any of the words."""
+    """Return the database files that contain any of the words."""
     files = [each for each in bench.path.parent.iterdir() if each.name.startswith(bench.path.name)]
     assert bench.path in files
     return sorted(each.name for each in files if any(word.encode() in each.read_bytes() for word in WORDS))
 
 
 def row_with_a_past(bench: Bench) -> None:
-    """Between many others: a row that was written, changed, deleted, written again, with long and short values."""
+    """Write, update, delete and recreate a row with long and short values, among many other rows."""
     for number in range(0, 300, 3):
         bench.deliver([bench.event(2, number, {"id": f"r{number}"}, {"a": "filler" * (number % 40)})])
         if number == 99:
@@ -110,7 +110,7 @@ def test_unforget_accepts_the_row_and_requests_its_history(bench: Bench) -> None
 
 
 def test_a_frame_in_flight_is_discarded(bench: Bench) -> None:
-    """The stored frame holds the bytes; the stream begins another epoch and goes on without them."""
+    """The staged frame contains the row, so the stream starts a new epoch without it."""
     bench.deliver([bench.event(2, 10, KEY, {"a": "SECRET"}), bench.event(2, 11, {"id": "other"}, {"a": 1})])
     context, peer = bench.engine.context, site_key(3).site
     opened = outbox.open_epoch(context, peer, PATH, expected=None, at=outbox.GENESIS)

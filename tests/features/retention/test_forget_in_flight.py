@@ -17,7 +17,7 @@ WORD = b"PRIVATE"
 
 
 def holders(node: Node) -> list[str]:
-    """The files of a node that hold the word."""
+    """Return the node's files that contain the word."""
     return sorted(each.name for each in node.folder.iterdir() if WORD in each.read_bytes())
 
 
@@ -26,7 +26,7 @@ def forget_row(node: Node) -> int:
 
 
 def sent(end: End) -> list[bytes]:
-    """What this end gave to its event stream."""
+    """Return the data that this end sent on its event stream."""
     return [effect.data for effect in end.effects if isinstance(effect, SendEvents)]
 
 
@@ -35,7 +35,7 @@ def epoch(node: Node) -> object:
 
 
 def run_until(wire: Wire, holds: Callable[[], bool]) -> None:
-    """One step at each end in turn, up to where it holds."""
+    """Step both ends alternately until the condition holds."""
     for _ in range(1000):
         for end in (wire.left, wire.right):
             if holds():
@@ -46,13 +46,13 @@ def run_until(wire: Wire, holds: Callable[[], bool]) -> None:
 
 
 def arrive(end: End) -> None:
-    """All that is on its way to this end is read, committed and acknowledged."""
+    """Read, commit and acknowledge everything in flight to this end."""
     while steps := end.steps():
         steps[0]()
 
 
 def linked_with_frames_in_flight(folder: Path) -> tuple[Node, Node, Wire]:
-    """The left node's frames with the row are sent and on their way; the right one has read none of them."""
+    """Connect the nodes, stopping when the left one has sent the row and the right one has not read it."""
     left, right = mesh(folder, 2)
     left.write("before", "settled")
     wire = Wire(left, right)
@@ -74,7 +74,7 @@ def test_the_sender_forgets_a_row_in_flight(arrives: bool, tmp_path: Path) -> No
     seen = len(sent(wire.left))
     if arrives:
         arrive(wire.right)
-        wire.settle()  # acks of the epoch that is gone are no error, and nothing of it is sent again
+        wire.settle()  # acks for the discarded epoch are harmless, and its frames are not resent
         assert not any(WORD in each for each in sent(wire.left)[seen:])
     wire.cut()
 
@@ -95,7 +95,7 @@ def test_the_connection_delivers_later_writes(tmp_path: Path) -> None:
     arrive(wire.right)
     wire.settle()
     left.time.now_ms += GENESIS_REWIND_MS
-    for _ in range(3):  # a link that ended itself is dialed again
+    for _ in range(3):  # reconnect if the connection closed itself
         if not wire.is_cut:
             break
         wire = Wire(left, right)
@@ -109,7 +109,7 @@ def test_the_connection_delivers_later_writes(tmp_path: Path) -> None:
 
 
 def test_the_receiver_forgets_a_row_in_flight(tmp_path: Path) -> None:
-    """It acknowledges the event by its receipt, keeps nothing of it, and the sender settles the frame."""
+    """The receiver acknowledges the event but keeps only a receipt, and the sender settles the frame."""
     left, right, wire = linked_with_frames_in_flight(tmp_path)
     assert forget_row(right) == 0
     wire.settle()
@@ -125,7 +125,7 @@ def test_the_receiver_forgets_a_row_in_flight(tmp_path: Path) -> None:
 
 
 def test_a_relay_does_not_forward_a_forgotten_row(tmp_path: Path) -> None:
-    """Frames by another author are discarded alike, and those without the row stay as they are."""
+    """Relayed frames are discarded too. Frames without the row are kept."""
     first, relay, third = mesh(tmp_path, 3)
     first.write("PRIVATE", "the PRIVATE title")
     first.write("other", "x")

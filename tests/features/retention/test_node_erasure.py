@@ -25,7 +25,7 @@ async def filled(node: Node) -> None:
 
 
 def found(home: Home) -> list[str]:
-    """The files of the database that hold the text."""
+    """Return the database files that contain the text."""
     files = [each for each in home.path.iterdir() if each.name.startswith(home.database_path.name)]
     assert home.database_path in files
     return [each.name for each in files if b"SECRET" in each.read_bytes()]
@@ -41,7 +41,7 @@ def no_disk(point: str) -> None:
 
 
 async def left_due(home: Path) -> Home:
-    """A home whose node forgot a row, could not erase it, and ended."""
+    """Create a stopped home with a forgotten row whose erasure is still pending."""
     async with Node(home, config=loopback()) as node:
         await filled(node)
         database = node.storage.engine.context.db

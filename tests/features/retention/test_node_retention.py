@@ -20,7 +20,7 @@ KEY = {"id": "n000001"}
 
 @asynccontextmanager
 async def two_nodes(folder: Path) -> AsyncIterator[tuple[Node, Node]]:
-    """A and B, linked, with 50 rows by A; the first of them was written twice."""
+    """Run connected nodes A and B with 50 rows written by A, the first of them twice."""
     ports = free_port(), free_port()
     homes = await pair_of_homes(folder, ports)
     async with (

@@ -61,7 +61,7 @@ def forget_row(bench: Bench) -> None:
 
 
 def assert_sound(bench: Bench) -> None:
-    """Nothing differs from the log, and what is not in the log is recorded as removed."""
+    """Assert that the state matches the log, and that missing positions are recorded as removed."""
     found = bench.read(lambda tx: check_store(tx, sqlite3, bench.membership.key_of))
     assert [(each.where, each.what) for each in found.differences] == []
     kept = {each[0] for each in bench.sql("SELECT position FROM meshnode_log")}

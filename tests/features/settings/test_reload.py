@@ -23,7 +23,7 @@ from meshnode.util import file_poll
 
 @pytest.fixture
 def hasty(monkeypatch: pytest.MonkeyPatch) -> None:
-    """Nodes of this process look at their files often."""
+    """Shorten the config file polling interval."""
     monkeypatch.setattr(reload, "watch_file", partial(file_poll.watch_file, look_s=0.02))
 
 

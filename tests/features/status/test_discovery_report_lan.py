@@ -24,7 +24,7 @@ pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and ipro
 
 
 async def discover(lan: Lan, host: int, home: Path, *sites: str) -> Any:
-    """`meshnode discover` in a host, as JSON; again until all of these sites were seen."""
+    """Run `meshnode discover` in a host until it reports all these sites, and return the parsed output."""
     command = [sys.executable, "-m", "meshnode", "--home", str(home), "discover", "--seconds", "3", "--output", "json"]
     while True:
         done = await asyncio.to_thread(lan.run, host, command)
@@ -34,7 +34,7 @@ async def discover(lan: Lan, host: int, home: Path, *sites: str) -> Any:
 
 
 async def seen_by(node: Operations, site: str) -> DiscoverView:
-    """What a running node tells, once it has seen this site."""
+    """Return a running node's discovery report once it includes this site."""
     while True:
         found = await node.discover(seconds=0.1)
         if site in [each.site for each in found.strangers]:
@@ -57,7 +57,7 @@ async def test_classification_depends_on_the_observing_node(tmp_path: Path) -> N
                 discover(lan, 1, tmp_path / "none", stranger, own),
             )
     assert {each.name: each.used for each in found.interfaces} == {"eth0": True, "docker0": False, "lo": False}
-    (member,) = found.members  # it does not run
+    (member,) = found.members  # not running
     assert (member.name, member.seen, member.linked) == ("b", (), False)
     assert member.dial.why
     assert {each.standing for each in found.strangers if each.site == stranger} == {"other-mesh"}
@@ -70,7 +70,7 @@ async def test_classification_depends_on_the_observing_node(tmp_path: Path) -> N
 
 
 async def test_summary_and_table_agree_without_a_network(tmp_path: Path) -> None:
-    """A pulled cable, an interface that is switched off and has no address left, and a name that is mistyped."""
+    """Covers an unplugged cable, a disabled interface without an address, and a mistyped name."""
 
     def eth0(found: Any) -> tuple[bool, str]:
         (one,) = [each for each in found["interfaces"] if each["name"] == "eth0"]

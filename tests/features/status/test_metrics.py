@@ -38,7 +38,7 @@ CLOSED = {
 
 
 def parsed(metrics: list[MetricView]) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
-    """Every number by name and labels, as another implementation reads the text."""
+    """Parse metrics with an independent parser, and return the values by name and labels."""
     return {
         (sample.name, tuple(sorted(sample.labels.items()))): sample.value
         for family in text_string_to_metric_families(exposition(metrics))
@@ -181,7 +181,7 @@ async def scraping(port: int) -> AsyncIterator[None]:
 
 
 async def fetch(port: int, host: str, path: str = "/metrics", method: str = "GET") -> tuple[int, str, str]:
-    """Status, head and body of one request."""
+    """Send a request and return the status, headers and body."""
     reader, writer = await asyncio.open_connection("127.0.0.1", port)
     writer.write(f"{method} {path} HTTP/1.1\r\nHost: {host}\r\nConnection: close\r\n\r\n".encode())
     answer = (await reader.read()).decode()

@@ -44,10 +44,10 @@ async def test_yields_the_initial_result_and_each_change(node: LocalNode) -> Non
     results = node.live("SELECT count(*) AS n FROM t WHERE n > ?", (1,))
     assert await following(results) == [{"n": 0}]
     coming = asyncio.ensure_future(following(results))
-    await table.upsert({"id": "a", "n": 1})  # the rows are the same
+    await table.upsert({"id": "a", "n": 1})  # the result is unchanged
     await table.upsert({"id": "b", "n": 2})
     assert await coming == [{"n": 1}]
-    for number in range(20):  # told once, or a few times; the last is what is there
+    for number in range(20):  # updates may be coalesced, but the last result is current
         await table.upsert({"id": f"c{number}", "n": 9})
     seen = [await following(results)]
     while seen[-1] != [{"n": 21}]:
@@ -66,7 +66,7 @@ async def test_unrelated_writes_do_not_rerun_the_query(node: LocalNode, monkeypa
     await node.put("s.u", {"id": "x"}, {"n": 1})
     assert (query.look(), len(runs)) == (None, 1)
     await node.put("t", {"id": "x"}, {"n": 2})
-    assert (query.look(), len(runs)) == (None, 2)  # looked at, and the same
+    assert (query.look(), len(runs)) == (None, 2)  # rerun, with the same result
     await node.put("t", {"id": "x"}, {"n": 1})
     assert (query.look(), len(runs)) == ([{"id": "x"}], 3)
     query.close()
@@ -79,7 +79,7 @@ async def test_unreplicated_tables_are_polled(node: LocalNode, monkeypatch: pyte
         results = node.live("SELECT count(*) AS n, max(label) AS label FROM own", row=Total)
         assert await following(results) == [Total(0)]
         coming = asyncio.ensure_future(following(results))
-        own.execute("INSERT INTO own VALUES ('x')")  # no bell rings
+        own.execute("INSERT INTO own VALUES ('x')")  # sends no change notification
         assert await coming == [Total(1, "x")]
         await results.aclose()  # type: ignore[attr-defined]
 

@@ -217,7 +217,7 @@ async def test_a_mismatched_row_raises_or_goes_to_the_misfit_handler(node: Local
     assert [row.id async for row in notes.rows(misfit=told.append)] == ["a", "c"]
     assert [each.column for each in told] == ["due"]
     change = await anext(notes.changes(since=2))
-    assert change.new == {"due": "tomorrow"}  # a change is told all the same
+    assert change.new == {"due": "tomorrow"}  # the change is still reported
     with pytest.raises(RowError):
         _ = change.row
 
@@ -267,7 +267,7 @@ async def test_a_change_has_old_and_new_values(node: LocalNode, notes: Table[Not
     changes = notes.changes(since=0)
     written, deleted, back = [await anext(changes) for _ in range(3)]
     assert (written.key, written.old, written.new["due"], written.local) == ({"id": "a"}, {}, NOON, True)
-    assert written.row == Note("a", "two")  # as it is now
+    assert written.row == Note("a", "two")  # the current row
     assert (deleted.op, deleted.exists, deleted.row, deleted.new) == ("delete", False, None, {})
     assert deleted.old == written.new
     assert (back.resurrected, back.exists, back.old, back.new["title"]) == (True, True, {}, "two")

@@ -121,7 +121,7 @@ def test_an_unscoped_link_local_address_is_tried_on_every_interface() -> None:
 
 
 def test_ipv4_mapped_addresses_are_treated_as_ipv4() -> None:
-    """Else an announcement would have us dial a multicast group, or ourselves."""
+    """Otherwise an announcement could make the node dial a multicast group or itself."""
     mapped = ["::ffff:224.0.0.251", "::ffff:255.255.255.255", "::ffff:0.0.0.0", "::ffff:10.0.0.9", "10.0.0.9"]
     assert dialable_untrusted(mapped, ALL) == ("10.0.0.9",)
     assert is_own(Address("::ffff:172.17.0.1", 4747), 4747, ALL)

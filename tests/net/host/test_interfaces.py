@@ -124,13 +124,13 @@ def test_bridge_equality_ignores_its_ports() -> None:
 @pytest.mark.parametrize(
     ("name", "device", "expected"),
     [
-        ("eth0", TUNNEL, ""),  # a container's one way out, whatever it is made of
+        ("eth0", TUNNEL, ""),  # a container's only uplink, of any type
         ("enp3s0", UNKNOWN, ""),
         ("wlp2s0", UNKNOWN, ""),
         ("office", UNKNOWN, ""),
         ("office", TUNNEL, "a tunnel"),
         ("tun0", CARD, ""),
-        ("br0", Device(bridge=True, ports=(("eth0", CARD), ("tap1", TUNNEL))), ""),  # a NAS, a host of machines
+        ("br0", Device(bridge=True, ports=(("eth0", CARD), ("tap1", TUNNEL))), ""),  # a NAS or VM host
         ("br-lan", Device(bridge=True, ports=(("lan1", CARD),)), ""),  # a router
         ("vmbr1", Device(bridge=True, ports=(("tap0", TUNNEL), ("x", TUNNEL))), "a bridge with only virtual ports"),
         ("br0", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "a bridge with only virtual ports"),
@@ -148,11 +148,11 @@ def test_virtual_interface_detection(name: str, device: Device, expected: str) -
     assert virtual(name, device) == expected
 
 
-# --- what Linux tells
+# --- Linux sysfs
 
 
 class Sysfs:
-    """A /sys/class/net of one's own."""
+    """A fake /sys/class/net."""
 
     def __init__(self, root: Path) -> None:
         self.root = root

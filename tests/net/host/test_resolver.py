@@ -15,11 +15,11 @@ from meshnode.errors import TransportError
 from meshnode.limits import ADDRESSES_PER_SITE
 from meshnode.net.host.resolver import HostResolver
 
-THREADS = 40  # more than any event loop has of its own
+THREADS = 40  # more than an event loop's default executor has
 
 
 class Resolver:
-    """Answers when it is told to."""
+    """A resolver that answers on the test's command."""
 
     def __init__(self) -> None:
         self.asked: list[str] = []
@@ -63,7 +63,7 @@ async def test_a_lookup_times_out_and_is_shared(resolver: Resolver) -> None:
 
 
 async def test_a_dead_address_delays_a_dial_only_briefly() -> None:
-    """As a stale AAAA record does, which comes first: one after the other it would have half of the time."""
+    """For example, a stale AAAA record sorts first. Sequential dials would spend half the timeout on it."""
 
     def two(host: str, port: int, **_: Any) -> list[Any]:
         return [(socket.AF_INET, socket.SOCK_DGRAM, 17, "", (at, port)) for at in ("127.0.0.99", "127.0.0.1")]

@@ -16,7 +16,7 @@ from meshnode.net.host.system_commands import run_tool
 
 @pytest.fixture
 def stub(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Path:
-    """A tool on PATH that says what it was asked, and in which locale."""
+    """Put a tool on PATH that prints its arguments and locale."""
     monkeypatch.setenv("PATH", f"{tmp_path}:{os.environ['PATH']}")
     monkeypatch.setenv("LC_ALL", "de_DE.UTF-8")
     return write(tmp_path / "stub", 'printf "%s|" "$LC_ALL" "$@"; cat; echo trouble >&2')
@@ -29,7 +29,7 @@ def write(path: Path, script: str) -> Path:
 
 
 def alive(stub: Path) -> list[str]:
-    """What runs of the stub and its children: those that ended and wait to be reaped do not count."""
+    """Return the running processes of the stub and its children, excluding zombies."""
     pid = Path(f"{stub}.pid")
     group, stats = int(pid.read_text() or 0) if pid.exists() else 0, []
     for stat in Path("/proc").glob("[0-9]*/stat"):
@@ -110,7 +110,7 @@ async def test_a_cancelled_run_leaves_no_process(stub: Path, starting: bool) -> 
     write(stub, f"echo $$ >{stub}.pid; echo ready >{pipe}; sleep 60")
     run = asyncio.create_task(run_tool(["stub"]))
     if starting:
-        for _ in range(2):  # until there is a process that nobody has been told of yet
+        for _ in range(2):  # until the process exists but has not been returned to the caller
             await asyncio.sleep(0)
         assert Path(pipe).read_text() == "ready\n"  # noqa: ASYNC240 - the loop is to stand still
     else:

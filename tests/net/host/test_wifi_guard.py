@@ -24,7 +24,7 @@ NOT_TRUSTED = {"wlan0": 'connected to "Cafe", which is not in trusted_ssids'}
 
 
 class Platform:
-    """What a laptop with a cable in tells, and how often it was asked."""
+    """A fake laptop with Wi-Fi and Ethernet that counts its queries."""
 
     def __init__(self, policy: WifiPolicy = CAREFUL) -> None:
         self.now = 0.0
@@ -82,7 +82,7 @@ async def test_withdrawing_trust_sends_a_goodbye() -> None:
     await platform.guard.look(ALL)
     platform.guard.follow(WifiPolicy())
     assert await platform.guard.look(ALL) == BlockedInterfaces()
-    platform.radio = Wifi(b"Cafe")  # where it is announced as anywhere
+    platform.radio = Wifi(b"Cafe")  # the default policy announces on any network
     platform.guard.follow(CAREFUL)
     assert await platform.guard.look(ALL) == BlockedInterfaces(NOT_TRUSTED)
 

@@ -65,7 +65,7 @@ def test_ssids_are_escaped_for_terminals() -> None:
 
 
 def answering(*answers: bytes | Exception) -> tuple[wifi_linux.ToolRunner, list[tuple[str, ...]]]:
-    """A `run` that gives these answers, one a call, and what it was asked."""
+    """Return a fake `run` that gives one answer per call, and its call log."""
     left, asked = list(answers), list[tuple[str, ...]]()
 
     async def run(command: Sequence[str]) -> bytes:
@@ -138,7 +138,7 @@ def test_arbitrary_nmcli_output_is_parsed(output: bytes) -> None:
     )
 
 
-# --- macOS and Windows, on what their tools are documented to print
+# --- macOS and Windows, using their tools' documented output
 
 PORTS = b"""
 Hardware Port: Ethernet

@@ -172,7 +172,7 @@ def test_would_keep_needs_no_addresses(steps: list[tuple[int, int, int, str]]) -
 def test_a_proven_instance_beats_unproven_ones_of_its_site() -> None:
     book, keyring = book_of()
     keyring.known.add(site(1))
-    other = announce(2, site=site(1), instance="odd")  # signed by a stranger, claims site 1
+    other = announce(2, site=site(1), instance="odd")  # signed by a non-member, claims site 1
     keyring.known.discard(site(2))
     book.saw(other)
     proven = book.saw(announce(1))
@@ -236,7 +236,7 @@ def test_each_announcement_is_listed_with_its_status_until_removed(case: str) ->
         standing is not AnnouncementStatus.VERIFIED,
     )
     assert seen.port == changes.get("port", 4747)
-    book.saw(announce(2, instance="x"))  # another announcement by that name takes its place
+    book.saw(announce(2, instance="x"))  # replaced by an announcement with the same name
     assert [each.standing for each in book.seen()] == [AnnouncementStatus.VERIFIED]
     book.lost("x")
     assert book.seen() == []
@@ -300,7 +300,7 @@ def test_a_txt_record_of_another_shape_is_malformed(change: dict[bytes, bytes | 
     ],
 )  # fmt: skip
 def test_nearby_pairing_fields_are_parsed(near: bytes | None, name: bytes | None, read: tuple[int, str]) -> None:
-    """What is of another shape is as if it were not there: the announcement stands."""
+    """Malformed pairing fields are ignored, and the announcement stays valid."""
     announcement = parse_txt_untrusted("i", 4747, {**GOOD, b"near": near, b"name": name}, ["10.0.0.1"])
     assert (announcement.nearby, announcement.name) == read
 

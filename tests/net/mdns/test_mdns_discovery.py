@@ -38,17 +38,17 @@ OWN_INSTANCE = "own._meshnode._udp.local."
 
 
 class Wire:
-    """What the fake responders of one discovery share."""
+    """State shared by the fake responders of one discovery instance."""
 
     def __init__(self) -> None:
         self.log: list[str] = []
-        self.broken: list[Exception] = []  # raised by the next lives, one each
+        self.broken: list[Exception] = []  # each new responder raises the next one
         self.announced = False
-        self.echo = True  # whether an announcement comes back, and what is asked is answered
+        self.echo = True  # whether announcements loop back and queries are answered
         self.known: dict[str, Resolved] = {}
-        self.silent = asyncio.Event()  # set: questions are answered with nothing
+        self.silent = asyncio.Event()  # when set, queries get no answer
         self.asking = 0
-        self.read = 0  # instances of which the addresses were looked at
+        self.read = 0  # number of instances whose addresses were read
         self.live: FakeResponder | None = None
 
     def make(self, paths: Paths, on_instance: Callable[[str, bool], None], ttl_s: int) -> Responder:
@@ -135,7 +135,7 @@ class Rig:
             await asyncio.sleep(0.001)
 
     async def rounds(self, count: int) -> None:
-        """Until discovery has looked at the interfaces so many times more."""
+        """Wait for the given number of further interface scans."""
         wanted = self.scans + count
         await self.until(lambda: self.scans >= wanted)
 
@@ -199,7 +199,7 @@ async def test_multicast_blocked_later_is_reported_and_retried() -> None:
         rig.wire.echo = False
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, UNHEARD))
         asked = len(rig.wire.log)
-        rig.discovery._timing = QUICK  # it would not ask again for minutes
+        rig.discovery._timing = QUICK  # the next query would otherwise be minutes away
         await rig.until(lambda: len(rig.wire.log) > asked + 2)
         rig.wire.echo = True
         await rig.until(lambda: rig.discovery.state == DiscoveryState(True, ONLY_LOOPBACK))
@@ -296,7 +296,7 @@ async def test_a_flood_of_names_is_bounded_and_one_notice() -> None:
         assert "attested port" in text
         assert rig.notices.empty()
         assert rig.sightings.empty()
-        # Those that had no text were all looked up, of the others only what is shown.
+        # All instances without a TXT record were looked up, but only the listed ones among the rest.
         assert (rig.wire.read, len(rig.wire.known)) == (1000 + REFUSED_ANNOUNCEMENTS, REFUSED_ANNOUNCEMENTS)
 
 
@@ -313,7 +313,7 @@ async def test_excess_non_members_are_neither_read_nor_cached() -> None:
 
 
 async def test_zeroconf_retains_no_records_from_a_flood() -> None:
-    """Its cache would be told to the network with every question, and gone through by every new browser."""
+    """Cached records would be sent with every query and scanned by every new browser."""
     made: list[Responder] = []
     discovery = Discovery(
         None,
@@ -339,7 +339,7 @@ async def test_zeroconf_retains_no_records_from_a_flood() -> None:
             library.record_manager.async_updates_from_response(DNSIncoming(data))
         kept = discovery.seen()
         assert len(kept) > SEEN_SITES
-        # Of each that is in sight its own name and its host's; the flood's one member is told of twice.
+        # Each visible instance keeps its own name and its host's. The flood's one member is announced twice.
         assert len(library.cache.names()) - before <= 2 * (len(kept) + 2)
         pointers = library.cache.entries_with_name(SERVICE_TYPE)
         assert len(pointers) - len(kept) <= RESOLVES_AT_ONCE
@@ -397,12 +397,12 @@ async def test_a_skipped_interface_does_not_affect_the_announcement() -> None:
         assert not rig.networks.is_set()
         assert [name for name, _ in rig.discovery.selection.skipped] == ["veth1"]
         vpn = Interface("wg0", 10, (IPv4Interface("10.8.0.2/24"),))
-        rig.interfaces = (LOOPBACK, container, vpn)  # what can be dialed may be another now
+        rig.interfaces = (LOOPBACK, container, vpn)  # the reachable addresses may have changed
         await rig.networks.wait()
         assert "10.8.0.2" not in "".join(rig.wire.log)
 
 
-# What a test can multicast on and is not taken for loopback alone.
+# An interface that tests can multicast on, but that is not treated as loopback-only.
 WLAN = Interface("wlan0", LOOPBACK.index, (IPv4Interface("127.0.0.3/8"), IPv4Interface("10.1.1.1/24")))
 CAREFUL = WifiPolicy(announce_on_untrusted_wifi=False, trusted_ssids=frozenset({b"Home"}))
 QUIET = 'disabled on wlan0: connected to "Cafe", which is not in trusted_ssids'

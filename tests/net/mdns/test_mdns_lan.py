@@ -45,7 +45,7 @@ def machine() -> Iterator[Lan]:
 
 def test_three_hosts_find_each_other_whatever_the_start_order(lan: Lan) -> None:
     lines = [launch(lan, 0, 1)]
-    # The first is announced and has asked its questions before the others exist.
+    # The first host announces and queries before the others start.
     lines[0].tell("state")
     lines[0].until(event("state"))
     lines += [launch(lan, 1, 2), launch(lan, 2, 3)]
@@ -146,7 +146,7 @@ def test_of_two_announcements_of_one_site_the_newest_boot_counts(lan: Lan) -> No
     launch(lan, 1, 2, start=7, port=4747)
     first.until(event("sighting", site=site(2), port=4747))
     launch(lan, 2, 2, start=6, port=4800, name="older")
-    launch(lan, 2, 2, start=8, port=4900)  # under the very same name: it gets a number
+    launch(lan, 2, 2, start=8, port=4900)  # the same name, so it gets a numeric suffix
     first.until(event("sighting", site=site(2), port=4900))
     assert not [line for line in first.seen if line.get("port") == 4800]
 

@@ -8,11 +8,11 @@ import pytest
 
 from meshnode.net.mdns.rate_limit import BURST_S, CORE, HOST, HOSTS, Budget, RateLimitedProtocol
 
-WORK_S = 0.001  # of one datagram
+WORK_S = 0.001  # processing time per datagram
 
 
 def worked(budget: Budget, hosts: list[str], seconds: float, per_s: int) -> dict[str, float]:
-    """Seconds of work per host, where each says so much in turn."""
+    """Let the hosts send in turn, and return the processing seconds spent on each."""
     done = dict.fromkeys(hosts, 0.0)
     for step in range(int(seconds * per_s)):
         now = step / per_s

@@ -22,7 +22,7 @@ _PRIVATE = re.compile(r"\b(?:tls|quic|connection|stream|sender|receiver|_quic)\.
 
 
 def connection(*, is_client: bool) -> MutualConnection:
-    """A connection that was told to begin, without a network."""
+    """Create and start a connection without a network."""
     made = MutualConnection(
         configuration=configuration(identity(ALICE), is_client=is_client, alpns=["ssp/1"], idle_s=30, window=1000),
         datagram_sizes=(1452,),
@@ -66,7 +66,7 @@ def test_the_private_attributes_exist() -> None:
 
 
 def test_datagram_size_is_stored_in_the_patched_attributes() -> None:
-    """By the connection, its pacer and its congestion control, and nowhere else."""
+    """Only the connection, its pacer and its congestion controller store the size."""
     made = connection(is_client=True)
     made._resize(1452)
     assert made.datagram_bytes == made._max_datagram_size == 1452
@@ -80,7 +80,7 @@ def test_datagram_size_is_stored_in_the_patched_attributes() -> None:
 
 
 def test_packets_not_in_flight_affect_neither_congestion_nor_liveness() -> None:
-    """How the loss of a probe stays without consequence."""
+    """This is what makes a lost MTU probe harmless."""
     assert "if packet.in_flight:\n                lost_packets_cc.append" in inspect.getsource(
         QuicPacketRecovery._on_packets_lost
     )
@@ -94,7 +94,7 @@ def test_packets_not_in_flight_affect_neither_congestion_nor_liveness() -> None:
 
 
 def test_ack_timing_is_controlled_by_one_attribute() -> None:
-    """And leaves, whatever pacing says, once that is in the past."""
+    """Once that time has passed, the ack is sent regardless of pacing."""
     assert "space.ack_at = now + self._ack_delay" in inspect.getsource(QuicConnection.receive_datagram)
     writing = inspect.getsource(QuicConnection._write_application)
     assert "if space.ack_at is None or space.ack_at >= now:" in writing

@@ -24,12 +24,12 @@ ANOTHER_MESH = b"a different mesh"
 
 
 def presented(fixture: str) -> list[x509.Certificate]:
-    """The certificates of a fixture."""
+    """Load the certificates of a fixture."""
     return load_pem_x509_certificates((CERTS / f"{fixture}.pem").read_bytes().partition(b"-----BEGIN PRIVATE")[0])
 
 
 def refusal(certificates: list[x509.Certificate], mesh: bytes = MESH) -> str:
-    """Why these are refused; the code is always the same, since the reasons look alike from outside."""
+    """Return the reason for refusal. The close code is always the same, so peers cannot tell reasons apart."""
     with pytest.raises(TransportError) as caught:
         authenticate_untrusted(certificates, mesh)
     assert caught.value.code is CloseCode.NOT_AUTHENTICATED
@@ -37,7 +37,7 @@ def refusal(certificates: list[x509.Certificate], mesh: bytes = MESH) -> str:
 
 
 def maker() -> ModuleType:
-    """certs/make_certs.py as a module."""
+    """Import certs/make_certs.py."""
     spec = importlib.util.spec_from_file_location("make_certs", CERTS / "make_certs.py")
     assert spec is not None
     assert spec.loader is not None
@@ -123,5 +123,5 @@ def test_a_certificate_damaged_anywhere_is_refused_or_never_parsed(position: int
         peer = authenticate_untrusted([certificate], MESH)
     except TransportError:
         return
-    # Damage outside key and binding (a date, the serial, the certificate's own signature) proves and harms nothing.
+    # Damage outside the key and binding (dates, serial, self-signature) is harmless: those are not trusted.
     assert peer.site == ALICE.site

@@ -22,7 +22,7 @@ SMALL, LARGE = sorted((ALICE, BOB), key=lambda key: key.site)
 
 
 def survivor(keep: Keep, *, older: str, newer: str) -> str:
-    """Which of two living links stays."""
+    """Return which of two live connections is kept."""
     return older if keep is Keep.OLDER_IF_ALIVE else newer
 
 
@@ -52,7 +52,7 @@ def test_the_acceptor_decides_between_concurrent_dials_from_one_side(own: bytes)
 
 
 async def dial(here: Station, there: Station) -> Link:
-    """A link from here to there."""
+    """Connect one station to another."""
     return await here.endpoint.dial("127.0.0.1", there.endpoint.port)
 
 
@@ -71,7 +71,7 @@ async def test_a_second_dial_replaces_the_first_link() -> None:
 
 
 async def test_sequential_dials_do_not_wait_for_the_acceptor() -> None:
-    """The acceptor read a boot id on the older one, so it keeps that open until it reads one on the newer."""
+    """The acceptor has read a boot id on the older connection, so it keeps it until it reads one on the newer."""
     async with (
         station(CAROL, duplicate_ping_s=PATIENCE_S) as carol,
         station(ALICE, duplicate_ping_s=PATIENCE_S) as alice,
@@ -119,7 +119,7 @@ async def test_crossed_links_at_once_for_many_rounds() -> None:
 
 
 async def one_link_by(small: Station, large: Station) -> None:
-    """Exactly one link is left, the same at both ends, dialed by the smaller site, and it works."""
+    """Assert that both ends keep the same single working connection, dialed by the smaller site."""
 
     def settled() -> bool:
         ours, theirs = open_links(small), open_links(large)
@@ -145,7 +145,7 @@ async def one_link_by(small: Station, large: Station) -> None:
 
 
 def open_links(where: Station) -> list[Seen]:
-    """Links that the node has and that are not over."""
+    """Return the node's open connections."""
     return [seen for seen in where.links if seen.closed is None]
 
 
@@ -197,14 +197,14 @@ async def test_a_standby_link_is_not_activated_during_shutdown() -> None:
 
 
 def vanish(where: Station) -> None:
-    """Fall off the network."""
+    """Drop all traffic."""
     cut_off(where.endpoint)
 
 
 async def twins(
     boots: tuple[bytes, bytes], key: SiteKey = ALICE
 ) -> tuple[list[int], list[str], list[CloseCode | None]]:
-    """Two peers of one site, one after the other, that say these boot ids: what they and the node were told."""
+    """Connect two peers of one site with these boot ids, and return the outcomes for them and the node."""
     async with station() as here, bare_client(here.endpoint.port, "alice") as first:
         (await here.first()).link.boot = boots[0]
         async with bare_client(here.endpoint.port, "alice") as second:
@@ -226,7 +226,7 @@ async def test_two_live_processes_of_one_site_are_closed_as_twins() -> None:
 @pytest.mark.parametrize("dialed", [SMALL, LARGE], ids=["smaller", "larger"])
 @pytest.mark.parametrize("boots", [(b"boot-one", b"boot-two"), (b"boot-one", b"boot-one")], ids=["two", "one"])
 async def test_twins_with_crossed_links_are_detected(dialed: SiteKey, boots: tuple[bytes, bytes]) -> None:
-    """A link that stands by is not handed over, but what its peer said first is there."""
+    """A standby connection is not passed to the node, but its first bytes can still be inspected."""
     own, are_twins = LARGE if dialed is SMALL else SMALL, boots[0] != boots[1]
     async with station(own) as here, station(dialed) as first, station(dialed) as second:
         await dial(here, first)
@@ -251,7 +251,7 @@ async def test_a_redial_is_not_a_twin() -> None:
 
 
 async def test_a_restart_is_not_a_twin() -> None:
-    """The older link does not answer any more."""
+    """The older connection no longer responds."""
     async with station(CAROL) as carol, station(ALICE) as before, station(ALICE) as after:
         await dial(before, carol)
         (await carol.first()).link.boot = b"boot one"

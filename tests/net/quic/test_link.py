@@ -88,7 +88,7 @@ async def test_a_paused_link_lets_the_peer_send_one_window_and_no_more() -> None
         theirs = await carol.first()
         link.send_events(bytes(10 * window))
         await carol.until(lambda: len(theirs.events) == window)
-        assert await link.ping(PATIENCE_S)  # a round trip later there is still no more
+        assert await link.ping(PATIENCE_S)  # nothing more has arrived after a round trip
         assert len(theirs.events) == window
         theirs.link.resume()
         await carol.until(lambda: len(theirs.events) == 10 * window)

@@ -14,7 +14,7 @@ ROUNDS = 10
 
 
 def same_link(one: Station, other: Station) -> bool:
-    """Both have the same single link."""
+    """Return whether both ends have the same single connection."""
     ours, theirs = one.endpoint.links(), other.endpoint.links()
     return len(ours) == len(theirs) == 1 and (ours[0].spki, ours[0].opened_by_us) == (
         theirs[0].own_spki,
@@ -23,7 +23,7 @@ def same_link(one: Station, other: Station) -> bool:
 
 
 async def dial(here: Station, there: Station) -> Link:
-    """A link from here to there."""
+    """Connect one station to another."""
     return await here.endpoint.dial("127.0.0.1", there.endpoint.port)
 
 

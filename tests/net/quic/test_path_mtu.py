@@ -18,12 +18,12 @@ PATHS = st.integers(DATAGRAM_BYTES, 10_000)
 
 
 def fitting(carried: int) -> int:
-    """The largest size that passes."""
+    """Return the largest datagram size that fits."""
     return max((size for size in DATAGRAM_SIZES if size <= carried), default=DATAGRAM_BYTES)
 
 
 def search(path: PathSize, carried: int, now: float, refused: bool = False) -> tuple[float, list[int]]:
-    """Probe until nothing is due: when that is, and which sizes were sent."""
+    """Probe until the search ends, and return the time and the sizes sent."""
     sent: list[int] = []
     while (probe := path.probe(now, PATIENCE_S)) is not None:
         sent.append(probe.size)
@@ -129,7 +129,7 @@ def test_a_lowered_interface_mtu_restarts_the_search() -> None:
     assert (path.size, path.next_at()) == (DATAGRAM_BYTES, 5.0)
     search(path, 1300, 5.0, refused=True)
     assert path.size == 1232
-    path.refused(DATAGRAM_BYTES, 6.0)  # nothing smaller is left to fall to
+    path.refused(DATAGRAM_BYTES, 6.0)  # already at the minimum size
     assert path.size == 1232
 
 

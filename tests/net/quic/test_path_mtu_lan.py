@@ -15,7 +15,7 @@ from meshnode.net.quic.endpoint import Endpoint, Link
 
 pytestmark = pytest.mark.skipif(not lan_available(), reason="needs root and iproute2 to make network namespaces")
 
-POURED = 2_000_000  # bytes; within the window that a link may have under way
+POURED = 2_000_000  # bytes; fits in a connection's window
 RESUMED_S = 5.0
 
 
@@ -27,7 +27,7 @@ def lan() -> Iterator[Lan]:
 
 @asynccontextmanager
 async def on(lan: Lan, host: int, key: SiteKey) -> AsyncIterator[Station]:
-    """An endpoint on every interface of a host."""
+    """Run an endpoint on all interfaces of a host."""
     here = Station({ALICE.site, BOB.site})
     with lan.inside(host):
         here.endpoint = await Endpoint.create(
@@ -40,7 +40,7 @@ async def on(lan: Lan, host: int, key: SiteKey) -> AsyncIterator[Station]:
 
 
 async def settled(link: Link, size: int) -> None:
-    """Until the search is over, and nothing larger was found."""
+    """Wait until the MTU search ends without finding a larger size."""
     quic = link.connection.quic
     async with asyncio.timeout(PATIENCE_S):
         while quic._path_size._due < asyncio.get_running_loop().time():
@@ -71,7 +71,7 @@ async def test_a_transfer_survives_a_lowered_mtu(lan: Lan, lower: Callable[[Lan,
     async with on(lan, 0, ALICE) as alice, on(lan, 1, BOB) as bob:
         link = await alice.endpoint.dial(lan.address(1), bob.endpoint.port)
         await settled(link, 1452)
-        # A virtual bridge passes on what it need not cut up yet, whatever its MTU; a cable carries datagrams alone.
+        # Unlike a real cable, a virtual bridge forwards unsegmented bursts regardless of its MTU.
         alice.endpoint._socket._segmentation.sends = lower is Lan.mtu
         seen = await bob.first()
         link.send_events(bytes(POURED))

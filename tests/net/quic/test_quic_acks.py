@@ -9,11 +9,11 @@ from support.quic_wire import Wire
 from meshnode.net.quic import aioquic_private
 from meshnode.net.quic.aioquic_private import _ACK_PACKETS, _ACK_S, _BURST_BYTES, _LanPacer
 
-DELAY_S = 0.002  # one way: less than an acknowledgement waits
+DELAY_S = 0.002  # one-way delay, shorter than the ack delay
 
 
 def quiet() -> Wire:
-    """A path whose ends have nothing to say any more, and the stream is open."""
+    """Return an idle connection with an open stream."""
     wire = Wire(delay_s=DELAY_S)
     wire.send(wire.client, 1)
     wire.run(5.0)
@@ -53,7 +53,7 @@ def test_many_packets_are_acknowledged_at_once() -> None:
     for _ in range(_ACK_PACKETS):
         wire.send(wire.client, 100)
     assert wire.until(lambda: owed(wire) == 0) == pytest.approx(2 * DELAY_S, abs=1e-4)
-    for _ in range(_ACK_PACKETS - 1):  # counted anew
+    for _ in range(_ACK_PACKETS - 1):  # the count restarts
         wire.send(wire.client, 100)
     assert wire.until(lambda: owed(wire) == 0) == pytest.approx(2 * DELAY_S + _ACK_S, abs=1e-4)
 
@@ -69,7 +69,7 @@ def test_a_gap_is_acknowledged_immediately() -> None:
 
 
 def test_handshake_acks_are_not_delayed() -> None:
-    """Aioquic's own delay until it is confirmed: later ones leave room for an answer."""
+    """aioquic's default delay applies until confirmation. Later acks wait so that a reply can carry them."""
     wire = Wire(delay_s=DELAY_S)
     assert wire.now - 1000.0 < 10 * DELAY_S
 
@@ -101,7 +101,7 @@ def test_no_burst_is_larger_than_the_congestion_window() -> None:
 
 
 def test_the_ack_delay_is_below_the_advertised_maximum() -> None:
-    """`max_ack_delay` of the transport parameters, 25 ms: a probe is not sent before an acknowledgement was due."""
+    """The advertised `max_ack_delay` is 25 ms. A later ack would make the peer send needless probes."""
     wire = quiet()
     assert wire.client.quic._loss.max_ack_delay > 2 * _ACK_S
     assert aioquic_private._TICK_S < _ACK_S

@@ -38,7 +38,7 @@ BAD_CERTIFICATES = [
 
 
 async def still_listens(here: Station) -> None:
-    """A member gets in and is heard."""
+    """Assert that a member can still connect and send data."""
     async with bare_client(here.endpoint.port, "bob") as bob:
         await bob.completed()
         bob.send(0, b"hello")
@@ -134,7 +134,7 @@ async def test_an_introduction_reaches_the_node_which_admits() -> None:
             assert here.endpoint.link_to(STRANGER.site) is link
             peer.send(2, b"events")
             peer.send(0, b"!")
-        # Admitted, so the time that a stranger has does not end it: only the peer's own close does.
+        # After admission the introduction timeout no longer applies, so only the peer closes the connection.
         await here.until(lambda: here.links[0].closed is not None)
         assert here.links[0].closed[0] is CloseCode.DONE
         assert not here.notices
@@ -188,7 +188,7 @@ async def test_a_wrong_alpn_fails_the_handshake_for_both(alpn: str | None) -> No
 
 
 async def test_an_abandoned_dial_posts_no_notice() -> None:
-    """Addresses of one node are raced, and the others given up: nothing went wrong."""
+    """The dialer races a node's addresses and abandons the losers, which is not an error."""
     async with station() as here, station(BOB) as bob, asyncio.timeout(PATIENCE_S):
         here.endpoint._socket.send_all = lambda flight: []  # type: ignore[method-assign]  # its answers are late
         dial = asyncio.create_task(bob.endpoint.dial("127.0.0.1", here.endpoint.port))

@@ -20,7 +20,7 @@ from meshnode.net.quic.endpoint import Admission, Link
 
 
 async def still_listens(here: Station) -> None:
-    """A member gets in and is heard."""
+    """Assert that a member can still connect and send data."""
     async with bare_client(here.endpoint.port, "bob") as bob:
         await bob.completed()
         bob.send(0, b"hello")
@@ -28,7 +28,7 @@ async def still_listens(here: Station) -> None:
 
 
 async def ending(peer: Bare) -> events.ConnectionTerminated:
-    """How the listener ended it."""
+    """Return how the listener closed the connection."""
     await peer.until(lambda: peer.find(events.ConnectionTerminated) is not None)
     found = peer.find(events.ConnectionTerminated)
     assert isinstance(found, events.ConnectionTerminated)
@@ -177,7 +177,7 @@ async def test_datagram_frames() -> None:
 
 
 async def test_a_gap_costs_no_more_than_the_window() -> None:
-    """aioquic's own windows double with the highest offset seen, so that one byte a megabyte on would buy memory."""
+    """aioquic doubles its window with the highest offset seen, so one byte at a large offset could claim memory."""
     window = 256 * 1024
     async with station(window_bytes=window) as here:
         async with bare_client(here.endpoint.port, "alice") as peer:
@@ -196,7 +196,7 @@ async def test_a_gap_costs_no_more_than_the_window() -> None:
 
 
 def leave_gap(peer: Bare, offset: int) -> None:
-    """Send one byte at an offset, whatever the listener allowed."""
+    """Send one byte at an offset, ignoring flow control."""
     stream = peer.quic._get_or_create_stream_for_send(0)
     sender = stream.sender
     peer.quic._remote_max_data = stream.max_stream_data_remote = 1 << 40

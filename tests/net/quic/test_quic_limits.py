@@ -27,7 +27,7 @@ def test_the_defaults_match_the_protocol() -> None:
 
 
 async def begin(stack: AsyncExitStack, here: Station, *, proven: bool = False) -> Bare:
-    """A client that sends its first flight and never answers again, but a Retry where its address is to be proven."""
+    """Start a client that sends its first flight and then stays silent, optionally answering a Retry."""
     peer = await stack.enter_async_context(bare_client(here.endpoint.port, "stranger", transmit=False))
     received = peer.datagram_received
 
@@ -43,7 +43,7 @@ async def begin(stack: AsyncExitStack, here: Station, *, proven: bool = False) -
 
 
 async def half_handshakes(stack: AsyncExitStack, here: Station, number: int, *, proven: bool = False) -> None:
-    """As many that the listener waits for."""
+    """Leave the given number of handshakes pending on the listener."""
     for _ in range(number):
         await begin(stack, here, proven=proven)
     async with asyncio.timeout(PATIENCE_S):
@@ -175,10 +175,10 @@ async def test_live_links_are_bounded_and_the_next_peer_is_told() -> None:
         async with bare_client(here.endpoint.port, "alice") as one_too_many:
             assert await one_too_many.close_code() == CloseCode.LIMIT
         assert here.notices[0][:2] == ("too-many-peers", ALICE.site)
-        # A peer that already has its link may make a new one.
+        # An already connected peer can reconnect.
         await links[0][0].endpoint.dial("127.0.0.1", here.endpoint.port)
         assert len(here.endpoint.links()) == 3
-        # A dialer that is full learns it from its own side.
+        # A dialer at its own limit gets a local error.
         async with station(BOB, members=members) as bob:
             with pytest.raises(TransportError) as refusal:
                 await here.endpoint.dial("127.0.0.1", bob.endpoint.port)
@@ -217,7 +217,7 @@ async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
         for number in range(200):
             peer.quic.send_ping(number)
             peer.transmit()
-            # One answer a packet: pings that arrive together are answered together, and keep fewer packets.
+            # Force one reply per packet. Pings that arrive together share a reply, so fewer packets are retained.
             await peer.until(lambda number=number: answered(peer) > number or terminated(peer))
             if terminated(peer):
                 break
@@ -225,7 +225,7 @@ async def test_packets_that_are_never_acknowledged_are_bounded() -> None:
 
 
 def terminated(peer: Bare) -> bool:
-    """Whether the connection is over."""
+    """Return whether the connection has closed."""
     return peer.find(events.ConnectionTerminated) is not None
 
 

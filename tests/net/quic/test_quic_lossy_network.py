@@ -7,7 +7,7 @@ import asyncio
 from support.quic import ALICE, CAROL, PATIENCE_S, station
 from support.relay import Weather, relay
 
-KEEP_ALIVE_S, SILENCE_S = 0.2, 1.5  # in the proportion of a path of 50 ms to 15 and 45 s
+KEEP_ALIVE_S, SILENCE_S = 0.2, 1.5  # 15 s and 45 s, scaled down for a 50 ms path
 
 
 async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
@@ -20,7 +20,7 @@ async def test_losses_neither_end_a_silent_link_nor_keep_a_dead_one() -> None:
     ):
         link = await alice.endpoint.dial("127.0.0.1", between.port)
         seen = await carol.first()
-        await asyncio.sleep(1.5 * SILENCE_S)  # the subject is that nothing happens
+        await asyncio.sleep(1.5 * SILENCE_S)  # the test is that nothing happens
         assert link.ending is seen.closed is None
         carried = between.carried
         assert await link.ping(SILENCE_S)

@@ -22,8 +22,8 @@ from meshnode.net.quic.notice_throttle import NoticeThrottle
 
 SITES = (b"\x01" * 16, b"\x02" * 16)
 REPLACED_S = 3.0
-RUNS = 200  # of each case
-LONG_S = 15.0  # until everything about two links is decided
+RUNS = 200  # per case
+LONG_S = 15.0  # long enough to resolve any pair of duplicates
 
 
 def now() -> float:
@@ -32,12 +32,12 @@ def now() -> float:
 
 @dataclass
 class Path:
-    """What two ends of one link share: how long a datagram takes, and from when on none arrives."""
+    """State shared by both ends of a connection: its latency and the time at which it fails."""
 
     delay_s: float
     dies_at: float = float("inf")
     ends: list[SimLink] = field(default_factory=list)
-    closed: bool = False  # by one end; the other hears of it later, if at all
+    closed: bool = False  # closed by one end; the other finds out later, if at all
 
     def end(self) -> None:
         for link in self.ends:
@@ -49,7 +49,7 @@ class Path:
 
 
 class SimLink:
-    """One end of a link, as far as the registry looks at it."""
+    """One end of a connection, with only the interface that the registry uses."""
 
     def __init__(self, host: Host, path: Path, *, opened_by_us: bool, dialed_at: float, start: bytes) -> None:
         self.host, self.path = host, path
@@ -88,13 +88,13 @@ class SimLink:
             self.path.carry(self.path.end)
 
     def end(self) -> None:
-        """Closed by either side."""
+        """Handle a close by either side."""
         if not self.closed:
             self.closed = True
             self.host.registry.ended(self)  # type: ignore[arg-type]
 
     def ended(self, ending: object) -> None:
-        """The node is told; the connection may go on for a moment."""
+        """Notify the node. The connection may linger briefly."""
 
 
 class Host:
@@ -117,7 +117,7 @@ class Host:
 class Case:
     older_by: int  # the host that dialed it
     newer_by: int
-    restarted: int | None = None  # the host that is another process by now
+    restarted: int | None = None  # the host that has restarted since
     overlapping: bool = False  # the newer was dialed before the older was confirmed
 
 
@@ -138,7 +138,7 @@ CASES = {
 
 
 async def link_up(hosts: list[Host], path: Path, by: int, starts: list[bytes], dialed_at: float) -> None:
-    """The acceptor has it at once; the dialer when the word of that arrives, unless it is one of a refusal."""
+    """Establish a connection: at once for the acceptor, and after a delay for the dialer unless refused."""
 
     def up(number: int) -> None:
         start = starts[1 - number]
@@ -152,7 +152,7 @@ async def link_up(hosts: list[Host], path: Path, by: int, starts: list[bytes], d
 
 
 async def play(case: Case, source: random.Random, *, dead: bool) -> tuple[list[Host], Path, Path]:
-    """Two links, one after the other; where `dead`, nothing arrives on the older one any more when the newer comes."""
+    """Open two connections in sequence. With `dead`, the older one has failed by the time of the newer."""
     hosts = [Host(0), Host(1)]
     starts = [b"start-0", b"start-1"]
     first, second = (Path(source.uniform(0.0001, 0.25)) for _ in range(2))
@@ -165,7 +165,7 @@ async def play(case: Case, source: random.Random, *, dead: bool) -> tuple[list[H
     else:
         await asyncio.sleep(source.uniform(0.0, 5.0))
         first.dies_at = now() if dead else first.dies_at
-        if source.random() < 0.5:  # somebody doubted it, and that is why there is a newer one
+        if source.random() < 0.5:  # a liveness probe caused the new connection
             pings = [asyncio.create_task(end.ping(1.0)) for end in older if source.random() < 0.7]
             await asyncio.sleep(source.uniform(0.0, 2.0))
             del pings
@@ -242,7 +242,7 @@ def test_overdue_acks_shorten_the_ping_timeout() -> None:
 
 
 def test_a_link_survives_acks_delayed_by_a_local_stall() -> None:
-    """This process stood still for a while; the other end knows nothing of it."""
+    """This process was paused for a while, without the peer knowing."""
 
     async def run() -> None:
         hosts, older, newer = [Host(0), Host(1)], Path(0.01), Path(0.01)

@@ -44,7 +44,7 @@ def test_lowering_the_limit_drops_the_farthest_links() -> None:
 
 
 class Crowd:
-    """Members that can reach each other, each with its plan and its links; a step is whatever one of them dials."""
+    """Mutually reachable members, each with a dial plan and connections. Each step is one dial."""
 
     def __init__(self, sites: Iterable[bytes], most: int, seed: int, *, named: bool) -> None:
         self.random = random.Random(seed)
@@ -58,7 +58,7 @@ class Crowd:
             self.enter(site)
 
     def enter(self, site: bytes) -> None:
-        """A node starts."""
+        """Start a node."""
         plan = DialPlan(site, self.random.random, max_links=self.most)
         plan.members(self.members, self.now)
         others = [other for other in self.members if other != site]
@@ -70,13 +70,13 @@ class Crowd:
         self.links[site], self.plans[site] = set(), plan
 
     def leave(self, site: bytes) -> None:
-        """A node ends."""
+        """Stop a node."""
         for other in list(self.links[site]):
             self.part(site, other, None)
         del self.links[site], self.plans[site]
 
     def run(self, seconds: float) -> None:
-        """Let everybody dial what is due, one second after the other, in any order within it."""
+        """Run the due dials second by second, in random order within each second."""
         end = self.now + seconds
         while self.now < end:
             for site in self.random.sample(sorted(self.plans), len(self.plans)):
@@ -111,7 +111,7 @@ class Crowd:
             self.plans[site].unlinked(peer, self.now, code)
 
     def is_one(self) -> bool:
-        """Whether everybody reaches everybody over links."""
+        """Return whether the connections form a connected graph."""
         seen, waiting = set(), [min(self.links)]
         while waiting:
             site = waiting.pop()
@@ -129,7 +129,7 @@ def site_at(where: Address) -> bytes:
     return bytes([(where.port - 1) // 256, (where.port - 1) % 256]) * 8
 
 
-few = settings(law, max_examples=25)  # each is a whole mesh
+few = settings(law, max_examples=25)  # each example simulates a whole mesh
 MANY = st.sets(st.integers(1, 60_000), min_size=3, max_size=14).map(
     lambda numbers: [number.to_bytes(2, "big") * 8 for number in numbers]
 )

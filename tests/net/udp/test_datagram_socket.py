@@ -19,7 +19,7 @@ from meshnode.net.udp.source_address import Address, SourceAddresses
 
 
 def ipv6_works() -> bool:
-    """This machine has an IPv6 loopback address."""
+    """Return whether this machine has an IPv6 loopback address."""
     try:
         open_socket("::1", 0).close()
     except OSError:
@@ -199,7 +199,7 @@ async def test_datagrams_on_loopback_grow() -> None:
         async with asyncio.timeout(PATIENCE_S):
             while link.connection.quic.datagram_bytes < max(DATAGRAM_SIZES):
                 await link.ping(PATIENCE_S)
-        assert set(sizes) >= set(DATAGRAM_SIZES[1:])  # the listener's first probe may come before the dial is through
+        assert set(sizes) >= set(DATAGRAM_SIZES[1:])  # the first probe may precede the end of the dial
         sizes.clear()
         link.send_events(bytes(100_000))
         await alice.until(lambda: bool(alice.links) and len(alice.links[0].events) == 100_000)

@@ -71,13 +71,13 @@ def test_an_invalid_segment_size_is_ignored(value: bytes) -> None:
 
 @pytest.mark.skipif(not hasattr(socket, "MSG_CTRUNC"), reason="no ancillary data there")
 def test_a_truncated_read_is_dropped() -> None:
-    """Where one ends is not known then, and QUIC repeats what was lost."""
+    """The datagram boundaries are unknown, and QUIC retransmits the lost data."""
     assert apart(b"aaaabbbb", flags=socket.MSG_CTRUNC) == []
     assert apart(b"aaaabbbb", (*GRO, struct.pack("=i", 4)), flags=socket.MSG_TRUNC) == []
 
 
 class Pair:
-    """Two sockets of one family, and what the second got."""
+    """Two sockets of one address family, and the datagrams that the second received."""
 
     def __init__(self, host: str) -> None:
         self.got: list[bytes] = []
@@ -113,7 +113,7 @@ class Pair:
 
 
 def hosts() -> list[str]:
-    """Those of both families, and every interface."""
+    """Return the test addresses: both families and the wildcard."""
     try:
         open_socket("::1", 0).close()
     except OSError:
@@ -147,7 +147,7 @@ async def test_reads_per_wake_up_stay_bounded_with_gro() -> None:
 
 
 class Refusing:
-    """A socket whose kernel or card takes no segments."""
+    """A socket whose kernel or NIC rejects segmentation offload."""
 
     def __init__(self, sock: socket.socket, number: int) -> None:
         self._sock, self._number = sock, number
@@ -220,7 +220,7 @@ async def test_a_bulk_stream_arrives_with_any_offload_combination(
 
 
 async def bulk(alice: Station, carol: Station) -> None:
-    """A stream of many datagrams, one way."""
+    """Transfer a stream of many datagrams in one direction."""
     link = await alice.endpoint.dial("127.0.0.1", carol.endpoint.port)
     theirs = await carol.first()
     link.send_events(bytes(range(256)) * 4096)

@@ -96,7 +96,7 @@ def test_a_failed_batch_leaves_no_cursor_that_blocks_writes(tmp_path: Path) -> N
         next(rows)
         raise NotFoundError("in the middle")
 
-    with pytest.raises(NotFoundError) as kept, database.transaction() as tx:  # with the frames that it came through
+    with pytest.raises(NotFoundError) as kept, database.transaction() as tx:  # keeps the traceback's frames alive
         fail(tx)
     with closing(sqlite3.connect(tmp_path / "node.db")) as another, another:
         another.execute("INSERT INTO t VALUES (3)")
@@ -117,7 +117,7 @@ def _coded(text: str, code: int) -> Exception:
 
 
 IO_ERROR = 10 | 19 << 8  # SQLITE_IOERR_SHMSIZE
-TROUBLES: dict[str, tuple[Exception, int, type[StoreError], str]] = {  # the error, free bytes, its kind, what to do
+TROUBLES: dict[str, tuple[Exception, int, type[StoreError], str]] = {  # error, free bytes, type, advice
     "full": (_raised(_full), 0, NoRoomError, "free some space"),
     "full by its text": (_ByText("database or disk is full"), 2**40, NoRoomError, "free some space"),
     "full beside the file": (_coded("disk I/O error", IO_ERROR), FULL_BYTES - 1, NoRoomError, "free some space"),

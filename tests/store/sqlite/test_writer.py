@@ -84,7 +84,7 @@ def test_a_flood_of_local_writes_leaves_every_second_turn_to_the_peers(stepped: 
 def test_turns_keep_the_order_of_each_lane_and_bound_every_wait(actions: list[Any]) -> None:
     turns: Turns[tuple[Any, int]] = Turns()
     added: dict[Any, int] = {}
-    waited: dict[Any, list[Any]] = {}  # for each lane that waits: whose jobs ran since its last one
+    waited: dict[Any, list[Any]] = {}  # per waiting lane: the lanes that ran since its last job
     taken: dict[Any, int] = {}
     for action in actions + ["next"] * 80:
         if action != "next":
