@@ -35,7 +35,7 @@ def test_a_generated_file_describes_every_setting() -> None:
 
 
 def test_all_errors_are_reported_with_line_numbers() -> None:
-    """Lines within a text or a list are none of a setting."""
+    """Lines inside a multi-line string or list are not mistaken for settings."""
     text = (
         "prot = 1\nname = '''\nport = 2'''\npeers = [\n 'a:1', # port = 3\n 1,\n]\nport = 70000\n[tabel]\nlisten = 1\n"
     )
@@ -126,7 +126,7 @@ def test_invalid_text_is_not_edited() -> None:
     ],
     ids=[str(number) for number in range(13)],
 )
-def test_values_of_a_command_line_have_the_type_of_their_setting(setting: str, text: str, value: object) -> None:
+def test_command_line_values_are_converted_to_the_settings_type(setting: str, text: str, value: object) -> None:
     parsed = parsed_value(setting, text)
     assert (parsed, type(parsed)) == (value, type(value))
 

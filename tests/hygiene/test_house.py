@@ -1,4 +1,4 @@
-"""The house rules that no linter knows: sizes, first lines, state, private names, and no word of other places."""
+"""Project rules that no linter checks: function length, docstrings, global state, private names and local paths."""
 
 from __future__ import annotations
 
@@ -12,8 +12,8 @@ import pytest
 ROOT = Path(__file__).parents[2]
 MODULES = sorted((ROOT / "meshnode").rglob("*.py"))
 PRIVATE_MODULE = ROOT / "meshnode" / "net" / "quic" / "aioquic_private.py"
-FUNCTION_LINES = 50  # a screen
-ALLOWED = re.compile("__|hiddenimports$")  # the second is what PyInstaller reads in a hook
+FUNCTION_LINES = 50  # one screen
+ALLOWED = re.compile("__|hiddenimports$")  # PyInstaller reads `hiddenimports` from a hook
 TEXT_SUFFIXES = {".py", ".md", ".toml", ".txt", ""}
 FOREIGN = re.compile(r"/work/|/tmp/venv|/tmp/design")
 
@@ -23,7 +23,7 @@ def trees() -> Iterator[tuple[Path, ast.Module]]:
         yield module, ast.parse(module.read_text(encoding="utf-8"))
 
 
-def test_every_module_says_what_it_is_in_its_first_line() -> None:
+def test_every_module_starts_with_a_docstring() -> None:
     silent = [module for module, tree in trees() if not (ast.get_docstring(tree) or "").strip()]
     late = [module for module in MODULES if not module.read_text(encoding="utf-8").startswith('"""')]
     assert (silent, late) == ([], [])
@@ -40,8 +40,8 @@ def test_functions_fit_a_screen() -> None:
     assert functions == []
 
 
-def test_no_module_keeps_state() -> None:
-    """Names bound to something mutable in a module are constants in capitals, and nothing is `global`."""
+def test_no_module_has_mutable_global_state() -> None:
+    """Mutable module-level values must be upper-case constants, and `global` is not allowed."""
     kept = []
     for module, tree in trees():
         for node in tree.body:
@@ -72,7 +72,7 @@ def test_private_names_of_aioquic_stay_in_one_module() -> None:
 
 
 @pytest.mark.parametrize("folder", ["meshnode", "tests", "certs", "examples", "docs", ".ci", "."])
-def test_the_project_speaks_of_itself_alone(folder: str) -> None:
+def test_no_file_mentions_local_machine_paths(folder: str) -> None:
     files = (ROOT / folder).iterdir() if folder == "." else (ROOT / folder).rglob("*")
     foreign = [
         str(file)
@@ -85,7 +85,7 @@ def test_the_project_speaks_of_itself_alone(folder: str) -> None:
     assert foreign == []
 
 
-def test_no_sql_numbers_its_placeholders() -> None:
+def test_sql_uses_no_numbered_placeholders() -> None:
     """Python 3.12 deprecates `?1` with a sequence of values, and Python 3.14 refuses it."""
     numbered = [module for module in MODULES if re.search(r"[ (,=]\?[0-9]", module.read_text(encoding="utf-8"))]
     assert numbered == []

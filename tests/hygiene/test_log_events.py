@@ -1,4 +1,4 @@
-"""Everything that is logged is an event of the list, and everything on the list is logged."""
+"""Every logged event is a `LogEvent`, and every `LogEvent` is logged somewhere."""
 
 from __future__ import annotations
 
@@ -11,11 +11,11 @@ from meshnode.util.log_events import LogEvent
 
 PACKAGE = Path(__file__).parents[2] / "meshnode"
 LOGGING = {"debug", "info", "warning", "error", "exception", "critical", "log"}
-HOME = {"log_events.py", "logs.py"}  # where lines are made and written
+HOME = {"log_events.py", "logs.py"}  # the modules that format and write log lines
 AT = {
     ("session_driver.py", "self._say"): 0,
     ("logs.py", "LogLine"): 0,
-}  # where the event stands in other calls that say one
+}  # position of the event argument in other logging calls
 
 
 def calls() -> Iterator[tuple[str, ast.Call]]:
@@ -25,7 +25,7 @@ def calls() -> Iterator[tuple[str, ast.Call]]:
                 yield module.name, node
 
 
-def test_nothing_is_logged_past_the_list() -> None:
+def test_all_logging_goes_through_log_events() -> None:
     past = [
         f"{module}:{call.lineno}"
         for module, call in calls()
@@ -37,7 +37,7 @@ def test_nothing_is_logged_past_the_list() -> None:
     assert past == []
 
 
-def test_every_name_of_the_list_is_said_somewhere_and_no_other() -> None:
+def test_logged_events_match_the_enum() -> None:
     said: Counter[str] = Counter()
     for module, call in calls():
         at = AT.get((module, ast.unparse(call.func)), 2 if ast.unparse(call.func) == "log_event" else None)
@@ -46,5 +46,5 @@ def test_every_name_of_the_list_is_said_somewhere_and_no_other() -> None:
     assert set(said) - {"event"} == {f"LogEvent.{event.name}" for event in LogEvent}
 
 
-def test_a_name_is_that_of_its_constant() -> None:
+def test_event_values_match_their_constant_names() -> None:
     assert [event.value for event in LogEvent] == [event.name.lower().replace("_", "-") for event in LogEvent]

@@ -1,4 +1,4 @@
-"""What programs use is documented, and they are type-checked under --strict: examples, right and wrong uses."""
+"""The public API is documented, and mypy --strict accepts the examples and rejects incorrect uses."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ ROOT = Path(__file__).parents[2]
 USES = ROOT / "tests" / "typing" / "uses.py"
 
 
-def test_programs_are_checked_as_they_should_be() -> None:
-    """Over the cache of the checks before the tests, so that only these files are new."""
+def test_mypy_reports_exactly_the_expected_errors() -> None:
+    """Reuse the cache of the earlier mypy run, so that only these files are analysed."""
     told, errors, _ = api.run(
         [
             "--config-file",
@@ -38,7 +38,7 @@ def test_programs_are_checked_as_they_should_be() -> None:
     assert len(wanted) > 10
 
 
-def test_every_public_name_says_what_it_is() -> None:
+def test_every_public_name_has_a_docstring() -> None:
     silent = []
     for name in meshnode.__all__:
         value = getattr(meshnode, name)

@@ -149,7 +149,7 @@ def only(kind: type[Any], effects: list[Effect]) -> Any:
 
 
 def started(state: LinkState | None = None, **changes: Any) -> Session:
-    """A session that read the peer's hello."""
+    """Return a session that has read the peer's hello."""
     session = Session(GREETING, PEER)
     session.start(state or LinkState(None, None), NOW)
     session.control_untrusted(hello(**changes), NOW)
@@ -157,7 +157,7 @@ def started(state: LinkState | None = None, **changes: Any) -> Session:
 
 
 def resumed(*frames: StagedFrame) -> Session:
-    """A session whose stream goes on with these frames in flight, already sent again; nothing else to stage."""
+    """Return a resumed session that has resent these frames and has nothing else to stage."""
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
     if frames:
@@ -301,7 +301,7 @@ def test_a_first_contact_opens_an_epoch_at_genesis_and_stages() -> None:
     assert only(Advance, effects).room == WINDOW_FRAMES - 2
 
 
-def test_a_matching_hello_resends_what_is_unsettled_and_settles_nothing() -> None:
+def test_a_matching_hello_resends_unsettled_frames_and_settles_nothing() -> None:
     frames = (staged(1), staged(2))
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session = Session(GREETING, PEER)
@@ -353,7 +353,7 @@ def test_any_other_ack_is_a_protocol_error_that_changes_nothing(forged: dict[str
     assert jobs(effects) == []
 
 
-def test_a_nak_sends_again_from_what_is_expected() -> None:
+def test_a_nak_resends_from_the_expected_frame() -> None:
     frames = [staged(no) for no in (1, 2, 3)]
     session = resumed(*frames)
     job = only(Resend, session.control_untrusted(wire(Nak(epoch=EPOCH, expected=2, reason="gap")), NOW))
@@ -373,7 +373,7 @@ def test_a_nak_outside_the_staged_frames_starts_a_new_epoch() -> None:
 
 @pytest.mark.parametrize("expected", [0, 10])
 def test_naks_force_one_epoch_a_second_while_nothing_settles(expected: int) -> None:
-    """However a peer goes on: each begins with a window of frames that have to be staged."""
+    """Each new epoch stages a window of frames, so a peer must not be able to force them faster."""
     session = resumed(staged(1))
     nak = wire(Nak(epoch=EPOCH, expected=expected, reason="never"))
     assert isinstance(jobs(session.control_untrusted(nak, NOW))[0], NewEpoch)
@@ -419,14 +419,14 @@ def test_acks_that_come_while_a_job_runs_are_settled_together() -> None:
     assert [each.no for each in only(Advance, session.advanced(AdvanceResult(1, (), False), NOW)).settled] == [2, 3]
 
 
-def test_a_new_filter_discards_what_is_staged() -> None:
+def test_a_new_filter_discards_staged_frames() -> None:
     state = LinkState(OutboundStream(EPOCH, 0, b"", (staged(1).staged,), 0), None)
     session = started(state, inbound=Inbound(EPOCH, 1, b""))
     assert only(NewEpoch, session.resent(None, NOW)) == NewEpoch(EPOCH, "settled")
     effects = session.epoch_opened(OutboundStream(NEXT_EPOCH, 0, b"", (), 0), NOW)
     assert sent_events(effects) == [Open(epoch=NEXT_EPOCH, next=1)]
     session.advanced(AdvanceResult(0, (), False), NOW)
-    assert session.control_untrusted(ack(staged(1)), NOW) == []  # a late ack of the epoch before
+    assert session.control_untrusted(ack(staged(1)), NOW) == []  # a late ack for the previous epoch
 
 
 def test_opting_out_discards_at_once_and_opting_in_stages_what_the_store_queued() -> None:
@@ -489,7 +489,7 @@ def test_a_new_event_triggers_a_retry_of_rejected_ones() -> None:
     session.control_untrusted(ack(frames[0], rejected=(0,)), NOW)
     session.advanced(AdvanceResult(1, (), False), NOW)
     assert only(Advance, session.log_grew(NOW)).retry
-    # Rejected again: the next time it waits.
+    # After a second rejection, the retry is delayed.
     session.advanced(AdvanceResult(1, (staged(2),), False), NOW)
     session.control_untrusted(ack(staged(2), rejected=(0,)), NOW)
     session.advanced(AdvanceResult(2, (), False), NOW)
@@ -713,7 +713,7 @@ def test_open_for_the_current_epoch_changes_nothing() -> None:
     assert session.next_inbound == 3
 
 
-def test_another_epoch_replaces_what_was_queued_of_the_one_before() -> None:
+def test_a_new_epoch_discards_queued_frames_of_the_previous_one() -> None:
     session = receiving()
     session.events_untrusted(wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1), NOW)
     session.events_untrusted(batch(2) + wire(Open(epoch=NEXT_EPOCH, next=1)) + batch(1, NEXT_EPOCH), NOW)
@@ -730,7 +730,7 @@ def test_a_peer_that_ignores_the_window_is_stopped() -> None:
     assert closes(session.events_untrusted(batch(WINDOW_FRAMES + 1), NOW)) == CloseCode.LIMIT
 
 
-def test_bytes_arrive_in_any_portions() -> None:
+def test_bytes_may_arrive_in_any_chunks() -> None:
     session = receiving()
     data = wire(Open(epoch=PEER_EPOCH, next=1)) + batch(1)
     effects = [effect for byte in data for effect in session.events_untrusted(bytes([byte]), NOW)]
@@ -770,7 +770,7 @@ def test_events_from_the_peer_are_scanned_after_a_delay() -> None:
 
 
 def live_session(*frames: StagedFrame) -> Session:
-    """As `resumed`, the feature `live` agreed; what goes ahead was looked for once."""
+    """Return a `resumed` session with the feature `live`, after its first scan for live events."""
     session = Session(replace(GREETING, features=("live",)), PEER)
     state = LinkState(OutboundStream(EPOCH, 0, b"", tuple(each.staged for each in frames), 0), None)
     session.start(state, NOW)
@@ -809,7 +809,7 @@ def test_a_new_epoch_resets_the_live_cursor() -> None:
     assert (job.live_after, job.live_room) == (0, LIVE_FRAMES)
 
 
-def test_labels_are_cut_to_what_a_frame_may_carry() -> None:
+def test_labels_are_truncated_to_the_frame_limit() -> None:
     session = resumed()
     (bye,) = controls(session.send_bye(CloseCode.DONE, "ü" * 100))
     assert isinstance(bye, Bye)

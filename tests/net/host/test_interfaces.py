@@ -124,13 +124,13 @@ def test_bridge_equality_ignores_its_ports() -> None:
 @pytest.mark.parametrize(
     ("name", "device", "expected"),
     [
-        ("eth0", TUNNEL, ""),  # a container's one way out, whatever it is made of
+        ("eth0", TUNNEL, ""),  # a container's only uplink, of any type
         ("enp3s0", UNKNOWN, ""),
         ("wlp2s0", UNKNOWN, ""),
         ("office", UNKNOWN, ""),
         ("office", TUNNEL, "a tunnel"),
         ("tun0", CARD, ""),
-        ("br0", Device(bridge=True, ports=(("eth0", CARD), ("tap1", TUNNEL))), ""),  # a NAS, a host of machines
+        ("br0", Device(bridge=True, ports=(("eth0", CARD), ("tap1", TUNNEL))), ""),  # a NAS or VM host
         ("br-lan", Device(bridge=True, ports=(("lan1", CARD),)), ""),  # a router
         ("vmbr1", Device(bridge=True, ports=(("tap0", TUNNEL), ("x", TUNNEL))), "a bridge with only virtual ports"),
         ("br0", Device(bridge=True, ports=(("veth1", UNKNOWN),)), "a bridge with only virtual ports"),
@@ -148,11 +148,11 @@ def test_virtual_interface_detection(name: str, device: Device, expected: str) -
     assert virtual(name, device) == expected
 
 
-# --- what Linux tells
+# --- Linux sysfs
 
 
 class Sysfs:
-    """A /sys/class/net of one's own."""
+    """A fake /sys/class/net."""
 
     def __init__(self, root: Path) -> None:
         self.root = root
@@ -187,7 +187,7 @@ def test_cards_tunnels_and_bridges_are_told_apart(sysfs: Sysfs) -> None:
 
 
 @pytest.mark.parametrize(("state", "up"), [("up", True), ("unknown", True), ("lowerlayerdown", False), ("down", False)])
-def test_a_cable_that_is_pulled_shows_although_the_addresses_stay(sysfs: Sysfs, state: str, up: bool) -> None:
+def test_an_unplugged_cable_is_detected_although_addresses_remain(sysfs: Sysfs, state: str, up: bool) -> None:
     sysfs.add("eth0", operstate=state)
     seen = local_interfaces(lambda name, index: sysfs.look("eth0"))
     assert {one.up for one in seen} == {up}

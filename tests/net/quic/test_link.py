@@ -88,7 +88,7 @@ async def test_a_paused_link_lets_the_peer_send_one_window_and_no_more() -> None
         theirs = await carol.first()
         link.send_events(bytes(10 * window))
         await carol.until(lambda: len(theirs.events) == window)
-        assert await link.ping(PATIENCE_S)  # a round trip later there is still no more
+        assert await link.ping(PATIENCE_S)  # nothing more has arrived after a round trip
         assert len(theirs.events) == window
         theirs.link.resume()
         await carol.until(lambda: len(theirs.events) == 10 * window)
@@ -212,7 +212,7 @@ async def test_shutting_down_tells_every_peer() -> None:
             assert again.endpoint.port
 
 
-async def test_a_port_that_is_taken_is_one_clear_error() -> None:
+async def test_a_port_in_use_gives_a_clear_error() -> None:
     async with station() as here:
         with pytest.raises(TransportError, match=f"UDP port {here.endpoint.port} cannot be used"):
             await Endpoint.create(
