@@ -315,3 +315,12 @@ async def test_changes_that_depend_on_a_future_role_survive_any_order_of_repairs
             await b.repair_clock()
             await converged(a, b, row="again", own="b")
             assert ("c" in {member.name for member in await b.members()}) == (role == "authority")
+
+
+async def test_no_invite_is_created_while_its_vouch_would_be_rejected(device):
+    await write_offline(device("a"), YEAR_S, row="a")
+    async with device("a") as a:
+        with pytest.raises(MembershipError, match="clock --repair"):
+            await a.invite()
+        await a.repair_clock()
+        assert (await a.invite()).invite
