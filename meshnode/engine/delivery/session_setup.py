@@ -15,12 +15,12 @@ from meshnode.engine.delivery.peer_cache import PeerCaches
 from meshnode.engine.delivery.relay_watermarks import own_newest
 from meshnode.errors import CloseCode, CorruptStateError, ProtocolError
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, FRONTIER_SITES
-from meshnode.model.hlc import ZERO, Hlc
+from meshnode.model.hlc import ZERO, Hlc, future_limit
 from meshnode.model.scope import Scope
 from meshnode.store.delivery import bundles, frontier, inbound, outbound_stream, peers
 from meshnode.store.delivery.outbound_stream import Stream
 from meshnode.store.log import event_log, notices
-from meshnode.store.log.watermarks import all_watermarks
+from meshnode.store.log.watermarks import abandon_rejected, all_watermarks
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 from meshnode.wire.frames import FEATURE_VOID, Hello
@@ -71,6 +71,10 @@ def save_hello(context: Context, tx: Tx, hello: Hello, clock_offset_ms: int) -> 
     peers.save_hello(tx, row, Scope(tuple(hello.scope)))
     if abs(clock_offset_ms) < CLOCK_OFFSET_NOTICE_MS:
         notices.end(tx, "clock-offset", hello.site)  # the clocks agree again
+    if hello.hlc != ZERO:
+        # A peer's HLC is above all its events, so it has lost any later ones that we rejected (profile §6).
+        limit = future_limit(max(hello.hlc.physical, row.last_seen_ms))
+        abandon_rejected(tx, context.sites.number(tx, hello.site), above=limit)
     if context.membership.void_ids and FEATURE_VOID in hello.features:
         resend_skipped_records(context, tx, hello.site, row.last_seen_ms)
     try:

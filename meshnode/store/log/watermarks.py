@@ -171,6 +171,14 @@ def of_site(tx: Tx, site_no: int) -> list[Group]:
     return [_group(row) for row in tx.execute(f"{_SELECT} WHERE site_no = ?", (site_no,)).fetchall()]
 
 
+def abandon_rejected(tx: Tx, site_no: int, *, above: Hlc) -> None:
+    """Stop waiting for a site's rejected events above an HLC."""
+    waiting = [group for group in of_site(tx, site_no) if group.is_open]
+    for group in waiting:
+        group.clear_rejected(lambda hlc: hlc > above)
+    _advance(tx, waiting)
+
+
 def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
     """Withdraw the watermarks of a site that stand at a cancelled reading, and stop waiting for such events."""
     groups = of_site(tx, site_no)

@@ -580,3 +580,18 @@ def test_a_link_that_ends_right_after_a_rewind_does_not_delay_catching_up(tmp_pa
     duplicate.cut()
     Wire(a, b).settle()
     assert b.rows() == {"row": "title"}
+
+
+def test_a_rejected_future_event_that_its_author_lost_stops_holding_back_the_watermark(tmp_path: Path) -> None:
+    a, b = mesh(tmp_path, 2)
+    a.write("row", "first")
+    backup = a.backup()
+    a.context.clock = a.context.clock._replace(physical=a.time.now_ms + 86_400_000)
+    a.write("row", "future")
+    Wire(a, b).settle()
+    a.lose(backup)
+    a.time.now_ms += 1000
+    Wire(a, b).settle()
+    later = a.write("row", "later")
+    Wire(a, b).settle()
+    assert b.query("SELECT physical FROM meshnode_watermarks") == [(later.hlc.physical,)]
