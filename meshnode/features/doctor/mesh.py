@@ -61,13 +61,13 @@ def _own_clock(facts: ClockFacts, reported: Sequence[PeerView]) -> Iterator[Find
         if ahead > SKEW_MS:
             found = f"this device's clock agrees with its peers, but its writes are dated {ahead / 1000:.0f} s ahead"
             todo = (
-                "leave the system clock as it is; new writes continue from that date, and peers reject them until "
+                "leave the system clock as it is and run `meshnode clock --repair`; otherwise peers reject them until "
                 f"{date_text(facts.hlc_ms - SKEW_MS, facts.now_ms)}, when they are resent automatically"
             )
             yield warned("clock", found, todo)
     elif ahead >= CLOCK_OFFSET_NOTICE_MS:
         found = f"this device's clock is {ahead / 1000:.0f} s behind the latest write"
-        todo = "correct the clock, which went backwards; if it is already correct, connect to a peer to confirm it"
+        todo = "correct the clock, which went backwards; if it is already correct, run `meshnode clock --repair`"
         yield failed("clock", found, todo) if ahead > SKEW_MS else warned("clock", found, todo)
 
 

@@ -72,7 +72,10 @@ def _refused(each: LaggingView, now_ms: int) -> FindingView:
     whose = f"events from {each.name or each.site[:8]} for table {each.table} were rejected and will be resent"
     taken_ms = each.known[0] - SKEW_MS
     if taken_ms > now_ms:
-        todo = f"they are dated in the future and will be accepted from {date_text(taken_ms, now_ms)}"
+        todo = (
+            f"they are dated in the future and will be accepted from {date_text(taken_ms, now_ms)}; "
+            "`meshnode clock` on their author shows how to fix that sooner"
+        )
         return warned("held", whose, f"{todo}; if this device's clock is correct, wait until then")
     return warned("held", whose, "see `meshnode notices` for the limit they exceed; requesting them does not help")
 
