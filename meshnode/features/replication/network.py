@@ -189,7 +189,9 @@ class Network:
             self._update_peer_state(driver)
         current = self._reports.gossip.current_sites()
         return self._peer_states | {
-            site: replace(self._peer_states.get(site, PeerState()), report_current=True) for site in current
+            site: replace(self._peer_states.get(site, PeerState()), report_current=True)
+            for site in current
+            if site != self.settings.key.site
         }
 
     # --- notifications from the node
