@@ -17,7 +17,7 @@ import pytest
 
 from meshnode import open_database
 from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.probe_database import read_through
+from meshnode.features.doctor.probe_database import scan_database
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of, is_encrypted
 from meshnode.home.directory import Home
@@ -27,7 +27,7 @@ LOOKS: dict[str, Callable[[Home], Any]] = {
     "is_encrypted": lambda home: is_encrypted(home.database_path),
     "database_of": database_of,
     "open_database": lambda home: open_database(home).close(),
-    "doctor": lambda home: read_through(DiagnosticContext(home, 0), 5.0),
+    "doctor": lambda home: scan_database(DiagnosticContext(home, 0), 5.0),
 }
 LOCKED = """
 import fcntl, sys

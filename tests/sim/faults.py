@@ -234,7 +234,10 @@ FAULTS: Final[dict[str, Fault]] = {
 @contextmanager
 def clock_not_kept() -> Iterator[None]:
     """After a restart, the HLC falls back to the wall clock."""
-    with patch.object(meta, "read_clock", lambda _tx: ZERO), patch.object(event_log, "newest_of_all", lambda _tx: ZERO):
+    with (
+        patch.object(meta, "read_clock", lambda _tx: ZERO),
+        patch.object(event_log, "newest_of_all", lambda _tx, **_bounds: ZERO),
+    ):
         yield
 
 

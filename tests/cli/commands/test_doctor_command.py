@@ -41,7 +41,7 @@ async def test_version_mismatch_is_reported(home: Home, node: MemoryNode) -> Non
 async def test_unresponsive_node_fails_and_other_checks_still_run(
     home: Home, node: MemoryNode, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    async def older(_checks: object) -> None:
+    async def older(checks: object) -> None:
         raise NotFoundError("this node has no such operation: is its meshnode older?")
 
     monkeypatch.setattr(node, "doctor", older)

@@ -139,4 +139,4 @@ async def test_nearby_open_needs_a_node(home: Home) -> None:
 async def test_pair_fails_for_an_unknown_device(tmp_path: Path) -> None:
     nobody = await meshnode("pair", "127.0.0.1:9", "--timeout", "0.3", "--name", "lap", home=tmp_path / "lap")
     complains(nobody, 1, "cannot be reached (tried 127.0.0.1:9")
-    complains(await meshnode("pair", "host:port:x", home=tmp_path / "lap"), 2, "no address")
+    complains(await meshnode("pair", "host:port:x", home=tmp_path / "lap"), 2, "invalid address")
