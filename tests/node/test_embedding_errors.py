@@ -46,7 +46,7 @@ def node(tmp_path: Path) -> Iterator[BlockingNode]:
     [
         ({"id": "a"}, {"n": datetime(2026, 1, 1)}, "column 'n': a value of type datetime"),  # noqa: DTZ001
         ({"id": "a"}, {"n": math.nan}, "column 'n': NaN cannot be stored"),
-        ({"id": "a"}, {"n": math.inf}, "column 'n': .*infinite"),
+        ({"id": "a"}, {"n": math.inf}, "column 'n': infinity"),
         ({"id": "a"}, {"n": object()}, "column 'n': a value of type object"),
         ({"id": "a"}, {"n": [1]}, "column 'n': an array is not a column value: write it as text"),
         ({"id": "a"}, {"n": 2**63}, "column 'n': .* does not fit a signed 64-bit integer"),
