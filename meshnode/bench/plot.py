@@ -33,7 +33,9 @@ def svg(figures: Figures) -> str:
 
 def _drawn(growth: Sequence[Window], ceiling: float | None) -> Iterator[str]:
     if not growth:
-        yield _text(LEFT, HEIGHT // 2, "nothing was measured: `meshnode bench` without --only, or with --only growth")
+        yield _text(
+            LEFT, HEIGHT // 2, "nothing was measured: run `meshnode bench` without --only, or with --only growth"
+        )
         return
     decades = floor(log10(growth[0].events)), max(ceil(log10(growth[-1].events)), floor(log10(growth[0].events)) + 1)
     step = _step(max([each.per_s for each in growth] + ([ceiling] if ceiling else [])) / _GRID)

@@ -21,7 +21,7 @@ _WHY: Final = {
 def peer_lines(peers: Iterable[PeerView]) -> Iterator[str]:
     """Yield a line for each peer that is behind or ahead of this node."""
     for peer in peers:
-        age = "" if peer.linked or peer.told_ms is None else f" (reported {ago(peer.told_ms)})"
+        age = "" if peer.linked or peer.told_ms is None else f" (as of {ago(peer.told_ms)})"
         if peer.via and peer.reported_ms is not None:
             state = "not in sync" if peer.behind or peer.ahead else "up to date"
             yield f"{_label(peer)}: {state}, reported through {printable(peer.via)} {ago(peer.reported_ms)}"

@@ -64,7 +64,7 @@ class Event(msgspec.Struct, frozen=True, gc=False):
 
 
 class _Layout(NamedTuple):
-    """The names of one map in deterministic order, as text and encoded."""
+    """The column names of a key or payload in deterministic order, as text and encoded."""
 
     names: tuple[str, ...]
     items: tuple[bytes, ...]

@@ -57,7 +57,7 @@ def time_text(ms: int) -> str:
 def date_text(ms: int, now_ms: int) -> str:
     """Format a time for a sentence: `1 May 14:05 UTC`, or `1 May 2031 14:05 UTC` outside the current year."""
     if not _FIRST_MS <= ms <= _LAST_MS:
-        return "a day beyond the calendar"
+        return "an out-of-range date"
     date, time = time_text(ms).split("T")
     year, month, day = date.split("-")
     shown_year = "" if time_text(now_ms).startswith(f"{year}-") else f" {year}"

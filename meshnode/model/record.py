@@ -263,7 +263,7 @@ def seal_record(key: SiteKey, mesh_id: bytes, body: Body) -> bytes:
         data = cose.seal(content_type, key.site, _payload(body), external_aad=mesh_id, sign=key.sign)
         parse_record_untrusted(split_record_untrusted(data, (content_type,)), data)
     except (CodecError, MalformedError) as error:
-        raise UsageError(f"cannot issue this record: {error}") from None
+        raise UsageError(f"cannot issue this signed record: {error}") from None
     return data
 
 

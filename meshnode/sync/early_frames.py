@@ -26,13 +26,13 @@ class EarlyFrames:
         """Buffer control frames. Before our hello, a peer may send only an introduce and a hello."""
         self._control.extend(frames)
         if len(self._control) > 2:
-            raise ProtocolError("frames before the hellos were exchanged")
+            raise ProtocolError("frames arrived before the hellos were exchanged")
 
     def keep_events_untrusted(self, frames: Sequence[bytes]) -> None:
         """Buffer event frames. At most an open and one window can overtake the peer's hello."""
         self._events.extend(frames)
         if len(self._events) > WINDOW_FRAMES + 1:
-            raise ProtocolError("frames before the hello was read", CloseCode.LIMIT)
+            raise ProtocolError("too many frames arrived before the hello was read", CloseCode.LIMIT)
 
     def take_control(self) -> list[bytes]:
         """Remove and return the buffered control frames."""

@@ -111,7 +111,7 @@ class Receiver:
         """Acknowledge the committed frames. None means that another connection took over the stream."""
         self._busy = False
         if result is None:
-            return [Close(CloseCode.DUPLICATE, "another link carries this stream")]
+            return [Close(CloseCode.DUPLICATE, "another connection carries this stream")]
         if result.epoch == self._epoch:
             for ack in result.acks:
                 self._uncommitted.pop(ack.no, None)
@@ -138,7 +138,7 @@ class Receiver:
         elif no in self._acks and self._acks[no].digest == digest:
             return [SendControl(frame(self._acks[no].cbor))]
         assert self._epoch is not None
-        return self._nak(self._epoch, self._next, "a repeat with another digest")
+        return self._nak(self._epoch, self._next, "a repeated frame has a different digest")
 
     def _nak(self, epoch: bytes, expected: int, reason: str) -> list[Effect]:
         if self._gap == (epoch, expected):

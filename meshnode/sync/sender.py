@@ -24,7 +24,7 @@ REOPEN_MS = 1_000  # minimum interval between epochs forced by naks, unless a fr
 LAZY_MS = 500  # delay before scanning the log for a peer after that peer itself added events
 WATERMARKS_MS = 1_000  # minimum interval between watermark reports, so that one covers many acks
 
-_ANOTHER_LINK = Close(CloseCode.DUPLICATE, "another link carries this stream")
+_ANOTHER_LINK = Close(CloseCode.DUPLICATE, "another connection carries this stream")
 
 
 def _due(at_ms: int, now_ms: int, span_ms: int) -> bool:
@@ -169,7 +169,7 @@ class Sender:
             return  # the cursor is unreadable, so the ack cannot be matched
         if ack.epoch != self._epoch:
             if ack.epoch not in self._past:
-                raise ProtocolError("an ack of an epoch that was never ours")
+                raise ProtocolError("an ack names an unknown epoch")
             return
         if 0 < ack.no <= self._settled_no:
             if ack.no == self._settled_no and ack.digest != self._settled_digest:
@@ -177,7 +177,7 @@ class Sender:
             return
         oldest = self._unsettled[0] if self._unsettled else None
         if oldest is None or (ack.no, ack.digest) != (oldest.no, oldest.digest):
-            raise ProtocolError("an ack that is not of the oldest unsettled frame")
+            raise ProtocolError("an ack is not for the oldest unsettled frame")
         _check_indexes_untrusted(ack, oldest)
         self._unsettled.popleft()
         self._settled_no, self._settled_digest = ack.no, ack.digest
@@ -251,7 +251,7 @@ class Sender:
         self._busy = False
 
     def wake(self, now_ms: int) -> None:
-        """Start a cycle now, which also retries a stopped stream."""
+        """Start a sync cycle now, which also retries a stopped stream."""
         self._cycle_at = now_ms
         self._retry_at = now_ms
 

@@ -222,7 +222,7 @@ class Session:
         return self._guarded(list, now_ms)
 
     def wake(self, now_ms: int) -> list[Effect]:
-        """Start a cycle now."""
+        """Start a sync cycle now."""
         if self._sender is not None:
             self._sender.wake(now_ms)
         return self._guarded(list, now_ms)
@@ -359,7 +359,7 @@ class Session:
 
     def _introduce_untrusted(self, message: Introduce) -> list[Effect]:
         if self._introduced or self.hello is not None:
-            raise ProtocolError("an introduce must come first and only once")
+            raise ProtocolError("an introduce frame must come first and only once")
         self._introduced = True
         return [Introduced(tuple(message.records))]
 

@@ -175,7 +175,7 @@ def _exchange(kind: type[Any], of: Mapping[str, FieldReader]) -> FieldReader:
     def read(value: dict[str, Any]) -> Any:
         what = value.get("what")
         if type(what) is not str or what not in whole:
-            raise ProtocolError(f"what must be one of {', '.join(whole)}")
+            raise ProtocolError(f"field `what` must be one of {', '.join(whole)}")
         return whole[what](value)
 
     return read

@@ -30,7 +30,7 @@ def inflate_untrusted(packed: bytes) -> bytes:
     try:
         unpacked = inflater.decompress(packed, DEFLATED_BYTES + 1)
     except zlib.error as error:
-        raise ProtocolError(f"deflated does not inflate: {error}") from None
+        raise ProtocolError(f"field `deflated` cannot be decompressed: {error}") from None
     if len(unpacked) > DEFLATED_BYTES:
         raise ProtocolError(f"deflated unpacks to more than {DEFLATED_BYTES} bytes", CloseCode.LIMIT)
     if not inflater.eof or inflater.unused_data:

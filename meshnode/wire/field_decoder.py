@@ -96,7 +96,7 @@ def struct(kind: type[Any], reads: Mapping[str, FieldReader], *, open_ended: boo
         if type(value) is not dict or not reads.keys() <= value.keys():
             raise ProtocolError(f"not a map with the keys {', '.join(reads)}")
         if len(value) > len(reads) and not open_ended:
-            raise ProtocolError(f"a map with other keys than {', '.join(reads)}")
+            raise ProtocolError(f"a map has keys other than {', '.join(reads)}")
         fields: dict[str, Any] = {}
         for name, read_field in reads.items():
             try:

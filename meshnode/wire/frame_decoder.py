@@ -112,7 +112,7 @@ def _hello(value: dict[str, Any]) -> frames.Hello:
 def _request(value: dict[str, Any]) -> frames.Request:
     what = value.get("what")
     if what != frames.WHAT_TABLE and what != frames.WHAT_SITE:
-        raise ProtocolError("what must be table or site")
+        raise ProtocolError("field `what` must be table or site")
     request: frames.Request = (_TABLE_REQUEST if what == frames.WHAT_TABLE else _SITE_REQUEST)(value)
     return request
 

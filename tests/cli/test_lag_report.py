@@ -60,7 +60,7 @@ def test_disconnected_peer_shows_the_age_of_its_report() -> None:
     told_ms = time.time_ns() // 1_000_000 - 3 * 3_600_000 - 60_000
     peer = replace(PEER, groups_behind=1, groups=[group("behind", 0)], told_ms=told_ms)
     assert list(lag_report.peer_lines([peer])) == [
-        "nas: 1 group behind, largest gap: notes from desk, less than 1 ms (reported 3 h ago)"
+        "nas: 1 group behind, largest gap: notes from desk, less than 1 ms (as of 3 h ago)"
     ]
 
 

@@ -14,7 +14,7 @@ NEW_YEAR_2027_MS = 1_798_761_600_000
         (NEW_YEAR_2027_MS - 1, "31 Dec 2026 23:59 UTC"),
         (NEW_YEAR_2027_MS + 365 * 86_400_000, "1 Jan 2028 00:00 UTC"),
         (0, "1 Jan 1970 00:00 UTC"),
-        (2**64 - 1, "a day beyond the calendar"),
+        (2**64 - 1, "an out-of-range date"),
     ],
 )
 def test_date_text(ms, text):

@@ -349,7 +349,7 @@ def test_covering_requires_the_negotiated_feature() -> None:
     asked = frames.Request(E8, "table", schema="*", table="t", covering=True)
     data = frames.encode_frame(asked)
     assert decode_control_untrusted(data, COVERING) == asked
-    with pytest.raises(ProtocolError, match="other keys"):
+    with pytest.raises(ProtocolError, match="keys other than"):
         decode_control_untrusted(data)
     bare = frames.Request(E8, "table", schema="*", table="t")
     assert decode_control_untrusted(frames.encode_frame(bare), COVERING) == bare

@@ -37,7 +37,7 @@ class RestoreView(BackupView, frozen=True, kw_only=True):
 
 
 def no_progress(_step: str, _done: int, _total: int) -> None:
-    """Ignore a progress report."""
+    """Do nothing. This is the default progress callback."""
 
 
 def reporting(chunks: Iterable[bytes], progress: Progress, step: str, total: int) -> Iterator[bytes]:

@@ -24,7 +24,7 @@ _FOLDERS: Final = ("", "vendor")
 
 @dataclass(frozen=True, slots=True)
 class Asset:
-    """One file."""
+    """A static file of the dashboard."""
 
     url: str
     kind: str

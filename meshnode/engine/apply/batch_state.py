@@ -12,7 +12,7 @@ from meshnode.store.tables.definition import ReplicatedTable
 
 @dataclass(slots=True)
 class Signer:
-    """One authoring site."""
+    """The state of one event author while a batch is validated."""
 
     site: bytes
     no: int
@@ -29,7 +29,7 @@ class Signer:
 
 @dataclass(slots=True)
 class Target:
-    """One table, and the progress of each site in it."""
+    """The state of one table while a batch is validated, with each author's progress in it."""
 
     entry: TableEntry
     oldest_ms: int  # older events are dropped (scope, class and replay budget)

@@ -130,7 +130,7 @@ class EventValidator:
                 self._context.newest.observe(signer.no, signer.newest)
 
     def record_own_returned(self) -> None:
-        """Record own events that a peer returned: what this node had seen when writing them is no longer known."""
+        """Mark this node's events that a peer returned, so that conflict detection does not treat them as new."""
         own = self._signers.get(self._context.site)
         if own is not None and own.pending:
             replay_bounds.record(self._tx, own.no, max(own.pending))

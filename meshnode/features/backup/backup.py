@@ -68,7 +68,7 @@ def take_snapshot(source: DatabaseFile, path: Path, progress: Progress = no_prog
 
 
 def check_snapshot(snapshot: DatabaseFile, progress: Progress = no_progress) -> tuple[bytes, int]:
-    """Return the site and event count of a database that nobody has open. Raises DamagedError if it is damaged."""
+    """Return the site and event count of a database that is not open. Raises DamagedError if it is damaged."""
     size = snapshot.path.stat().st_size
     progress("checking", 0, size)
     with closing(snapshot.reader(immutable=True)) as reader, reader.snapshot() as tx:

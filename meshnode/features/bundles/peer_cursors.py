@@ -57,7 +57,7 @@ def _reaches(written: bundles.ExportedBundle, start: Start) -> bool:
 
 
 def start_for_all(context: Context, tx: Tx, peers: Iterable[bytes]) -> Start:
-    """Return a start that suits all of these peers."""
+    """Return a start position from which one bundle serves all of these peers."""
     starts = [start_for(context, tx, peer) for peer in peers]
     first = min(starts, key=lambda each: each.cursor, default=GENESIS)
     if not first.cursor:

@@ -45,7 +45,7 @@ class Dialer:
         self._changed = asyncio.Event()
 
     def wake(self) -> None:
-        """Check the plan again."""
+        """Wake the dialer so that it checks the plan again."""
         self._changed.set()
 
     async def run(self) -> None:

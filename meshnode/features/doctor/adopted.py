@@ -55,7 +55,7 @@ def _read_facts(context: DiagnosticContext) -> AdoptedFacts:
 
 def evaluate_adopted(facts: AdoptedFacts) -> list[FindingView]:
     """Report missing triggers and unsigned writes."""
-    todo = "run `meshnode up` to continue" if not facts.running else "wait; if it persists, see `notices`"
+    todo = "run `meshnode up` to sign the changes" if not facts.running else "wait; if it persists, see `notices`"
     findings = [
         warned(
             "adopted",

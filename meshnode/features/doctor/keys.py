@@ -56,7 +56,7 @@ class RecoveryFacts:
 def evaluate_recovery(facts: RecoveryFacts) -> list[FindingView]:
     """Warn if the recovery key is on this device, since it outranks every authority."""
     if not facts.in_home:
-        found = "the recovery key is not in this node's home; whoever created the mesh should keep it in a safe place"
+        found = "the recovery key is not in this node's home; the mesh's creator should keep it in a safe place"
         return passed("recovery", found)
     kept = "protected by a passphrase" if facts.protected else "no passphrase"
     todo = f"move {facts.path} off this device to a safe place; you need it to retire a stolen authority"

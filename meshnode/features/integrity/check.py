@@ -121,7 +121,7 @@ class _Table:
             self._pass(lambda key, number=number: zlib.crc32(key) % passes == number)  # type: ignore[misc]
         in_sql = self._tx.execute(f"SELECT count(*) FROM {self._destination.quoted} NOT INDEXED").fetchone()[0]  # noqa: S608
         if in_sql > self._shown:
-            self._differ("rows in SQL", f"{in_sql - self._shown} of them come from no event{_NOT_OURS}")
+            self._differ("rows in SQL", f"{in_sql - self._shown} of them have no event in the log{_NOT_OURS}")
         self._shadow.close()
 
     def _pass(self, mine: Callable[[bytes], bool]) -> None:

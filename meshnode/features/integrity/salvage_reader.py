@@ -97,7 +97,7 @@ class Salvage:
                     yield no
 
     def _owns_orphans(self, tree: _Tree) -> bool:
-        """Without the freelist, an orphaned page cannot be told from a page of deleted rows."""
+        """Without the freelist, an orphaned page is indistinguishable from a page of deleted rows."""
         broken = [each for each in self._trees.values() if each.broken and each.has_rowids == tree.has_rowids]
         return len(broken) == 1 and broken[0] is tree and self._free is not None and SCHEMA not in self.damaged
 

@@ -193,7 +193,7 @@ async def run_joiner(
     called when approval appears to be pending.
     """
     frames = FrameStream(link, FRAME_BYTES, _FRAMES)
-    code, reason = CloseCode.NOT_AUTHENTICATED, "pairing given up"
+    code, reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
     asked: asyncio.TimerHandle | None = None
     try:
         async with asyncio.timeout(PAIRING_S):

@@ -120,7 +120,7 @@ async def _host(
         return HostResult(host.guest_name, compared, reason=_host_message(error))
     except TimeoutError:
         reason = TOO_LATE
-        return HostResult(host.guest_name, compared, reason="nobody confirmed in time")
+        return HostResult(host.guest_name, compared, reason="the digits were not confirmed in time")
     except MeshError:
         code, reason = CloseCode.INTERNAL, "internal error"
         raise
@@ -155,7 +155,7 @@ async def run_guest(
 ) -> tuple[Welcome, str]:
     """Run the guest's side and return the welcome and the host's name. Raises PairingError."""
     frames, guest = FrameStream(link, FRAME_BYTES, _FRAMES), Guest(ends, nonce, name)
-    code, reason = CloseCode.NOT_AUTHENTICATED, "pairing given up"
+    code, reason = CloseCode.NOT_AUTHENTICATED, "pairing cancelled"
     try:
         async with asyncio.timeout(HANDSHAKE_S) as deadline:
             frames.send(guest.hello())
@@ -215,7 +215,7 @@ async def _cancel(*tasks: asyncio.Future[Any]) -> None:
 def _host_message(error: LinkClosedError) -> str:
     if str(error) == DECLINED:
         return "declined at the other device"
-    return "nobody confirmed in time" if str(error) == TOO_LATE else "the other device disconnected"
+    return "the digits were not confirmed in time" if str(error) == TOO_LATE else "the other device disconnected"
 
 
 def _guest_message(error: LinkClosedError) -> str:

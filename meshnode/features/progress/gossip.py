@@ -94,7 +94,7 @@ class Gossip:
         return ReportJob(arrivals, refresh) if arrivals or refresh or (useful and members != self._members) else None
 
     def finished(self, result: ReportResult, monotonic_ms: int) -> None:
-        """Take the result of a committed job."""
+        """Update the exchange with the result of a committed job."""
         self._reports, self._members = result.reports, result.members
         if result.refreshed:
             self._refreshed_at, self.deferred = result.commits, False

@@ -26,7 +26,7 @@ class KnownTable(NamedTuple):
 
 @dataclass(frozen=True, slots=True)
 class Holdings:
-    """One snapshot of this node."""
+    """A snapshot of the events and records that this node holds."""
 
     mesh_id: bytes
     scope: Scope
@@ -71,7 +71,7 @@ def _groups(tx: Tx, tags: dict[int, bytes]) -> dict[tuple[bytes, bytes], GroupPr
 
 
 def _received_watermarks(tx: Tx) -> dict[tuple[int, int], Hlc]:
-    """Return watermarks that, like acks, pass held events and stop at rejected ones."""
+    """Return watermarks that, like acks, advance past held events and stop at rejected ones."""
     groups = watermarks.read_all(tx)
     over_quota = {group.site_no for group in groups if group.table_no == watermarks.UNTRACKED and group.is_open}
     return {

@@ -65,7 +65,7 @@ class ReportExchange:
             self.gossip.disconnected(driver.peer)
 
     def receive_untrusted(self, driver: PeerSession, frame: Progress) -> None:
-        """Take a peer's frame. Raises ProtocolError if it exceeds a limit."""
+        """Handle a peer's progress frame. Raises ProtocolError if it exceeds a limit."""
         if self._drivers.get(driver.peer) is driver:
             self.gossip.receive_untrusted(driver.peer, frame)
             self._send(driver)

@@ -100,7 +100,7 @@ class ReportReader:
 
     @cached_property
     def _logs_converge(self) -> bool:
-        """Whether all members keep every event. Checksums then decide: they reveal gaps below a watermark."""
+        """Whether all members keep every event, so that checksums can reveal gaps below a watermark."""
         return not self._holdings.thinned and not any(each.signed.content.thinned for each in self._stored.values())
 
     @cached_property

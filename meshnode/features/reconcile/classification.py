@@ -87,11 +87,11 @@ def _add_event(row: Difference, name: EventName, code: int, *, ours: bool) -> Di
     if name.state == comparison.DAMAGED:
         kind, what = DifferenceKind.FAULT, f"an event is unreadable {where}"
     elif code != comparison.UNEXPLAINED:
-        kind, what = _BY_CODE[code], f"an event is only {where}: {_explanation(code, 'there' if ours else 'here')}"
+        kind, what = _BY_CODE[code], f"an event exists only {where}: {_explanation(code, 'there' if ours else 'here')}"
     elif name.state == comparison.PENDING:
-        kind, what = DifferenceKind.PENDING, f"an event is only {where}, not delivered yet"
+        kind, what = DifferenceKind.PENDING, f"an event exists only {where}, not delivered yet"
     else:
-        kind, what = DifferenceKind.FAULT, f"an event is only {where}"
+        kind, what = DifferenceKind.FAULT, f"an event exists only {where}"
     row.worsen(kind, what)
     return kind
 
@@ -133,7 +133,7 @@ def _row_kind(one: RowName | None, other: RowName | None, codes: Iterable[int]) 
     if any(each.set == comparison.FROZEN for each in named):
         return DifferenceKind.HORIZON, "the rows differ and depend on events below a horizon"
     if one is None or other is None:
-        return DifferenceKind.FAULT, f"the row is only {'here' if other is None else 'there'}, for no known reason"
+        return DifferenceKind.FAULT, f"the row exists only {'here' if other is None else 'there'}, for no known reason"
     if one.clocks != other.clocks:
         return DifferenceKind.FAULT, "the rows have different clocks although their events match"
     states = {one.state, other.state}

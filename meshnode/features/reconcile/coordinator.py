@@ -70,7 +70,7 @@ class ComparisonCoordinator:
             else:
                 responder.on_frame_untrusted(frame)
         elif isinstance(frame, CompareRequest):
-            driver.compare(CompareEnd(frame.id, "no such comparison here"))
+            driver.compare(CompareEnd(frame.id, "unknown comparison id"))
 
     def ended(self, driver: SessionDriver) -> None:
         """Abort the comparisons on a closed connection."""
@@ -99,7 +99,7 @@ class ComparisonCoordinator:
 
     async def _serve(self, responder: ComparisonResponder) -> None:
         peer, loop = responder.driver.peer, asyncio.get_running_loop()
-        reason = "not asked for too long"
+        reason = "timed out waiting for the next request"
         try:
             await asyncio.sleep(max(self._free_at.get(peer, 0.0) - loop.time(), 0.0))
             with suppress(TimeoutError):

@@ -65,7 +65,7 @@ class ComparisonResponder:
         while no <= COMPARE_REQUESTS and self.worked_s - read_s <= COMPARE_WORK_S:
             await self._answer(side, await self._next(no))
             no += 1
-        return "no more is answered in one comparison"
+        return "the request or time limit of one comparison was reached"
 
     @contextmanager
     def _working(self) -> Iterator[None]:

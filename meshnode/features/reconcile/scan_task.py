@@ -54,7 +54,7 @@ class ScanTask:
 
 
 async def answer_request(storage: Storage, driver: SessionDriver, side: LocalSide, query: Query) -> tuple[Any, ...]:
-    """Answer a query from the local store. Only `again` writes."""
+    """Answer a comparison query from the local store. An `again` query queues events for resending."""
     if query.what == comparison.AGAIN:
         peer, positions = driver.peer, side.positions(query.of)
         count = await storage.write(lambda engine: queue_resend(engine.context, peer, PATH, positions), peer)

@@ -283,7 +283,7 @@ def bytes_of(row: LoggedRow) -> bytes:
 
 
 class RowClassifier:
-    """Assigns a table's rows to the ROWS or FROZEN set."""
+    """Assigns each row to a comparison set: FROZEN if it depends on events below the horizon, otherwise ROWS."""
 
     def __init__(self, agreement: Agreement, table: int) -> None:
         # A rank starts with its HLC. The padding makes both the bound and the horizon inclusive.

@@ -235,7 +235,7 @@ class Network:
         """Apply a new policy. A scope change reconnects, because the scope is part of the hello (profile §8.7)."""
         for driver in list(self._drivers.values()):
             if change.scope:
-                driver.send_bye(CloseCode.DONE, "its scope is another now: a new link follows")
+                driver.send_bye(CloseCode.DONE, "reconnecting after a scope change")
                 self._finder.again(driver.peer)
             else:
                 driver.policy_changed(widened=not change.narrowed)
@@ -303,7 +303,7 @@ class Network:
             self._spawn(RetirementNotifier(link).notify(self._storage))
             return
         if sum(driver.peer == link.site for driver in self._leaving) >= LEAVING_LINKS:
-            link.close(CloseCode.LIMIT, "work of earlier links is still under way here")
+            link.close(CloseCode.LIMIT, "earlier connections are still closing")
             return
         greeting = HelloInfo(
             site=self.settings.key.site,

@@ -178,7 +178,7 @@ def _peer_view(mesh: MeshSnapshot, member: Member, addresses: Sequence[str]) -> 
 
 
 def _with_report(mesh: MeshSnapshot, site: bytes, view: PeerView) -> PeerView:
-    """Replace the figures from a member's acks with those from its report, if that is newer or confirms more."""
+    """Take a member's lag from its progress report, if the report is newer than its acks or confirms more."""
     stored = mesh.report_of(site)
     if stored is None or view.stuck:
         return view

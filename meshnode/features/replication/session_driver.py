@@ -402,7 +402,7 @@ class SessionDriver:
         ):
             self.link.admit()
         else:
-            self.link.close(CloseCode.NOT_A_MEMBER, "the records shown do not make this site a member")
+            self.link.close(CloseCode.NOT_A_MEMBER, "the presented records do not make this site a member")
 
     # --- notices
 

@@ -134,7 +134,7 @@ class LiveConfig:
         self._refused = why
 
     async def _clear_notice(self) -> None:
-        """End the notice, including one left by an earlier run."""
+        """Clear the `config-refused` notice, including one left by an earlier run."""
         active = self._refused != ""
         if self._refused is None:
             active = await self._runtime.storage.read(lambda tx: notices.is_active(tx, REFUSED))

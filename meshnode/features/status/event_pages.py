@@ -121,5 +121,5 @@ class _Page:
 
 
 def _no_key(_site: bytes) -> bytes | None:
-    """Return no key, which skips signature verification."""
+    """Return None for every site, which skips signature verification."""
     return None

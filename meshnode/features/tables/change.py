@@ -109,5 +109,5 @@ class Change(Generic[T]):
         return self.view.op == changes.PURGED
 
     def __repr__(self) -> str:
-        who = "here" if self.local else f"by {(self.site or '')[:8] or 'somebody'}"
+        who = "here" if self.local else f"by {(self.site or '')[:8] or 'an unknown device'}"
         return f"Change({self.seq}, {self.op} {self.table} {self.view.key}, {who}, {self.view.columns})"

@@ -92,7 +92,7 @@ def local_interfaces(look: Look = linux_device) -> tuple[Interface, ...]:
 
 
 def _without_address(known: set[str], named: Iterable[tuple[int, str]], look: Look) -> list[Interface]:
-    """Return cards that lost their addresses by going down, so that diagnostics can still show them."""
+    """Return network cards that lost their addresses by going down, so that diagnostics can still show them."""
     found = []
     for index, name in named:
         if name not in known and is_physical(name, device := look(name, index)) and not device.up:

@@ -30,7 +30,7 @@ def attestation_opener(mesh_id: bytes, key_of: Callable[[bytes], bytes | None]) 
     def open_untrusted(data: bytes) -> Attested:
         record = open_record_untrusted(data, mesh_id=mesh_id, key_of=key_of, content_type=ENDPOINT)
         if not isinstance(record.body, EndpointAttestation):
-            raise MalformedError("the record is not an endpoint attestation")
+            raise MalformedError("the announcement's signed record is not an endpoint attestation")
         return Attested(record.signer, record.body.port, record.body.boot, record.body.issued)
 
     return open_untrusted

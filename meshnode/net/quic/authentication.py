@@ -99,7 +99,7 @@ class Authenticator:
             by_host = self._counts_by_host()
             oldest = max(self._unadmitted, key=lambda pending: by_host[pending.address[0]])
             if oldest.usable:
-                oldest.close(CloseCode.LIMIT, "too many strangers")
+                oldest.close(CloseCode.LIMIT, "too many connections from non-members")
                 del self._unadmitted[oldest]
             else:
                 oldest.abandon("dropped for a newer handshake")
@@ -154,7 +154,7 @@ class Authenticator:
             if admission is Admission.RETIRED:
                 link.close(CloseCode.RETIRED, _RETIRED)
             elif admission is not Admission.MEMBER:
-                link.close(CloseCode.NOT_A_MEMBER, "no member any more")
+                link.close(CloseCode.NOT_A_MEMBER, "the device is no longer a member")
 
     def ended(self, connection: Connection, ending: CloseInfo) -> None:
         """Forget a closed connection and fail its pending dial, if any."""
@@ -211,14 +211,18 @@ class Authenticator:
         if link.admitted:
             self._admitted(link)
         elif link.alpn in PAIRING_ALPNS:
-            connection.close_after(self._config.pairing_s, CloseCode.NOT_AUTHENTICATED, "the ceremony took too long")
+            connection.close_after(self._config.pairing_s, CloseCode.NOT_AUTHENTICATED, "pairing timed out")
             self._hand_over(link)
         elif proven.admission is Admission.RETIRED:  # the node sends the retirement records before closing
             connection.close_after(self._config.introduce_s, CloseCode.RETIRED, _RETIRED)
             self._post_refused(connection, proven.peer, CloseCode.RETIRED, _RETIRED)
             self._hand_over(link)
         else:
-            connection.close_after(self._config.introduce_s, CloseCode.NOT_A_MEMBER, "not a member, and not introduced")
+            connection.close_after(
+                self._config.introduce_s,
+                CloseCode.NOT_A_MEMBER,
+                "not a member, and no membership records were presented",
+            )
             self._hand_over(link)
 
     def _admitted(self, link: Link) -> None:
@@ -246,7 +250,7 @@ class Authenticator:
             connection.close(CloseCode.DUPLICATE, "this node dialed itself")
             self._fail(connection, CloseCode.DUPLICATE, "that address is this node itself", peer.site)
         else:
-            self._refuse(connection, peer, CloseCode.TWIN, "another running process answers for this node's site")
+            self._refuse(connection, peer, CloseCode.TWIN, "another running process uses this device's identity")
 
     def _refuse(self, connection: Connection, peer: AuthenticatedPeer | None, code: CloseCode, reason: str) -> None:
         connection.close(code, reason)

@@ -84,13 +84,15 @@ def authenticate_untrusted(certificates: list[x509.Certificate], mesh_id: bytes)
         raise _refusal("no certificate" if not certificates else f"{len(certificates)} certificates instead of one")
     spki, binding = _read_untrusted(certificates[0])
     if len(binding) > RECORD_BYTES:
-        raise _refusal(f"a transport binding of {len(binding)} bytes")
+        raise _refusal(f"the transport binding is too large: {len(binding)} bytes")
     try:
         bound, site = open_binding_untrusted(binding, mesh_id)
     except EnvelopeError as error:
         if isinstance(error, BadSignatureError):  # the signature covers the mesh id
-            raise _refusal(f"a device of another mesh answered, or one that forges ({error.reason})") from error
-        raise _refusal(f"transport binding that is damaged ({error.reason})") from error
+            raise _refusal(
+                f"a device of another mesh answered, or the certificate is forged ({error.reason})"
+            ) from error
+        raise _refusal(f"the transport binding is damaged ({error.reason})") from error
     if bound.spki != spki:
         raise _refusal("transport binding made for another certificate")
     return AuthenticatedPeer(site, bound.public_key, spki)
@@ -104,7 +106,7 @@ def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
         if not isinstance(public_key, ed25519.Ed25519PublicKey) and not (
             isinstance(public_key, ec.EllipticCurvePublicKey) and isinstance(public_key.curve, ec.SECP256R1)
         ):
-            raise _refusal("TLS key that is neither Ed25519 nor P-256")
+            raise _refusal("the TLS key is neither Ed25519 nor P-256")
         if not isinstance(extension, x509.UnrecognizedExtension):
             raise _refusal("certificate without a transport binding")
         return spki_digest(public_key), extension.value
@@ -113,7 +115,7 @@ def _read_untrusted(certificate: x509.Certificate) -> tuple[bytes, bytes]:
     except TransportError:
         raise
     except Exception as error:
-        raise _refusal(f"certificate that cannot be read ({type(error).__name__})") from error
+        raise _refusal(f"the certificate cannot be read ({type(error).__name__})") from error
 
 
 def _refusal(reason: str) -> TransportError:

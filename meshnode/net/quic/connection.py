@@ -155,7 +155,7 @@ class Connection:
         else:
             self._write(_CONTROL, data)
         if self.control_unacknowledged > self._config.control_bytes:
-            self.close(CloseCode.LIMIT, "the control stream is not read")
+            self.close(CloseCode.LIMIT, "too much unread data on the control stream")
 
     def send_events(self, data: bytes) -> None:
         """Write to this side's event stream."""
@@ -204,7 +204,7 @@ class Connection:
             case events.HandshakeCompleted():
                 self._handshaken = True
                 if event.session_resumed or event.early_data_accepted:
-                    self.close(CloseCode.NOT_AUTHENTICATED, "a resumed session shows no certificate")
+                    self.close(CloseCode.NOT_AUTHENTICATED, "a resumed TLS session has no certificate")
                 else:
                     self._owner.on_handshake_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
             case events.PingAcknowledged():
@@ -214,7 +214,7 @@ class Connection:
             case events.ConnectionIdRetired():
                 self._owner.forget(self, event.connection_id)
             case events.StreamReset() | events.StopSendingReceived() | events.DatagramFrameReceived():
-                self.close(CloseCode.PROTOCOL_ERROR, "streams of this protocol are not reset, and it has no datagrams")
+                self.close(CloseCode.PROTOCOL_ERROR, "stream resets and QUIC datagrams are not allowed")
             case events.ConnectionTerminated():
                 self._finish(event)
                 self._gone()
@@ -239,10 +239,10 @@ class Connection:
         if self.ending is not None or not self._handshaken:
             return
         if self.quic.kept_handshake_bytes > self._config.handshake_bytes:
-            self.close(CloseCode.LIMIT, "a TLS message without an end")
+            self.close(CloseCode.LIMIT, "a TLS message exceeds the size limit")
         kept = self.quic.kept_packets
         if kept > self._config.kept_packets:
-            self.close(CloseCode.LIMIT, "nothing that was sent is acknowledged")
+            self.close(CloseCode.LIMIT, "too many packets are unacknowledged")
         elif kept <= self._config.kept_packets // 4:
             self._asked_for_ack = False
         elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
@@ -255,7 +255,7 @@ class Connection:
         try:
             self.quic.send_stream_data(stream_id, data)
         except (ValueError, RuntimeError):  # the peer stopped the stream during this wake-up
-            self.close(CloseCode.PROTOCOL_ERROR, "a stream that the protocol needs was ended")
+            self.close(CloseCode.PROTOCOL_ERROR, "a required stream was closed")
         self._wake()
 
     def _wake(self) -> None:
@@ -279,7 +279,7 @@ class Connection:
         self._end(CloseInfo(code, reason, local, of_quic and not local and event.error_code == APPLICATION_ERROR))
 
     def _end(self, ending: CloseInfo) -> None:
-        """Report the end once."""
+        """Report that the connection has ended. Later calls do nothing."""
         if self.ending is not None:
             return
         self.ending = ending

@@ -53,7 +53,7 @@ class Driver:
             self._quic.close(
                 error_code=QuicErrorCode.PROTOCOL_VIOLATION,
                 frame_type=QuicFrameType.PADDING,
-                reason_phrase="a datagram that cannot be read",
+                reason_phrase="malformed datagram",
             )
 
     def transmit(self) -> None:

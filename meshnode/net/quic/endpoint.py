@@ -310,11 +310,11 @@ class Endpoint:
             ) from None
         finally:
             if not opened.done() or opened.cancelled():
-                connection.close_now(CloseCode.DONE, "dialing was given up")
+                connection.close_now(CloseCode.DONE, "the connection attempt was cancelled")
 
     @property
     def _datagram_sizes(self) -> tuple[int, ...]:
-        """Sizes to try: none where datagrams would be cut up on the way instead of lost."""
+        """Return the datagram sizes to probe, or none if oversized datagrams would be fragmented."""
         return self._config.datagram_sizes if self._socket.unfragmented else ()
 
     def _configuration(self, alpns: list[str], *, is_client: bool) -> QuicConfiguration:

@@ -92,7 +92,7 @@ class Link:
 
     @property
     def closed(self) -> bool:
-        """Whether connection closed."""
+        """Whether the connection is closed."""
         return self.ending is not None
 
     @property
@@ -227,7 +227,7 @@ class Link:
         try:
             self.on_moved()
         except Exception:
-            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the move of {self!r}")
+            log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"handling an address change of {self!r}")
 
     def ended(self, ending: CloseInfo) -> None:
         """Mark the link as closed, and notify the node once if it was handed over."""
@@ -241,19 +241,19 @@ class Link:
             try:
                 self.on_closed(ending.code, ending.reason, ending.local)
             except Exception:
-                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"the end of {self!r}")
+                log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work=f"closing {self!r}")
         self._held = None
 
     def _within_bounds(self, control: bytes, events: bytes) -> bool:
         if self.alpn in PAIRING_ALPNS:
             if events:
-                self.close(CloseCode.PROTOCOL_ERROR, "pairing has one stream")
+                self.close(CloseCode.PROTOCOL_ERROR, "pairing must use only the control stream")
             return not events
         if self.admitted:
             return True
         self._early_bytes += len(control)
         if events or self._early_bytes > _UNADMITTED_BYTES:
-            self.close(CloseCode.NOT_A_MEMBER, "only an introduction is read from a site that is no member")
+            self.close(CloseCode.NOT_A_MEMBER, "a non-member may send only an introduction")
             return False
         return True
 

@@ -24,7 +24,7 @@ from meshnode.net.quic.notice_throttle import NoticeThrottle
 from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo
 from meshnode.net.quic.topology import excess_links, link_to_evict
 
-_REPLACED = "replaced by another link to the same site"
+_REPLACED = "replaced by another connection to the same device"
 _MIN_PING_S = 0.25  # minimum PING timeout, since acks may be queued locally after this process stalled
 
 
@@ -58,7 +58,7 @@ class LinkRegistry:
         """Set the limit on live links and close those above it."""
         self._limit = most
         for site in excess_links(self._own_site, self._live, most):
-            self._evict(site, "this node has fewer links now")
+            self._evict(site, "the connection limit (max_links) was lowered")
 
     def stop(self) -> None:
         """Cancel pending decisions and stop activating standby links."""
@@ -124,7 +124,7 @@ class LinkRegistry:
                 self._notices.post("too-many-peers", link.site, f"connection refused: the limit of {most} is reached")
             link.close(CloseCode.LIMIT, TOO_MANY_PEERS)
             return False
-        self._evict(evicted, "nearer members need the place")
+        self._evict(evicted, "the connection slot is needed for a member with a closer site id")
         return True
 
     def _evict(self, site: bytes, why: str) -> None:
@@ -163,7 +163,7 @@ class LinkRegistry:
             return False
         self._notices.post("twin", one.site, "two running processes use this site's identity")
         for link in (one, other):
-            link.close(CloseCode.TWIN, "another process answers for this site")
+            link.close(CloseCode.TWIN, "another process uses this device's identity")
         return True
 
     def _settle(self, kept: Link, ended: Link) -> None:
@@ -212,8 +212,10 @@ class LinkRegistry:
             if await connection.pulse.ping(self._config.duplicate_ping_s):
                 code = CloseCode.TWIN
                 self._notices.post("twin", newer.site, "two running processes use this site's identity")
-                newer.close(code, "another process answers for this site")
-        connection.close(code, _REPLACED if code is CloseCode.DUPLICATE else "another process answers for this site")
+                newer.close(code, "another process uses this device's identity")
+        connection.close(
+            code, _REPLACED if code is CloseCode.DUPLICATE else "another process uses this device's identity"
+        )
         if self._replaced.get(newer.site) is connection:
             del self._replaced[newer.site]
 

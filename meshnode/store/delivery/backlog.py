@@ -175,7 +175,7 @@ def events_open(
 
 
 def _names(reads: Queryable, part: event_counts.Part) -> tuple[str, str, str, bytes] | None:
-    """Return the part's schema, table, table class and author."""
+    """Return the schema, table, table class and author of a group of counted events."""
     found = reads.execute(
         "SELECT t.schema, t.name, t.class, s.site FROM meshnode_tables AS t, meshnode_sites AS s"
         " WHERE t.no = ? AND s.no = ?",

@@ -10,7 +10,7 @@ from meshnode.store.sqlite.database import Tx
 
 
 def note_advance(tx: Tx, before: Hlc, after: Hlc, now_ms: int, newest_known: Callable[[Hlc], Hlc]) -> None:
-    """Record a lower bound for the readings above `before`, if they may be wrong.
+    """Record the earliest real time of the HLC readings above `before`, if they may be wrong.
 
     While the HLC is ahead of the wall clock, the wall clock is the bound. When both leap, the device was either idle
     or its clock was set forward, so the bound is the newest event or record from before the leap.
@@ -43,7 +43,7 @@ def wall_time(tx: Tx, reading: Hlc) -> Hlc | None:
 
 
 def clear(tx: Tx) -> None:
-    """Delete all bounds; no reading is in doubt any more."""
+    """Delete all stored clock bounds, once the clock is known to be correct."""
     tx.execute("DELETE FROM meshnode_clock_bounds")
 
 

@@ -17,7 +17,7 @@ from meshnode.store.sqlite.u64 import from_sql, to_sql
 APPLIED: Final = 0
 HELD: Final = 1
 UNRESOLVED: Final = 2
-RECOVERY_HINT: Final = "`meshnode check --repair` goes on without it, and asks the other members for it"
+RECOVERY_HINT: Final = "`meshnode check --repair` skips the event and requests it from peers"
 _NEWEST_SCAN_ROWS: Final = 256  # events scanned by `newest_outside`
 
 # Skips rows with damaged clocks, so that damage stops only the operations that need that row.

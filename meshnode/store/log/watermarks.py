@@ -172,7 +172,7 @@ def of_site(tx: Tx, site_no: int) -> list[Group]:
 
 
 def retract(tx: Tx, site_no: int, is_void: Callable[[Hlc], bool]) -> None:
-    """Withdraw the watermarks of a site that stand at a cancelled reading, and stop waiting for such events."""
+    """Withdraw a site's watermarks whose HLC was voided, and stop waiting for voided events."""
     groups = of_site(tx, site_no)
     for group in groups:
         group.clear_rejected(is_void)

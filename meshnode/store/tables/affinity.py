@@ -100,5 +100,5 @@ def _reads_as_integer(text: str) -> bool:
 
 
 def _is_integral(value: float) -> bool:
-    """SQLite stores a float as an integer only strictly between the extremes."""
+    """Return whether SQLite would store this float as an integer, which excludes the two 64-bit limits."""
     return value == value // 1 and _INT_MIN < value < _INT_MAX

@@ -171,7 +171,7 @@ def test_only_the_remote_link_limit_counts_as_a_failure() -> None:
     told = plan.explain(LARGE, 1.0)
     assert (told.state, told.failures, told.error, told.in_s) == (DialState.WAITING, 0, "", POLICY.settled_s)
     plan.linked(LARGE, 20.0)
-    plan.unlinked(LARGE, 21.0, CloseCode.LIMIT, "nearer members need the place", ours=True)
+    plan.unlinked(LARGE, 21.0, CloseCode.LIMIT, "the connection slot is needed", ours=True)
     assert (plan.explain(LARGE, 21.0).failures, plan.explain(LARGE, 21.0).error) == (0, "")
     plan.failed(begin(plan, 31.0), 31.0, CloseCode.LIMIT, LARGE, "full")
     assert (plan.explain(LARGE, 31.0).failures, plan.explain(LARGE, 31.0).error) == (1, "full")

@@ -66,7 +66,7 @@ FALSIFIED: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "row from nowhere": (
         lambda b: b.sql("INSERT INTO t (id) VALUES (9)"),
         "rows in SQL",
-        "1 of them come from no event",
+        "1 of them have no event in the log",
     ),
     "clocks gone": (lambda b: b.sql("DELETE FROM meshnode_rows WHERE reason IS NULL"), "row", "events and no clocks"),
     "clocks unreadable": (lambda b: b.sql("UPDATE meshnode_rows SET state = x'c1'"), "row", "cannot be read"),

@@ -187,7 +187,7 @@ async def test_one_side_declines_after_the_other_confirms(host: Device) -> None:
 async def test_confirmation_times_out(host: Device, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(nearby_handshake, "NEARBY_CONFIRM_S", 0.05)
     visit, late = await both(host, memory_links(FIRST, PHONE), Person(None), Person(True))
-    assert visit == HostResult("phone", True, reason="nobody confirmed in time")
+    assert visit == HostResult("phone", True, reason="the digits were not confirmed in time")
     assert isinstance(late, PairingError)
     assert "not confirmed on both devices in time" in str(late)
     assert members(host) == {FIRST.site}

@@ -328,5 +328,5 @@ async def test_each_endpoint_enforces_the_pairing_timeout(
         return False
 
     guest = pairing(tmp_path / "lap", await desk.nearby_open(), never)
-    assert "took too long" in await refused(guest)
+    assert "timed out" in await refused(guest)
     assert await desk.peers() == []

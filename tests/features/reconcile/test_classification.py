@@ -105,9 +105,9 @@ def test_equal_stores_need_one_query(pair: Pair) -> None:
 
 
 FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
-    "an event": (lambda b: lose(b, "r5"), "r5", "an event is only {0}"),
-    "a superseded event": (lambda b: lose(b, "r9"), "r9", "an event is only {0}"),
-    "the newest event": (last_log_row, "r9", "an event is only {0}"),
+    "an event": (lambda b: lose(b, "r5"), "r5", "an event exists only {0}"),
+    "a superseded event": (lambda b: lose(b, "r9"), "r9", "an event exists only {0}"),
+    "the newest event": (last_log_row, "r9", "an event exists only {0}"),
     "the bytes of an event": (
         lambda b: b.sql("UPDATE meshnode_log SET event = x'00' WHERE position = 4"),
         "?",
@@ -127,7 +127,7 @@ FAULTS: dict[str, tuple[Callable[[Bench], object], str, str]] = {
     "a row's clocks": (
         lambda b: b.sql("DELETE FROM meshnode_rows WHERE key = ?", cbor.encode({"id": "r3"})),
         "r3",
-        "the row is only {0}, for no known reason",
+        "the row exists only {0}, for no known reason",
     ),
     "other clocks": (
         lambda b: b.sql(
@@ -174,8 +174,8 @@ def test_undelivered_events_are_pending(pair: Pair) -> None:
     other.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
     settle(other, own)
     own.deliver([own.event(3, 300, {"id": "later"}, {"a": 1})])
-    assert said(compared(own, other)) == [("new", "pending", "an event is only here, not delivered yet")]
-    assert said(compared(other, own)) == [("new", "pending", "an event is only there, not delivered yet")]
+    assert said(compared(own, other)) == [("new", "pending", "an event exists only here, not delivered yet")]
+    assert said(compared(other, own)) == [("new", "pending", "an event exists only there, not delivered yet")]
 
 
 def test_events_after_the_bound_are_excluded_with_their_rows(pair: Pair) -> None:
@@ -194,7 +194,7 @@ def test_requested_events_are_pending(pair: Pair) -> None:
     lose(own, "r5")
     with own.engine.context.transaction() as tx:
         request_site(own.engine.context, tx, own.engine.context.sites.number(tx, other.key.site), site_key(2).site)
-    assert said(compared(own, other)) == [("r5", "pending", "an event is only there: it is still expected here")]
+    assert said(compared(own, other)) == [("r5", "pending", "an event exists only there: it is still expected here")]
 
 
 def evict(bench: Bench, before: int, *, everything: bool = False) -> None:
@@ -229,8 +229,8 @@ def test_compaction_explains_only_superseded_events(pair: Pair) -> None:
     sweep.finish()
     lose(other, "r5")
     assert said(compared(own, other)) == [
-        ("r5", "fault", "an event is only here"),
-        ("r9", "horizon", "an event is only here: it is no longer retained there"),
+        ("r5", "fault", "an event exists only here"),
+        ("r9", "horizon", "an event exists only here: it is no longer retained there"),
     ]
 
 
@@ -238,7 +238,9 @@ def test_compaction_explains_only_superseded_events(pair: Pair) -> None:
 def test_a_forgotten_row_is_a_horizon_difference(pair: Pair, here: bool) -> None:
     forget(pair[0 if here else 1].engine.context, "main", "t", {"id": "r5"})
     where, side = ("there", "here") if here else ("here", "there")
-    assert said(compared(*pair)) == [("r5", "horizon", f"an event is only {where}: it is no longer retained {side}")]
+    assert said(compared(*pair)) == [
+        ("r5", "horizon", f"an event exists only {where}: it is no longer retained {side}")
+    ]
 
 
 def test_events_of_a_retired_author_are_a_policy_difference(pair: Pair) -> None:
@@ -248,7 +250,9 @@ def test_events_of_a_retired_author_are_a_policy_difference(pair: Pair) -> None:
     settle(own, other)
     keys = [site_key(number).public_key for number in (1, 2, 3, OTHER)]
     other.membership = members(keys, cutoffs={site_key(2).site: Hlc(NOW + 150, 0)})
-    assert said(compared(own, other)) == [("late", "policy", "an event is only here: it is excluded by policy there")]
+    assert said(compared(own, other)) == [
+        ("late", "policy", "an event exists only here: it is excluded by policy there")
+    ]
 
 
 def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_path: Path, pair: Pair) -> None:
@@ -262,7 +266,7 @@ def test_a_table_that_one_side_lacks_has_its_events_compared_and_no_rows(tmp_pat
     assert [each.size for each in comparison.narrowing.own_totals[at].sets] == [3, 0, 0]
     assert schema_note(*comparison.pairs[at]) == "no table there"
     other.sql("DELETE FROM meshnode_log WHERE position = (SELECT max(position) FROM meshnode_log)")
-    assert said(compared(own, other)) == [("u2", "fault", "an event is only here")]
+    assert said(compared(own, other)) == [("u2", "fault", "an event exists only here")]
 
 
 def test_an_unresolvable_key_is_a_schema_difference(pair: Pair) -> None:
@@ -272,7 +276,7 @@ def test_an_unresolvable_key_is_a_schema_difference(pair: Pair) -> None:
     assert (own.deliver([event]), other.deliver([event])) == (["held"], ["dropped:unresolved-key"])
     settle(own, other)
     found = said(compared(own, other))
-    assert found == [("u", "schema", "an event is only here: its key does not fit the table there")]
+    assert found == [("u", "schema", "an event exists only here: its key does not fit the table there")]
 
 
 def test_columns_that_only_one_side_has_are_left_out_of_its_rows(pair: Pair) -> None:
@@ -345,7 +349,7 @@ def test_events_that_arrive_during_the_scan_are_pending(pair: Pair) -> None:
     settle(other, own)
     comparison = Compared(own, other).begin()
     own.deliver([event])
-    assert said(comparison.run()) == [("new", "pending", "an event is only there: it is still expected here")]
+    assert said(comparison.run()) == [("new", "pending", "an event exists only there: it is still expected here")]
 
 
 def test_uncached_item_locations_are_looked_up_again(pair: Pair, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -241,7 +241,7 @@ async def test_concurrent_and_unknown_comparisons_are_refused(tmp_path: Path) ->
         assert isinstance(told, CompareResponse)
         assert [len(each) for each in told.of] == [ROWS * words.ITEM_BYTES, 0]  # it told of no table, so of no rows
         heard.say(CompareEnd(ID, "enough"), CompareRequest(ID, 3, words.NAMES, (bytes(16),)))
-        assert await heard.next() == CompareEnd(ID, "no such comparison here")
+        assert await heard.next() == CompareEnd(ID, "unknown comparison id")
         assert not heard.ended.is_set()
         await until(b, lambda: _served(b))
 
@@ -254,7 +254,7 @@ async def test_requests_per_comparison_are_limited(tmp_path: Path, monkeypatch: 
         assert isinstance(await heard.next(), Compare)
         heard.say(FIRST)
         assert isinstance(await heard.next(), CompareResponse)
-        assert await heard.next() == CompareEnd(ID, "no more is answered in one comparison")
+        assert await heard.next() == CompareEnd(ID, "the request or time limit of one comparison was reached")
 
 
 async def test_total_waiting_time_for_a_slow_peer_is_limited(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -270,4 +270,4 @@ async def test_an_idle_initiator_times_out(tmp_path: Path, monkeypatch: pytest.M
         heard = Heard(a, b)
         heard.say(OPEN)
         assert isinstance(await heard.next(), Compare)
-        assert await heard.next() == CompareEnd(ID, "not asked for too long")
+        assert await heard.next() == CompareEnd(ID, "timed out waiting for the next request")

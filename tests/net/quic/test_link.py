@@ -231,7 +231,7 @@ async def test_a_port_that_is_taken_is_one_clear_error() -> None:
     [
         (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, True), "this node has reached its connection limit (max_links)"),
         (CloseInfo(CloseCode.LIMIT, TOO_MANY_PEERS, False), "the peer has reached its connection limit (max_links)"),
-        (CloseInfo(CloseCode.LIMIT, "too many strangers", False), "refused: too many strangers"),
+        (CloseInfo(CloseCode.LIMIT, "too many handshakes", False), "refused: too many handshakes"),
         (CloseInfo(CloseCode.SHUTTING_DOWN, "", False), "refused: shutting down"),
     ],
     ids=["ours", "theirs", "another", "without a word"],

@@ -1,6 +1,6 @@
 """Drop superseded events from one table or all, and shrink the database file. No row changes.
 
-This costs the history of rows. If a device's writes are later reverted (`retire --at`), the values they replaced return
+The history of rows is lost. If a device's writes are later reverted (`retire --at`), the values they replaced return
 only if another member has kept them.
 """
 

@@ -2,7 +2,7 @@
 
 The verdict is `applied`, `held` (the table does not exist here) or `unresolved-key` (kept, but its key no longer fits
 the table). `removed` counts the preceding log positions that were deliberately dropped, by reason: compacted, evicted,
-forgotten or taken back. Times come from the events' clocks.
+forgotten or reverted. Times come from the events' clocks.
 """
 
 from __future__ import annotations

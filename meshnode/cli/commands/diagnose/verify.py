@@ -1,6 +1,6 @@
 """Compare events and rows with a connected member.
 
-Each difference is classified as a horizon, a schema mismatch, an event under way, or a fault. The nodes exchange range
+Each difference is classified as a horizon, a schema mismatch, an event in transit, or a fault. The nodes exchange range
 digests, so a few kilobytes locate one difference among a million events. Events newer than both clocks are excluded.
 With --repair, the nodes exchange missing events and compare again.
 

@@ -63,7 +63,7 @@ def _print(view: IntakeView) -> None:
     if any(count for count, _ in records):
         print(f"records: {', '.join(f'{count} {what}' for count, what in records if count)}")
     if view.gap:
-        print("Events before this bundle are missing here. Export a bundle for the sender to request them.")
+        print("Earlier events from the sender are missing here. To request them, export a bundle for the sender.")
     if not view.settled:
         print("Rejected items will be repeated in the sender's next bundle. To retry now, import this one again.")
 

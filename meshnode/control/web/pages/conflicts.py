@@ -30,7 +30,7 @@ _OUTCOMES: Final = {"ours": 0, "theirs": 1}
 
 @dataclass(frozen=True, slots=True)
 class SideCard:
-    """One of the two writes."""
+    """One of a conflict's two writes, formatted for display."""
 
     site: str
     name: str
@@ -43,7 +43,7 @@ class SideCard:
 
 @dataclass(frozen=True, slots=True)
 class ConflictCard:
-    """One conflict."""
+    """A conflict, formatted for display."""
 
     id: str
     table: str

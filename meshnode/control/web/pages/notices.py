@@ -28,7 +28,7 @@ PATH: Final = "/notices"
 
 @dataclass(frozen=True, slots=True)
 class NoticeLine:
-    """One notice."""
+    """A notice, formatted for display."""
 
     view: NoticeView
     kind: NoticeHelp

@@ -45,7 +45,7 @@ class Write:
 
 @dataclass(frozen=True, slots=True)
 class Cell:
-    """One column."""
+    """One column of a row, formatted for display."""
 
     name: str
     mark: str
