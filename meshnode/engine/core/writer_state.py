@@ -145,7 +145,7 @@ class SchemaState:
             self._handled_version = self.version
 
     def reset(self) -> None:
-        """Revert to the last durable schema version, so that a change handled by a failed transaction is detected again."""
+        """Revert to the last durable schema version, so that a change whose handling failed is detected again."""
         self.version = self._handled_version
         self.definitions.clear()
 

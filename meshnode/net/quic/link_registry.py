@@ -86,7 +86,7 @@ class LinkRegistry:
         self._spawn(self._decide(older, link, keep))
 
     def boot_known(self, link: Link) -> None:
-        """Wake the twin check that is waiting for this link's boot id."""
+        """Wake the duplicate-identity check that is waiting for this peer's boot id."""
         event = self._boots.get(link)
         if event is not None:
             event.set()
