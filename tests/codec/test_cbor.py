@@ -153,5 +153,5 @@ def _ordered(value: Any) -> Any:
     if isinstance(value, list):
         return [_ordered(item) for item in value]
     if isinstance(value, dict):
-        return [(key, _ordered(value[key])) for key in sorted(value, key=lambda key: (str(type(key)), key))]
+        return {key: _ordered(value[key]) for key in sorted(value, key=lambda key: (str(type(key)), key))}
     return value
