@@ -83,6 +83,7 @@ HONOURED_RECORDS = (RECORD_BYTES - 1 * KIB) // 34  # record ids in one retiremen
 PENDING_RECORDS_PER_SIGNER = 1024  # records kept per signer that are not yet in effect
 IGNORED_COLUMNS_PER_TABLE = 256  # unknown columns tracked per table; the rest share one entry
 CAPTURE_POLL_S = 0.02  # polling interval for writes to an adopted database
+ID_BLOCK = 1 << 20  # integer keys that a device takes at a time in an adopted table
 CAPTURE_RETRY_S = 2.0  # the database is queried this often even if its files look unchanged
 SCHEMA_POLL_S = 2.0  # maximum time for an idle node to notice a schema change
 ERASURE_WAIT_MS = 100  # the writer's wait for readers on each retry of truncating the WAL

@@ -8,6 +8,7 @@ from typing import Final
 
 from meshnode.errors import ProtocolError
 from meshnode.limits import NAME_BYTES
+from meshnode.model.tokens import plain_name
 
 WILDCARD: Final = "*"
 _MAX_COMPARED_PAIRS: Final = 4096  # limit on the (schema, table) pairs checked when comparing two scopes
@@ -44,6 +45,7 @@ class Scope:
 
     def contains(self, schema: str, table: str) -> bool:
         """Return whether the table is in scope. Names are compared byte for byte."""
+        table = plain_name(table)
         for rule_schema, rule_table, includes in self._rules:
             if rule_schema in (WILDCARD, schema) and rule_table in (WILDCARD, table):
                 return includes

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Collection, Iterable, Sequence
 
 from meshnode.codec import cbor
-from meshnode.engine.adoption import capture
 from meshnode.engine.apply import withheld_retry
 from meshnode.engine.apply.local_writes import LocalChange, write_changes
 from meshnode.engine.core.context import Context, Hooks
@@ -81,7 +80,7 @@ class Engine:
 
     @classmethod
     def _start(cls, database: Database, env: Environment, key: SiteKey | None, load: LoadMembership) -> Engine:
-        hooks = Hooks(_handle_schema_change, capture.sign_pending_rows, keep_manifest=True)
+        hooks = Hooks(registry.refresh, keep_manifest=True)
         context = Context(database, env, key, load, hooks)
         context.transact(lambda tx: _begin(context, tx))
         return cls(context)
@@ -112,34 +111,13 @@ class Engine:
         adopt_rows(self.context, spec.schema, spec.name)
         return destination
 
-    def adopt_tables(self, specs: Sequence[TableSpec], *, linked: Collection[bytes] = NO_PEERS) -> None:
-        """Register tables atomically and start capturing plain SQL writes to them.
-
-        `sign_captured` then publishes their existing rows in batches.
-        """
-        context = self.context
-
-        def work(tx: Tx) -> None:
-            for spec in specs:
-                registry.register(
-                    context, tx, spec, linked=linked, adopt=lambda table: capture.begin(context, tx, table)
-                )
-
-        context.transact(work)
-
-    def sign_captured(self) -> bool:
-        """Sign one batch of captured SQL writes. Return whether more may remain."""
-        return self.context.transact(lambda tx: capture.step(self.context, tx))
-
     def follow_schema(self) -> bool:
         """Run one step of updating rows after a membership or schema change (SSP/1 §13.6).
 
         Returns whether more may remain.
         """
         context = self.context
-        more = context.transact(
-            lambda tx: capture.step(context, tx) or purge.step(context, tx) or schema_changes.step(context, tx)
-        )
+        more = context.transact(lambda tx: purge.step(context, tx) or schema_changes.step(context, tx))
         if more or not context.pending.untried_rows:
             return more
         return context.transact(lambda tx: withheld_retry.step(context, tx))
@@ -171,12 +149,4 @@ class Engine:
 
 def _begin(context: Context, tx: Tx) -> None:
     epochs.begin(tx, context.env.random_bytes(epochs.EPOCH_BYTES))
-    _handle_schema_change(context, tx)
-
-
-def _handle_schema_change(context: Context, tx: Tx) -> None:
-    """Handle a schema change. Captured writes are signed first, so that rebuilding rows cannot undo them."""
-    if context.adopted:
-        capture.restore_triggers(context, tx)
-        capture.step(context, tx)
     registry.refresh(context, tx)

@@ -42,7 +42,7 @@ class Meter:
     @property
     def timing(self) -> Timing:
         """The hooks through which the database reports transaction times."""
-        return Timing(self.now, self._committed, time.sleep)
+        return Timing(self.now, self._committed)
 
     def _committed(self, worked_s: float, synced_s: float) -> None:
         self.transactions.observe(worked_s)

@@ -18,6 +18,8 @@ from meshnode.api.views.common import (
     table_text,
 )
 from meshnode.codec import cbor
+from meshnode.model.tokens import is_internal, without_internal
+from meshnode.store.tables.token_keys import complete_key
 from meshnode.store.delivery import policies
 from meshnode.store.log import notices
 from meshnode.store.log.notices import Notice
@@ -54,10 +56,14 @@ def table_views(tx: Tx) -> list[TableView]:
         views.append(
             TableView(
                 table=entry.text,
-                key=[ColumnView(name=each.name, type=each.declared, not_null=True) for each in destination.key],
+                key=[
+                    ColumnView(name=each.name, type=each.declared, not_null=True)
+                    for each in destination.key
+                    if not is_internal(each.name)
+                ],
                 columns=[
                     ColumnView(name=name, type=each.declared, not_null=each.not_null)
-                    for name, each in destination.columns.items()
+                    for name, each in without_internal(destination.columns).items()
                 ],
                 rows=rows,
                 rows_more=not left,
@@ -83,18 +89,20 @@ def one_row(tx: Tx, schema: str, name: str, key: Values) -> RowView | None:
 def rows_of(tx: Tx, found: Sequence[ChangeView]) -> list[RowView | None]:
     """Return the current row for each change, or None if it is gone."""
     tables = {name: queries.Table(tx, *parse_table(name)) for name in {each.table for each in found}}
-    return [_row_of(tables[each.table], each) for each in found]
+    return [_row_of(tx, tables[each.table], each) for each in found]
 
 
 def row_page(tx: Tx, schema: str, name: str, limit: int, after: Values | None) -> list[RowView]:
     """Return a page of live rows after a key, in encoded key order."""
-    found = queries.Table(tx, schema, name).rows(cbor.encode(after) if after is not None else b"")
+    table = queries.Table(tx, schema, name)
+    found = table.rows(b"" if after is None else cbor.encode(dict(complete_key(tx, table.destination, after))))
     return [row_view(row) for row in _page(found, limit)]
 
 
 def row_page_back(tx: Tx, schema: str, name: str, limit: int, before: Values) -> list[RowView]:
     """Return the page of live rows just before a key, in encoded key order."""
-    found = queries.Table(tx, schema, name).rows_back(cbor.encode(before))
+    table = queries.Table(tx, schema, name)
+    found = table.rows_back(cbor.encode(dict(complete_key(tx, table.destination, before))))
     return [row_view(row) for row in _page(found, limit)][::-1]
 
 
@@ -125,16 +133,22 @@ def notice_views(tx: Tx) -> list[NoticeView]:
     return [notice_view(each) for each in notices.latest(tx, NOTICES_SHOWN)]
 
 
-def _row_of(table: queries.Table, change: ChangeView) -> RowView | None:
-    if not change.exists or not table.destination.resolves(change.key):
+def _row_of(tx: Tx, table: queries.Table, change: ChangeView) -> RowView | None:
+    key = complete_key(tx, table.destination, change.key)
+    if not change.exists or not table.destination.resolves(key):
         return None
-    row = table.get(change.key)
+    row = table.get(key)
     return None if row is None else row_view(row)
 
 
 def row_view(row: queries.Row) -> RowView:
     """Convert a stored row to its API view."""
-    return RowView(key=row.key, columns=row.columns, cleared=row.cleared, unmaterialized=row.unmaterialized)
+    return RowView(
+        key=without_internal(row.key),
+        columns=without_internal(row.columns),
+        cleared=[name for name in row.cleared if not is_internal(name)],
+        unmaterialized=[name for name in row.unmaterialized if not is_internal(name)],
+    )
 
 
 def notice_view(notice: Notice) -> NoticeView:

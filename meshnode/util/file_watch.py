@@ -1,4 +1,4 @@
-"""Detect writes to a file, with inotify if available and by polling otherwise."""
+"""Detect writes to a SQLite database, with inotify if available and by polling otherwise."""
 
 from __future__ import annotations
 
@@ -6,74 +6,83 @@ import asyncio
 import ctypes
 import os
 import sys
+from collections.abc import Callable
 from pathlib import Path
 from types import TracebackType
 from typing import Final, Self
 
-from meshnode.limits import CAPTURE_POLL_S
+from meshnode.limits import CAPTURE_POLL_S, CAPTURE_RETRY_S
 
-_MODIFY: Final = 0x2  # IN_MODIFY of <sys/inotify.h>
+_EVENTS: Final = 0x2 | 0x40 | 0x80 | 0x200  # IN_MODIFY, IN_MOVED_FROM, IN_MOVED_TO and IN_DELETE of <sys/inotify.h>
 _FLAGS: Final = getattr(os, "O_NONBLOCK", 0) | getattr(os, "O_CLOEXEC", 0)  # IN_NONBLOCK, IN_CLOEXEC
 _READ_BYTES: Final = 64 * 1024
+_QUIET_S: Final = 0.002  # one commit writes the WAL many times, and other files in the folder may be busy
 
 
-class FileWatch:
-    """Watches an existing file that is never replaced. Use on one event loop."""
+class DatabaseWatch:
+    """Watches a database and its WAL without opening them. Use on one event loop.
 
-    def __init__(self, path: Path) -> None:
-        self._path = path
-        self._written = asyncio.Event()
-        self._stamp: tuple[int, int] | None = None
+    `on_activity` is called soon after a write in their folder. Compare `stamp` then, and at least every `poll_s`.
+    """
+
+    def __init__(self, path: Path, on_activity: Callable[[], None]) -> None:
+        self._path = path.resolve()
+        self._wal = self._path.with_name(self._path.name + "-wal")
+        self._on_activity = on_activity
         self._descriptor = -1
+        self._resume: asyncio.TimerHandle | None = None
 
     def __enter__(self) -> Self:
-        self._descriptor = _inotify(self._path)
+        self._descriptor = _inotify(self._path.parent)
         if self._descriptor >= 0:
-            asyncio.get_running_loop().add_reader(self._descriptor, self._read)
+            asyncio.get_running_loop().add_reader(self._descriptor, self._pause)
         return self
 
     def __exit__(self, kind: type[BaseException] | None, error: BaseException | None, at: TracebackType | None) -> None:
+        if self._resume is not None:
+            self._resume.cancel()
         if self._descriptor >= 0:
             asyncio.get_running_loop().remove_reader(self._descriptor)
             os.close(self._descriptor)
 
-    async def written(self, seconds: float) -> bool:
-        """Wait up to `seconds` and return whether the file was written since the last call."""
-        try:
-            async with asyncio.timeout(seconds):
-                if self._descriptor < 0:
-                    await self._look()
-                await self._written.wait()
-        except TimeoutError:
-            return False
-        self._written.clear()
-        return True
+    @property
+    def poll_s(self) -> float:
+        return CAPTURE_RETRY_S if self._descriptor >= 0 else CAPTURE_POLL_S
+
+    def stamp(self) -> tuple[object, object]:
+        """Return a value that changes when either file is written or replaced."""
+        return _stamp(self._path), _stamp(self._wal)
+
+    def has_wal(self) -> bool:
+        """Return whether the WAL has content, as it does while a program that has written keeps the database open."""
+        return _stamp(self._wal) is not None
+
+    def _pause(self) -> None:
+        loop = asyncio.get_running_loop()
+        loop.remove_reader(self._descriptor)
+        self._resume = loop.call_later(_QUIET_S, self._read)
 
     def _read(self) -> None:
         os.read(self._descriptor, _READ_BYTES)
-        self._written.set()
-
-    async def _look(self) -> None:
-        while True:
-            try:
-                found = os.stat(self._path)
-                stamp = (found.st_size, found.st_mtime_ns)
-            except OSError:
-                stamp = (0, 0)
-            if stamp != self._stamp:
-                self._stamp = stamp
-                self._written.set()
-                return
-            await asyncio.sleep(CAPTURE_POLL_S)
+        asyncio.get_running_loop().add_reader(self._descriptor, self._pause)
+        self._on_activity()
 
 
-def _inotify(path: Path) -> int:
-    """Return a descriptor that becomes readable on a write, or -1 if inotify or the file is unavailable."""
+def _stamp(path: Path) -> tuple[int, int, int] | None:
+    try:
+        found = os.stat(path)
+    except OSError:
+        return None
+    return (found.st_ino, found.st_size, found.st_mtime_ns) if found.st_size else None
+
+
+def _inotify(folder: Path) -> int:
+    """Return a descriptor that becomes readable on a write, or -1 if inotify or the folder is unavailable."""
     if sys.platform != "linux":
         return -1
     library = ctypes.CDLL(None, use_errno=True)
     descriptor = int(library.inotify_init1(_FLAGS))
-    if descriptor >= 0 and library.inotify_add_watch(descriptor, os.fsencode(path), _MODIFY) < 0:
+    if descriptor >= 0 and library.inotify_add_watch(descriptor, os.fsencode(folder), _EVENTS) < 0:
         os.close(descriptor)
         return -1
     return descriptor

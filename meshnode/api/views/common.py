@@ -15,6 +15,7 @@ from meshnode.errors import UsageError
 from meshnode.limits import NAME_BYTES
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
+from meshnode.model.tokens import plain_name
 
 Value: TypeAlias = Annotated[Any, msgspec.Meta(extra_json_schema={"$ref": "#/components/schemas/Value"})]
 """Null, bool, integer, float, text or bytes (profile §4). `control/schemas.py` defines the JSON schema."""
@@ -438,4 +439,5 @@ def parse_class(text: str) -> TableClass:
 
 def table_text(schema: str, name: str) -> str:
     """Format a table name, omitting the schema `main`."""
+    name = plain_name(name)
     return name if schema == "main" else f"{schema}.{name}"

@@ -19,6 +19,7 @@ from meshnode.engine.core.signature_verification import (
     VerifiedEvent,
     verify_untrusted,
 )
+from meshnode.model.changeset import mark_of
 from meshnode.model.event import Event
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Hlc, beyond_skew, observe_all
@@ -33,6 +34,8 @@ from meshnode.model.verdict import (
 )
 from meshnode.store.log import event_log, held
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import pending_rows
 
 
 def commit_events(
@@ -65,7 +68,7 @@ class Batch:
         scope: Scope,
         peer: bytes | None,
         whole: StreamCompleteness | None = None,
-        seen: bool = False,  # the tables already have these values
+        captured: bool = False,  # the events come from an adopted file, which needs no changeset to show them
     ) -> None:
         author = (context.site if peer is None else peer) if author_stream else None
         self._context = context
@@ -73,8 +76,8 @@ class Batch:
         self._peer = peer
         self._watermarks = WatermarkTracker(context, tx, whole or StreamCompleteness())
         self._validator = EventValidator(context, tx, scope, author, self._watermarks, local=peer is None)
-        self._captured = seen
-        self.rows = Materializer(context, tx, captured=seen, detector=ConflictDetector(context, tx, local=peer is None))
+        self._counts_changesets = bool(tx.adopted) and not captured
+        self.rows = Materializer(context, tx, detector=ConflictDetector(context, tx, local=peer is None))
         self._log: list[event_log.LogRow] = []
         self._held: Counter[tuple[int, int]] = Counter()
         self._held_bytes: Counter[tuple[int, int]] = Counter()
@@ -82,9 +85,7 @@ class Batch:
         self._clock = context.clock
 
     def run(self, checked: Sequence[VerificationResult]) -> list[ValidationResult]:
-        """Sign captured writes to the affected rows, validate all events, then write the results."""
-        if self._context.adopted and not self._captured:
-            self._context.settle(self._tx, self._keys(checked))
+        """Validate all events, then write the results."""
         results: list[ValidationResult] = []
         for group, run in groupby(self._reverify(checked), _group):
             if group is None:
@@ -94,15 +95,6 @@ class Batch:
         self._write()
         self._context.outcomes.uncommitted_verdicts.update(results)
         return results
-
-    def _keys(self, checked: Sequence[VerificationResult]) -> dict[int, list[bytes]]:
-        keys: dict[int, list[bytes]] = {}
-        for each in checked:
-            if not isinstance(each, InvalidEvent) and each.event.key:
-                entry = self._context.tables.entry(self._tx, each.event.schema, each.event.table)
-                if entry.no in self._context.adopted:
-                    keys.setdefault(entry.no, []).append(each.event.key_bytes)
-        return keys
 
     def _reverify(self, checked: Sequence[VerificationResult]) -> Sequence[VerificationResult]:
         """Verify the events again if the keyring has changed since they were verified."""
@@ -178,6 +170,10 @@ class Batch:
             event_log.row(self._context.counters.allocate_position(), signer.no, table_no, state, event)
             for event in events
         ]
+        for event in events if self._counts_changesets else ():
+            if mark := mark_of(event.site, event.hlc):
+                row = (table_no, event.key_bytes)
+                pending_rows.count_event(self._tx, event.site, event.hlc, mark, row, self._validator.now_ms)
 
     def _hold(self, event: Event, signer: Signer, target: Target) -> None:
         self._retain(event, signer, target)
@@ -201,7 +197,7 @@ class Batch:
         if result.reason == FORGOTTEN:
             self._receipts.append(event.event_id)
             return
-        table = event.table if event.schema == "main" else f"{event.schema}.{event.table}"
+        table = TableEntry(event.schema, event.table, None).text
         sample = _describe(event)
         if result.reason == UNRESOLVED_KEY:
             sample += f": {key_mismatch_message(table)}"

@@ -2,7 +2,8 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
+from itertools import chain, islice, pairwise
 from typing import Final
 
 import msgspec
@@ -12,6 +13,10 @@ from meshnode.engine.apply.commit import Batch
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.errors import MembershipError, NotFoundError, UsageError
+from meshnode.limits import BATCH_EVENTS
+from meshnode.model.changeset import MAX_EVENTS, ChangesetClock
+from meshnode.model.hlc import Hlc
+from meshnode.store.tables.token_keys import birth_token, complete_key
 from meshnode.model.authorization import NO_MEMBER_HERE, READER_HERE, RETIRED_HERE
 from meshnode.model.event import Event, KeyValue, Scalar, author_event
 from meshnode.model.formatting import key_text, quoted
@@ -22,9 +27,6 @@ from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable
-
-UNSIGNED: Final = "unsigned"
-"""The notice kind for captured SQL writes that this device could not sign."""
 
 _DROP_MESSAGES = {"unknown-signer": NO_MEMBER_HERE, "role": READER_HERE}  # messages by drop reason
 
@@ -38,21 +40,30 @@ class LocalChange(msgspec.Struct, frozen=True, gc=False):
     columns: Mapping[str, Scalar] | None
 
 
-def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> list[Event]:
-    """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed."""
+def write_changes(
+    context: Context, tx: Tx, changes: Sequence[LocalChange], *, changeset: bool = False
+) -> list[Event]:
+    """Sign and apply one event per change, in order. Raises if any change is invalid, so that none is committed.
+
+    With `changeset`, adopted files show the events together or not at all.
+    """
     key = context.key
     if key is None:
         raise UsageError("cannot write: this device's site key is not loaded")
     if context.membership.retired(key.site) is not None:
         raise MembershipError(RETIRED_HERE)
     names = [(change.schema, change.table) for change in changes]
-    tables = {name: require_table(context, tx, *name)[1] for name in dict.fromkeys(names)}
-    destinations = [tables[name] for name in names]
+    tables = {name: require_table(context, tx, *name) for name in dict.fromkeys(names)}
+    destinations = [tables[name][1] for name in names]
+    if any(destination.has_token for _, destination in tables.values()):
+        changes = _with_tokens(context, tx, changes, [tables[name] for name in names])
     for change, destination in zip(changes, destinations, strict=True):
         _check(change, destination)
-    _sign_pending(context, tx, changes, destinations)
     now_ms = context.env.wall_ms()
-    events = [_author(context, key, change, now_ms) for change in changes]
+    if changeset:
+        events = list(_author_changeset(context, key, ((now_ms, change) for change in changes)))
+    else:
+        events = [_author(context, key, change, context.tick(now_ms)) for change in changes]
     if any(change.columns is None for change in changes):
         _check_deleted(tx, changes, destinations, events)
     batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None)
@@ -75,7 +86,7 @@ def write_changes(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> l
 
 def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[TableEntry, ReplicatedTable]:
     """Return a registered table. Raises NotFoundError if it is unregistered or unusable."""
-    entry = context.tables.entry(tx, schema, name)
+    entry = context.tables.named(tx, schema, name)
     destination = context.destination(tx, entry)
     if destination is None:
         state = "cannot be used: see `meshnode notices`" if entry.registered else "is not registered: add it first"
@@ -83,34 +94,60 @@ def require_table(context: Context, tx: Tx, schema: str, name: str) -> tuple[Tab
     return entry, destination
 
 
-def author_captured(context: Context, tx: Tx, changes: Sequence[LocalChange]) -> None:
-    """Sign writes that are already in adopted tables. A write that cannot be signed stays and gets a notice."""
-    key = context.key
-    if key is None or not changes:
-        return
-    now_ms = context.env.wall_ms()
-    events = [_author(context, key, change, now_ms) for change in changes]
-    batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None, seen=True)
-    judgements = batch.run([VerifiedEvent(event, context.generation) for event in events])
-    for event, judgement in zip(events, judgements, strict=True):
-        if judgement.verdict is not Verdict.APPLIED:
-            sample = f"row {str(event.key)[:100]} was written locally but could not be signed: {judgement.text()}"
-            entry = context.tables.entry(tx, event.schema, event.table)
-            context.record_notice(tx, UNSIGNED, None, sample, table=entry.text)
+def may_write(context: Context) -> bool:
+    """Return whether this device can sign events now."""
+    if context.key is None or context.env.writes_paused():
+        return False
+    return context.membership.judge(context.site, context.next_hlc(context.env.wall_ms())) is None
 
 
-def _sign_pending(
-    context: Context, tx: Tx, changes: Sequence[LocalChange], destinations: Sequence[ReplicatedTable]
-) -> None:
-    if not context.adopted:
-        return
-    keys: dict[int, list[bytes]] = {}
-    for change, destination in zip(changes, destinations, strict=True):
-        keys.setdefault(destination.no, []).append(cbor.encode(dict(change.key)))
-    context.settle(tx, keys)
+def write_captured(context: Context, tx: Tx, changes: Iterable[tuple[int, LocalChange]]) -> int:
+    """Sign changes to an adopted file as one changeset, each at the time given with it. Return their number.
+
+    The changes are consumed a batch at a time, so there may be more than fit in memory.
+    """
+    assert context.key is not None
+    events, count = _author_changeset(context, context.key, changes), 0
+    while page := list(islice(events, BATCH_EVENTS)):
+        batch = Batch(context, tx, author_stream=True, scope=Scope(), peer=None, captured=True)
+        judgements = batch.run([VerifiedEvent(event, context.generation) for event in page])
+        for event, judgement in zip(page, judgements, strict=True):
+            if judgement.verdict is not Verdict.APPLIED:
+                raise MembershipError(f"this device may not write to {event.table!r}: {judgement.text()}")
+        count += len(page)
+    return count
 
 
-def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) -> Event:
+def _author_changeset(context: Context, key: SiteKey, changes: Iterable[tuple[int, LocalChange]]) -> Iterator[Event]:
+    clock: ChangesetClock | None = None
+    for change, following in pairwise(chain(changes, [None])):
+        assert change is not None
+        at_ms = change[0]
+        if clock is None and following is None:
+            yield _author(context, key, change[1], context.tick(at_ms))
+            return
+        nonce = context.next_position + context.counters.stride.step
+        clock = clock or ChangesetClock(key.site, context.next_hlc(at_ms), nonce)
+        last = following is None or clock.issued == MAX_EVENTS - 1
+        hlc = clock.next(at_ms, last=last)
+        context.clock = clock.end
+        yield _author(context, key, change[1], hlc)
+        if last:
+            clock = None
+
+
+def _with_tokens(
+    context: Context, tx: Tx, changes: Sequence[LocalChange], tables: Sequence[tuple[TableEntry, ReplicatedTable]]
+) -> list[LocalChange]:
+    """Turn plain table names and ids into those that replicate (profile §5.10)."""
+    token = birth_token(context.env.wall_ms(), context.env.random_bytes(4))
+    return [
+        LocalChange(entry.schema, entry.name, complete_key(tx, destination, change.key, token), change.columns)
+        for change, (entry, destination) in zip(changes, tables, strict=True)
+    ]
+
+
+def _author(context: Context, key: SiteKey, change: LocalChange, hlc: Hlc) -> Event:
     return author_event(
         key,
         context.mesh_id,
@@ -118,7 +155,7 @@ def _author(context: Context, key: SiteKey, change: LocalChange, now_ms: int) ->
         table=change.table,
         row_key=change.key,
         columns=change.columns,
-        hlc=context.tick(now_ms),
+        hlc=hlc,
     )
 
 

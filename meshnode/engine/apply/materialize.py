@@ -18,6 +18,7 @@ from meshnode.merge.rows import RowFold, RowState
 from meshnode.model.event import Event, Scalar
 from meshnode.model.formatting import clock_text, key_text
 from meshnode.model.hlc import Rank, hlc_of_rank, split_clock
+from meshnode.model.tokens import without_internal
 from meshnode.store.log import changes, notices
 from meshnode.store.log import held as waiting
 from meshnode.store.log.changes import RowChange
@@ -45,14 +46,12 @@ class Materializer:
         tx: Tx,
         *,
         replay: bool = False,
-        captured: bool = False,
         detector: ConflictDetector | None = None,
     ) -> None:
         self._context = context
         self._tx = tx
         self._detector = detector
         self._replay = replay  # a replay: ignored columns have already been counted
-        self._captured = captured  # captured writes: the table already has these values
         self._tables: dict[int, tuple[TableEntry, ReplicatedTable, dict[bytes, Ranked]]] = {}
         self._ignored: Counter[tuple[int, str]] = Counter()
         self._changes: list[changes.ChangeRow] = []
@@ -92,13 +91,11 @@ class Materializer:
                 writes.append(write)
                 if before and write.shown and fold.changed:
                     seen_before.append((write, before))
-        old = (
-            self._old_of_log(destination, seen_before) if self._captured else self._old_of_sql(destination, seen_before)
-        )
+        old = self._old_values(destination, seen_before)
         self._write_rows(destination, writes)
         self._note_changes(entry, destination, writes, events, old)
 
-    def _old_of_sql(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
+    def _old_values(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
         """Read the rows' values from the table before they are overwritten. A missing row has none."""
         found = visible_rows(self._tx, destination, [write.key for write, _ in changing])
         return {
@@ -107,15 +104,6 @@ class Materializer:
             )
             for (write, before), shown in zip(changing, found, strict=True)
         }
-
-    def _old_of_log(self, destination: ReplicatedTable, changing: Sequence[tuple[RowWrite, RowState]]) -> Old:
-        """Read the previous values from the log, because the application has already overwritten them."""
-        old = {}
-        for write, before in changing:
-            nulls = {name: None for name in destination.columns if name not in before.columns}
-            signed = {**nulls, **lookup_values(self._tx, self._context.sites, before.columns)}
-            old[write.key_bytes] = old_values(signed.items(), written_columns(before, destination))
-        return old
 
     def retry(self, entry: TableEntry, destination: ReplicatedTable, keys: Sequence[bytes]) -> None:
         """Try again to write withheld rows, for example after a schema change."""
@@ -137,8 +125,7 @@ class Materializer:
 
     def _write_rows(self, destination: ReplicatedTable, writes: Sequence[RowWrite]) -> None:
         context = self._context
-        if not self._captured:
-            TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
+        TableWriter(self._tx, context.env.sqlite, destination, context.sites, context.pending.barred).write(writes)
         row_states.save(
             self._tx, [(destination.no, each.key_bytes, each.fold.state.pack(), each.reason) for each in writes]
         )
@@ -241,8 +228,11 @@ class Materializer:
 
 
 def _applied(destination: ReplicatedTable, ranked: Ranked) -> Applied:
-    """Return the events reduced to the columns that the table accepts."""
-    return [(rank, None if event.columns is None else destination.accepted(event.columns)) for rank, event in ranked]
+    """Return the events reduced to the application's columns that the table accepts."""
+    return [
+        (rank, None if event.columns is None else without_internal(destination.accepted(event.columns)))
+        for rank, event in ranked
+    ]
 
 
 def report_lost_row(context: Context, tx: Tx, destination: ReplicatedTable, write: RowWrite) -> None:

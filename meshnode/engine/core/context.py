@@ -33,7 +33,7 @@ from meshnode.store.log.notices import Notice, NoticeBuffer
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Database, Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers, TableEntry, TableNumbers
-from meshnode.store.tables import capture_triggers
+from meshnode.store.tables import pending_rows
 from meshnode.store.tables.definition import ReplicatedTable
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.manifest import Manifest
@@ -48,7 +48,6 @@ class Hooks:
     """The steps that higher layers add to transactions. The defaults add none, as a salvage requires."""
 
     on_schema_change: Callable[[Context, Tx], None] = lambda _context, _tx: None
-    sign_pending: Callable[[Context, Tx, Mapping[int, Collection[bytes]]], None] = lambda _context, _tx, _keys: None
     keep_manifest: bool = False
 
 
@@ -155,7 +154,7 @@ class Context:
     def _begin(self, tx: Tx) -> None:
         if self._stale:
             self._load(tx)
-        tx.adopted = self.db.shared = bool(self.adopted)
+        tx.adopted = self.adopted
         self.schema.check(tx)
         if self.schema.changed and self._restartable:  # the handler writes rows, so it needs a job that can be retried
             self.schema.changed = False
@@ -175,7 +174,7 @@ class Context:
         self.newest.clear()
         self.schema.reset()
         self.pending.jobs.clear()
-        self.adopted = capture_triggers.adopted(tx)
+        self.adopted = pending_rows.adopted_tables(tx)
         self.pending.purge = bool(pending_purges.pending(tx))
         self.counters.load_sequences(tx)
         self.policy = policies.read(tx)
@@ -241,15 +240,6 @@ class Context:
                 notices.end(tx, "table-unusable", table=entry.text)
                 self.schema.definitions[entry.no] = opened
         return self.schema.definitions[entry.no]
-
-    def has_unsigned(self, tx: Tx) -> bool:
-        """Return whether adopted tables may contain SQL writes that are not yet signed."""
-        scanning = any(place is not None for place in self.adopted.values())
-        return scanning or (bool(self.adopted) and capture_triggers.any_pending(tx))
-
-    def settle(self, tx: Tx, keys: Mapping[int, Collection[bytes]]) -> None:
-        """Sign any captured writes to these rows, given by table number, before an event can overwrite them."""
-        self._hooks.sign_pending(self, tx, keys)
 
     # --- Log position and clock
 

@@ -55,7 +55,7 @@ def classify(
 ) -> PolicyChange:
     """Set a table's class. Raises NotFoundError if the table is unknown."""
     with context.transaction() as tx:
-        entry = context.tables.entry(tx, schema, name)
+        entry = context.tables.named(tx, schema, name)
         if entry.no is None:
             raise NotFoundError(f"unknown table {entry.text!r}: add it first")
         return set_class(context, tx, entry, table_class, linked=linked)

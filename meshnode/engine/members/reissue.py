@@ -15,6 +15,7 @@ from meshnode.engine.core.signature_verification import VerifiedEvent
 from meshnode.engine.members.evicted_writes import Write, evicted_writes
 from meshnode.errors import StoreError
 from meshnode.limits import BATCH_BYTES
+from meshnode.model.changeset import without_mark
 from meshnode.model.event import Event, author_event
 from meshnode.model.hlc import U64_MAX, ZERO, Hlc, future_limit, redate, tick
 from meshnode.model.membership import Membership
@@ -63,7 +64,7 @@ def _reissued(context: Context, tx: Tx, before: Membership) -> Iterator[Event]:
             write.table.horizon,
         )
         previous, position = write.hlc, max(position, write.position)
-        last = membership.skip_voids(site, max(redate(write.hlc, floor), tick(last, 0)))
+        last = membership.skip_voids(site, max(redate(without_mark(write.hlc), floor), tick(last, 0)))
         yield author_event(
             context.key,
             context.mesh_id,

@@ -16,6 +16,7 @@ from meshnode.limits import BATCH_EVENTS, KEY_COLUMNS, NAME_BYTES, PAYLOAD_COLUM
 from meshnode.model.event import is_reserved
 from meshnode.model.formatting import quoted
 from meshnode.model.policy import TableClass
+from meshnode.model.tokens import is_internal
 from meshnode.model.verdict import key_mismatch_message
 from meshnode.store.log import event_log, held, watermarks
 from meshnode.store.sqlite.database import Tx
@@ -44,7 +45,7 @@ class TableSpec:
     @property
     def text(self) -> str:
         """The table's name in SQL."""
-        return self.name if self.schema == "main" else f"{self.schema}.{self.name}"
+        return TableEntry(self.schema, self.name, None).text
 
 
 def register(
@@ -52,15 +53,16 @@ def register(
     tx: Tx,
     spec: TableSpec,
     *,
-    linked: Collection[bytes] = NO_PEERS,
-    adopt: Callable[[ReplicatedTable], None] = lambda _destination: None,
+    linked: Collection[bytes] = NO_PEERS
 ) -> ReplicatedTable:
     """Register a table and apply its held events. Raises RegistrationError if it cannot be replicated.
 
-    `linked` is passed to `set_class`. `adopt` runs before the held events, which may affect existing rows.
+    `linked` is passed to `set_class`.
     """
     _check_spec(spec)
-    entry = context.tables.entry(tx, spec.schema, spec.name)
+    entry = context.tables.named(tx, spec.schema, spec.name)
+    if not entry.registered:
+        entry = context.tables.entry(tx, spec.schema, spec.name)
     if spec.key and not table_exists(tx, spec.text):
         tx.execute(_create_sql(spec))
     destination = inspect(tx, entry, own_numbers=spec.own_numbers)
@@ -77,7 +79,6 @@ def register(
     if not was_registered:
         schema_changes.reregister_table(context, tx, entry, ready)
     schema_changes.record_new_table(tx, ready)
-    adopt(ready)
     bring_up(context, tx, entry, ready)
     return ready
 
@@ -106,7 +107,6 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
     while batch := event_log.read_table_after(tx, destination.no, event_log.HELD, position, BATCH_EVENTS):
         position, released = batch[-1].position, True
         events = [(each.position, event_log.parse(each.event)) for each in batch]
-        context.settle(tx, {destination.no: [event.key_bytes for _, event in events if event.key]})
         materializer = Materializer(context, tx)
         applied, unresolved = [], []
         for at, event in events:
@@ -126,6 +126,11 @@ def _release(context: Context, tx: Tx, entry: TableEntry, destination: Replicate
         watermarks.advance_table(tx, destination.no)
 
 
+def is_type_name(declared: str) -> bool:
+    """Return whether text is empty or a plain SQLite type, and so is safe in a CREATE TABLE statement."""
+    return not declared or (_TYPE.match(declared) is not None and _CONSTRAINTS.isdisjoint(declared.upper().split()))
+
+
 def _check_spec(spec: TableSpec) -> None:
     for name in (spec.schema, spec.name, *spec.key, *spec.columns):
         if not name or "\0" in name or len(name.encode("utf-8", "replace")) > NAME_BYTES:
@@ -139,7 +144,7 @@ def _check_spec(spec: TableSpec) -> None:
     if spec.columns and not spec.key:
         raise RegistrationError(f"table {spec.text!r} needs a key, for example --key id:TEXT")
     for name, declared in (*spec.key.items(), *spec.columns.items()):
-        if declared and (not _TYPE.match(declared) or not _CONSTRAINTS.isdisjoint(declared.upper().split())):
+        if not is_type_name(declared):
             raise RegistrationError(
                 f"column {quoted(name)}: {declared[:40]!r} is not a SQLite type name; for constraints, CREATE the "
                 "table in SQL and then add it without listing columns"
@@ -158,7 +163,7 @@ def _create_sql(spec: TableSpec) -> str:
 
 def _check_same(spec: TableSpec, destination: ReplicatedTable) -> None:
     """Raise RegistrationError unless the existing table matches the spec. Registration never alters a table."""
-    found = _shape((column.name, column.declared) for column in destination.key)
+    found = _shape((column.name, column.declared) for column in destination.key if not is_internal(column.name))
     others = _shape((column.name, column.declared) for column in destination.columns.values())
     if found != _shape(spec.key.items()) or not _shape(spec.columns.items()) <= others:
         raise RegistrationError(

@@ -47,10 +47,7 @@ def detect_schema_changes(context: Context, tx: Tx) -> None:
             shapes.compare_later(tx, entry.no, context.next_position)
     if same is not None:
         catalog.write_seen(tx, now)
-    if context.has_unsigned(tx):  # sign captured writes first, or the update would revert them
-        context.pending.schema_update = True
-        return
-    for _ in range(1 if context.adopted else STEPS_AT_ONCE):  # the application is waiting for the write lock
+    for _ in range(STEPS_AT_ONCE):
         if not step(context, tx):
             break
 

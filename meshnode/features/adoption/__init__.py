@@ -1,1 +1,1 @@
-"""Replicating an existing database that applications write with plain SQL."""
+"""Syncing an application's own database file, as a working copy of the store (docs/working-copies.md)."""

@@ -1,264 +1,286 @@
-"""`adopt` and `release`: moving the node's tables into and out of an application's database (profile §5).
-
-The node must be stopped. Its tables are copied, the config is switched to the new file, and only then are the originals
-removed. An interruption therefore leaves a complete node, and running the command again finishes the job. The
-application may keep running: it waits for one transaction, which is short unless the node's log is long.
-"""
+"""The operations on adopted files, and the background work that keeps those files current."""
 
 from __future__ import annotations
 
 import asyncio
+import math
 import os
-import sqlite3
 import stat
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing, contextmanager, suppress
+from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager
 from pathlib import Path
-from typing import TypeAlias
+from typing import Final, TypeVar
 
-from meshnode.api.views.adoption import AdoptedView, ReleasedView
+from msgspec.structs import replace
+
+from meshnode.api.views.adoption import AdoptedFileView, AdoptedView, ReleasedView
 from meshnode.api.views.common import parse_class, parse_table, table_text
-from meshnode.engine.schema.registry import TableSpec
-from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
-from meshnode.features.adoption import table_transfer
-from meshnode.features.adoption.preflight import application_tables, find_all_problems
-from meshnode.home.database_file import DatabaseFile, create_private, database_of, is_encrypted
-from meshnode.home.default_path import DATABASE
-from meshnode.home.directory import Home
-from meshnode.home.move_marker import check_not_moved
-from meshnode.runtime.engine import Engine
-from meshnode.runtime.storage import environment
-from meshnode.store.sqlite import meta, migrations
-from meshnode.store.sqlite.database import Database, Timing, Tx
+from meshnode.engine.core.context import Context
+from meshnode.engine.delivery.policy import PolicyChange, set_class
+from meshnode.errors import BusyError, NotFoundError, StoreError, UsageError
+from meshnode.features.adoption import lifecycle, status, store_move
+from meshnode.features.adoption.follower import Follower, LoopHost
+from meshnode.features.adoption.lifecycle import Proposal, Request
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.home.database_file import DatabaseFile, database_of
+from meshnode.model.formatting import quoted
+from meshnode.model.policy import TableClass
+from meshnode.model.tokens import token_name
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing
+from meshnode.util.paths import path_of
 
-ProgressCallback: TypeAlias = Callable[[int, int], None]
-"""Called with the number of rows signed and the total."""
+T = TypeVar("T")
 
-
-class UnfitError(RegistrationError):
-    """Some tables cannot be adopted; each of `problems` names the table, the column and the reason."""
-
-    def __init__(self, path: Path, problems: Sequence[str]) -> None:
-        super().__init__(f"nothing was adopted from {path}: " + "; ".join(problems))
-        self.problems = list(problems)
-
-
-async def adopt(
-    home: Home,
-    path: Path,
-    tables: Sequence[str] = (),
-    *,
-    own_numbers: bool = False,
-    table_class: str | None = None,
-    tell: ProgressCallback = lambda _signed, _rows: None,
-) -> AdoptedView:
-    """Replicate these tables of a database, or all of them. `home` must be locked and its node stopped.
-
-    `tell` receives progress on another thread. Raises UnfitError, changing nothing, if a table is unsuitable.
-    """
-    return await asyncio.to_thread(_adopt, home, path, tables, own_numbers, table_class, tell)
+BACKUPS: Final = "before-adopt"  # the folder in the home
+FLUSH_S: Final = 5.0
+_ANSWERS: Final = {"copy": Existing.COPY, "merge": Existing.MERGE}
 
 
-async def release(home: Home, path: Path | None = None) -> ReleasedView:
-    """Remove the node's tables from an adopted database, leaving the application's unchanged."""
-    return await asyncio.to_thread(_release, home, path)
+class AdoptionService:
+    """`caught_up` says whether the store has all that some peer has. `paused` stops the network and background work."""
 
+    def __init__(
+        self,
+        runtime: Runtime,
+        caught_up: Callable[[], Awaitable[bool]],
+        paused: Callable[[], AbstractAsyncContextManager[None]],
+    ) -> None:
+        self._runtime = runtime
+        self._caught_up = caught_up
+        self._paused = paused
+        self._followers: dict[int, Follower] = {}
+        self._tasks: dict[int, asyncio.Task[None]] | None = None  # None while nothing runs in the background
+        self._adopting: dict[Path, LoopHost] = {}
+        self._changing = asyncio.Lock()
 
-def _adopt(
-    home: Home, path: Path, tables: Sequence[str], own_numbers: bool, table_class: str | None, tell: ProgressCallback
-) -> AdoptedView:
-    path = path.absolute()
-    wanted = None if table_class is None else parse_class(table_class)
-    _check_adoptable(home, path)
-    names = _select_tables(path, tables, own_numbers=own_numbers)
-    if not _is_same(path, home.database_path):
-        if home.config.database:
+    # --- Operations
+
+    async def adopt_file(
+        self,
+        file: str | Path,
+        *,
+        tables: Sequence[str] = (),
+        local: Sequence[str] = (),
+        schema: str | None = None,
+        own_numbers: bool = False,
+        table_class: str | None = None,
+        existing: str | None = None,
+        references: Mapping[str, str] | None = None,
+        id_block: int | None = None,
+        dry_run: bool = False,
+    ) -> AdoptedView:
+        self._runtime.check_open()
+        if existing is not None and existing not in _ANSWERS:
+            raise UsageError(f"`existing` must be copy or merge, not {quoted(existing)}")
+        if isinstance(tables, str) or isinstance(local, str):
+            raise UsageError("`tables` and `local` must be lists of table names")
+        request = Request(
+            tables=[table_text(*parse_table(name)) for name in tables],
+            local=local,
+            schema=schema,
+            own_numbers=own_numbers,
+            existing=_ANSWERS.get(existing or ""),
+            references=references,
+            id_block=id_block,
+        )
+        path, wanted = path_of(file, "file").absolute(), None if table_class is None else parse_class(table_class)
+        if self._runtime.storage.file.key is not None:
             raise UsageError(
-                f"this node already uses {home.database_path}; adopt tables there, or run `meshnode release` first"
+                "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
+                "register them with `meshnode table add` and write through the node"
             )
-        _move_in(home, path)
-    _remove_leftover(home)
-    with _engine(home) as engine:
-        before = engine.context.next_position
-        engine.adopt_tables([TableSpec(*name, own_numbers=own_numbers, table_class=wanted) for name in names])
-        rows = _count_rows(engine, names)
-        tell(0, rows)
-        engine.context.db.commit_early()  # these events are unsent, so they can be signed again after a power failure
-        while engine.follow_schema():
-            tell(engine.context.next_position - before, rows)
-        engine.context.db.commit_durably()
-        signed = engine.context.next_position - before
-        tell(signed, signed)
-    return AdoptedView(
-        database=str(path),
-        tables=[table_text(*name) for name in names],
-        signed=signed,
-        readable_by_others=os.name == "posix" and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH)),
-    )
+        await asyncio.to_thread(lifecycle.check_adoptable, path)
+        async with self._changing:
+            try:
+                return await self._adopt(path, request, wanted, dry_run=dry_run)
+            finally:
+                self._adopting.pop(path, None)
 
+    async def release_file(self, file: str | Path | None = None) -> ReleasedView:
+        self._runtime.check_open()
+        async with self._changing:
+            path = await self._only_file() if file is None else path_of(file, "file").absolute()
+            known = await self._find(path)
+            if known is None and self._is_store(path):
+                raise UsageError(f"{path} is not adopted: it is the node's own database")
+            host = self._host()
+            if known is None or known.state.released:
+                await host.run(lambda: lifecycle.release(host, path, known))
+                return ReleasedView(database=str(path), tables=[])
+            follower = self._follower(known)
+            step = await follower.settle(math.inf)
+            if step.is_error and await asyncio.to_thread(path.exists):
+                raise BusyError(f"{path} was not released, because its last changes could not be read: {step.problem}")
+            await self._stop_following(known.no)
+            try:
+                tables = await host.run(lambda: lifecycle.release(host, path, known))
+            finally:
+                await self._refresh()
+            return ReleasedView(database=str(path), tables=tables)
 
-def _check_adoptable(home: Home, path: Path) -> None:
-    if not path.is_file():
-        raise NotFoundError(f"there is no database {path}")
-    if is_encrypted(path):
-        raise UsageError(
-            f"{path} is encrypted or is not a database, and cannot be adopted; to replicate encrypted data, copy it "
-            "into tables in the node's own database (`meshnode table add`)"
+    async def adopted_files(self) -> list[AdoptedFileView]:
+        views = await self._runtime.storage.read(lambda tx: status.file_views(tx, self._runtime.home.path))
+        by_path = {Path(view.database): view for view in views}
+        for path, host in self._adopting.items():
+            view = by_path.get(path) or AdoptedFileView(database=str(path))
+            by_path[path] = replace(view, phase=host.phase, done=host.done, total=host.total)
+        return list(by_path.values())
+
+    async def adopt(self, *tables: str, own_numbers: bool = False, table_class: str | None = None) -> list[str]:
+        """Adopt tables of the file that the application knows as the node's database."""
+        path = await self.primary_path() or self._runtime.storage.file.path
+        view = await self.adopt_file(path, tables=tables, own_numbers=own_numbers, table_class=table_class)
+        return [table_text(*parse_table(name)) for name in tables] or view.tables
+
+    # --- For other services
+
+    async def primary_path(self) -> Path | None:
+        """Return the adopted file that stands for the node's database, or None."""
+        file = await self._runtime.storage.read(adopted_files.primary)
+        return None if file is None else self._runtime.home.path / file.path
+
+    async def start(self) -> None:
+        """Sign what was written while the node was stopped, before the clock observes a peer's events."""
+        await self._refresh()
+        await self.flush(0 if self._runtime.running else math.inf)
+
+    async def flush(self, seconds: float = FLUSH_S) -> dict[str, str]:
+        """Bring the store and the files up to date with each other. Return why a file is not, by path."""
+        deadline, reasons = time.monotonic() + seconds, {}
+        for follower in list(self._followers.values()):
+            step = await follower.settle(deadline)
+            if step.more or step.problem:
+                reasons[str(follower.path)] = step.problem or "changes are still being signed or written to it"
+        return reasons
+
+    async def follow(self) -> None:
+        """Keep every adopted file current until cancelled."""
+        self._tasks = tasks = {}
+        try:
+            await self._refresh()
+            await asyncio.Event().wait()
+        finally:
+            self._tasks = None
+            for task in tasks.values():
+                task.cancel()
+            await asyncio.gather(*tasks.values(), return_exceptions=True)
+
+    async def run_for_table(self, table_no: int, job: Callable[[Workspace, Session], T]) -> T:
+        """Run a job on the base of the file that shows a table, between two rounds, and check out its writes."""
+        for follower in list(self._followers.values()):
+            step = await follower.settle(time.monotonic() + FLUSH_S)
+            session = follower.copy.session
+            if table_no in session.bindings:
+                if not any(table.no == table_no for table in session.tables) or step.is_error:
+                    raise BusyError(f"{follower.path} cannot be used now: {step.problem or 'it lacks the table'}")
+                async with follower.lock:
+                    result = await follower.host.run(lambda: session.run(lambda workspace: job(workspace, session)))  # noqa: B023
+                await follower.settle(time.monotonic() + FLUSH_S)
+                return result
+        raise NotFoundError("no adopted file shows this table any more")
+
+    # --- Adopting
+
+    async def _adopt(self, path: Path, request: Request, wanted: TableClass | None, *, dry_run: bool) -> AdoptedView:
+        host = self._adopting[path] = self._host()
+        known, in_store = await self._find(path), self._is_store(path)
+        proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=in_store))
+        view = AdoptedView(
+            database=str(path),
+            tables=proposal.tables,
+            signed=0,
+            readable_by_others=os.name == "posix" and bool(path.stat().st_mode & (stat.S_IRGRP | stat.S_IROTH)),  # noqa: ASYNC240
+            local=proposal.state.local,
+            changes=proposal.changes,
+            dry_run=dry_run,
         )
-    if is_encrypted(home.database_path):
-        raise UsageError(
-            "a node whose own database is encrypted cannot adopt tables, because other programs lack the key; "
-            "register them with `meshnode table add` and write through the node"
-        )
-    check_not_moved(home)
+        if dry_run:
+            return view
+        if proposal.is_new:
+            folder = self._runtime.home.path / BACKUPS
+            view = replace(view, backup=str(await host.run(lambda: lifecycle.back_up(host, path, folder, wall_ms()))))
+        if in_store:
+            await self._move_store_out()
+        follower = await self._record(path, request, wanted)
+        self._adopting[path], signed = follower.host, follower.copy.signed
+        step = await follower.settle(math.inf)
+        if step.is_error:
+            raise StoreError(f"{path} is adopted, but cannot sync yet: {step.problem}")
+        return replace(view, signed=follower.copy.signed - signed, waiting=step.problem, warnings=follower.copy.warnings)
 
+    async def _record(self, path: Path, request: Request, wanted: TableClass | None) -> Follower:
+        """Store the adoption. The file's rounds are stopped meanwhile, because they change the same record."""
+        known, linked, host = await self._find(path), self._runtime.peers.linked, self._host()
+        if known is not None:
+            await self._stop_following(known.no)
+        try:
+            known = await self._find(path)
+            proposal = await host.run(lambda: lifecycle.propose(host, path, known, request, is_store=False))
 
-def _is_same(path: Path, other: Path) -> bool:
-    return other.exists() and path.samefile(other)
+            def job(context: Context, tx: Tx) -> AdoptedFile:
+                for name in proposal.destinations:
+                    if wanted is not None:
+                        set_class(context, tx, context.tables.entry(tx, *name), wanted, linked=linked)
+                return adopted_files.save(tx, known.path if known else str(path), proposal.options, proposal.state)
 
+            file = await self._runtime.storage.transact(job)
+        finally:
+            await self._refresh()
+        if wanted is not None:
+            await self._runtime.peers.policy_changed(PolicyChange(narrowed=True, widened=True))
+        return self._follower(file)
 
-# --- selecting tables
+    async def _move_store_out(self) -> None:
+        home = self._runtime.home
 
+        def move() -> DatabaseFile:
+            store_move.move_store_out(home)
+            return database_of(home)
 
-def _select_tables(path: Path, tables: Sequence[str], *, own_numbers: bool) -> list[tuple[str, str]]:
-    """Return the tables to adopt. Raises UnfitError listing every problem."""
-    with closing(DatabaseFile(path).reader()) as reader, reader.snapshot() as tx:
-        named = [parse_table(table) for table in tables] or [parse_table(name) for name in application_tables(tx)]
-        problems = find_all_problems(tx, named, own_numbers=own_numbers)
-    if problems:
-        raise UnfitError(path, problems)
-    if not named:
-        raise NotFoundError(f"{path} has no tables to adopt")
-    return named
+        async with self._paused():
+            await self._runtime.storage.relocate(move)
+            await self.start()
 
+    # --- Followers
 
-def _count_rows(engine: Engine, names: Sequence[tuple[str, str]]) -> int:
-    with engine.context.transaction() as tx:
-        return sum(
-            int(tx.execute(f"SELECT count(*) FROM {destination.quoted} NOT INDEXED").fetchone()[0])  # noqa: S608
-            for entry in engine.context.tables.registered(tx)
-            if (entry.schema, entry.name) in names
-            and (destination := engine.context.destination(tx, entry)) is not None
-        )
+    async def _refresh(self) -> None:
+        for file in await self._runtime.storage.read(adopted_files.read_all):
+            follower = self._follower(file)
+            if self._tasks is not None and file.no not in self._tasks:
+                self._tasks[file.no] = asyncio.create_task(follower.follow(), name="meshnode-adopted")
 
+    def _follower(self, file: AdoptedFile) -> Follower:
+        if file.no not in self._followers:
+            self._followers[file.no] = Follower(self._runtime, file.no, self._runtime.home.path / file.path, self._host())
+        return self._followers[file.no]
 
-# --- adopting
+    async def _stop_following(self, file_no: int) -> None:
+        follower = self._followers.pop(file_no, None)
+        if self._tasks is not None and (task := self._tasks.pop(file_no, None)) is not None:
+            task.cancel()
+            await asyncio.gather(task, return_exceptions=True)
+        if follower is not None:
+            await follower.close()
 
+    def _host(self) -> LoopHost:
+        return LoopHost(self._runtime, self._caught_up)
 
-def _move_in(home: Home, path: Path) -> None:
-    """Copy the node's tables into the application's file, then point the config at it."""
-    old = home.database_path
-    with _engine(home) as engine:  # migrates the format
-        site = engine.context.site
-        tables = [entry.text for entry, destination in engine.tables() if destination is not None]
-    journal = _journal_of(path)
-    with closing(DatabaseFile(path).writer()) as database, database.beside(old), database.transaction() as tx:
-        _clear(tx, path, site)
-        table_transfer.copy_tables(tx, tables)
-        meta.write(tx, table_transfer.JOURNAL, journal)
-    home.change_setting("database", str(path))  # the commit point: the old file is now unused
+    async def _find(self, path: Path) -> AdoptedFile | None:
+        home = self._runtime.home.path
+        return await self._runtime.storage.read(lambda tx: adopted_files.find(tx, home, path, released=True))
 
+    async def _only_file(self) -> Path:
+        files = await self._runtime.storage.read(adopted_files.read_all)
+        if len(files) != 1:
+            found = "several databases are" if files else "no database is"
+            raise UsageError(f"{found} adopted; give the path of the database to release")
+        return self._runtime.home.path / files[0].path
 
-def _clear(tx: Tx, path: Path, site: bytes) -> None:
-    """Remove what an interrupted attempt copied, but never an application's table of the same name."""
-    if not migrations.is_present(tx):
-        if names := migrations.names_in_use(tx):
-            raise StoreError(
-                f"{path} has {', '.join(map(repr, names))}: these names are reserved for the node; "
-                "rename or drop them first"
-            )
-        return
-    _check_not_attached(tx, path)
-    found = table_transfer.read_site(tx)
-    if found not in (None, site):
-        raise StoreError(f"the database {path} belongs to another node: release it there first")
-    table_transfer.clear(tx)
-
-
-def _check_not_attached(tx: Tx, path: Path) -> None:
-    """Reject an attached app's file, which has the same internal tables as a node's."""
-    if migrations.is_present(tx) and meta.read(tx, meta.PROJECTION) is not None:
-        raise StoreError(f"{path} is the database of an attached app and cannot be adopted or released")
-
-
-def _journal_of(path: Path) -> str:
-    with closing(sqlite3.connect(f"{path.as_uri()}?mode=ro", uri=True)) as connection:
-        return str(connection.execute("PRAGMA journal_mode").fetchone()[0])
-
-
-def _unlink(path: Path) -> None:
-    for suffix in ("-wal", "-shm", ""):
-        path.with_name(path.name + suffix).unlink(missing_ok=True)
-
-
-def _remove_leftover(home: Home) -> None:
-    """Delete the database in the home if the config names another one."""
-    own = home.path / DATABASE
-    if home.database_path != own:
-        _unlink(own)
-
-
-# --- releasing
-
-
-def _release(home: Home, path: Path | None) -> ReleasedView:
-    used = home.database_path
-    adopted = home.config.database != ""
-    path = path.absolute() if path is not None else used if adopted else None
-    if path is None:
-        raise UsageError("no database is adopted; give the path of the database to release")
-    if not path.is_file():
-        raise NotFoundError(f"there is no database {path}")
-    tables: list[str] = []
-    if adopted and _is_same(path, used):
-        site, tables = _move_out(home, path)
-    else:
-        with closing(database_of(home).reader()) as reader, reader.snapshot() as tx:
-            site = table_transfer.read_site(tx) or b""
-    with closing(DatabaseFile(path).writer()) as database:
-        _take_out(database, site)
-    return ReleasedView(database=str(path), tables=tables)
-
-
-def _move_out(home: Home, path: Path) -> tuple[bytes, list[str]]:
-    """Sign pending writes, then copy the node's tables back into a file in the home."""
-    with _engine(home) as engine:
-        while engine.sign_captured():
-            pass
-        site = engine.context.site
-        tables = [entry.text for entry, _ in engine.tables()]
-    own = home.path / DATABASE
-    _unlink(own)
-    create_private(own)
-    with closing(DatabaseFile(own).writer()) as database, database.beside(path), database.transaction() as tx:
-        table_transfer.copy_tables(tx, ())
-        table_transfer.unregister(tx, tables)
-    home.change_setting("database", "")
-    return site, tables
-
-
-def _take_out(database: Database, site: bytes) -> None:
-    database.overwrite_deleted()
-    with database.transaction() as tx:
-        _check_not_attached(tx, database.path)
-        if table_transfer.read_site(tx) not in (None, site):
-            raise StoreError(f"the database {database.path} belongs to another node: release it there")
-        journal = meta.read(tx, table_transfer.JOURNAL) if table_transfer.read_site(tx) is not None else None
-        table_transfer.drop_node_tables(tx)
-    with suppress(StoreError):  # with an active reader, deleted data stays in the WAL until the next checkpoint
-        database.empty_wal(0)
-    if journal is not None:
-        database.keep_journal(str(journal))
-
-
-@contextmanager
-def _engine(home: Home) -> Iterator[Engine]:
-    key = home.site_key()
-    file = database_of(home, key)
-    timing = Timing(time.monotonic, sleep=time.sleep)  # lets the application write between our transactions
-    engine = Engine.open(file.writer(timing), environment(file), key)
-    try:
-        yield engine
-    finally:
-        engine.close()
+    def _is_store(self, path: Path) -> bool:
+        return path.exists() and path.samefile(self._runtime.storage.file.path)

@@ -6,7 +6,6 @@ from collections.abc import Iterator, Sequence
 from dataclasses import replace
 
 from meshnode.codec.digest import blake3_256
-from meshnode.engine.adoption import capture
 from meshnode.engine.apply.rebuild import drop_horizon
 from meshnode.engine.core.context import Context
 from meshnode.engine.core.missed_events import request_table_history
@@ -59,8 +58,6 @@ def recover(context: Context, tx: Tx, recovery_key: SiteKey | None = None) -> tu
     keys = {key.site: key for key in (own_key(context), recovery_key) if key is not None}
     _check_recoverable(context, future, recovery_key, now_ms)
     _check_own_role(context, future, keys)
-    while context.adopted and capture.drain(context, tx):
-        pass  # these writes must be reissued in order with the others
     written = (write.hlc for write in own_writes(context, tx, future.limit))
     events = [hlc for hlc in written if context.membership.judge(context.site, hlc) is None]
     records = [record for record in future.records if record.signer in keys]

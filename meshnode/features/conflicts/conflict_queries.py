@@ -43,7 +43,7 @@ class ConflictQueries:
         def read(tx: Tx) -> list[ConflictView]:
             number = None
             if named is not None:
-                number = TableNumbers().entry(tx, *named).no
+                number = TableNumbers().named(tx, *named).no
                 if number is None:
                     raise NotFoundError(f"no table named {quoted(table)}")
             page = conflict_store.page(tx, table_no=number, everything=everything, limit=most)

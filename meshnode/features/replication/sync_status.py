@@ -89,11 +89,12 @@ def request_from_members(
     schema, name = table or (WILDCARD, WILDCARD)
     asked = []
     with context.transaction() as tx:
-        entry = None if table is None else context.tables.entry(tx, *table)
+        entry = None if table is None else context.tables.named(tx, *table)
         if entry is not None and entry.no is None:
             raise NotFoundError(f"unknown table {entry.text!r}; add it first")
         if entry is not None and not context.policy.takes(entry.schema, entry.name, entry.table_class):
             raise UsageError(f"table {entry.text!r} is not replicated here: its class or the scope excludes it")
+        name = name if entry is None else entry.name
         for member in members:
             number = context.sites.number(tx, member.site)
             request = request_covering(context, tx, number, schema, name)

@@ -32,7 +32,7 @@ def shrink(context: Context, tables: Sequence[tuple[str, str]], removed_bytes: i
     try:
         with context.transaction() as tx:
             space_queries.trim_changes(
-                tx, [context.tables.number(tx, context.tables.entry(tx, *name)) for name in tables]
+                tx, [context.tables.number(tx, context.tables.named(tx, *name)) for name in tables]
             )
             total, free = space_queries.usage(tx)
         context.db.empty_wal(READER_WAIT_MS)  # first, because a rewrite under a long reader would only grow the WAL

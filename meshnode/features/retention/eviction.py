@@ -95,7 +95,7 @@ def _eviction(context: Context, entry: TableEntry, *, everything: bool) -> Sweep
 
 
 def _registered(context: Context, tx: Tx, schema: str, name: str) -> TableEntry:
-    entry = context.tables.entry(tx, schema, name)
+    entry = context.tables.named(tx, schema, name)
     if not entry.registered:
         raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
     return entry

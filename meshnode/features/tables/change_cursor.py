@@ -14,6 +14,8 @@ import msgspec
 
 from meshnode.api.interface import PAGE_BYTES, values_size
 from meshnode.api.views.common import ChangeView, table_text
+from meshnode.model.tokens import is_internal, without_internal
+from meshnode.runtime.row_queries import row_view
 from meshnode.store.log import changes
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
@@ -105,10 +107,11 @@ def _rows(tx: Tx, seq: int, place: RowPlace, wanted: Wanted, at_once: int) -> It
 
 
 def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeView:
-    row = stored.row
+    row = stored.row and row_view(stored.row)
     if row is None:
         op = changes.WITHHOLD if stored.state.exists else changes.DELETE
-        return ChangeView(seq=seq, table=table, key=queries.key_of(stored.key_bytes), op=op, exists=False)
+        key = without_internal(queries.key_of(stored.key_bytes))
+        return ChangeView(seq=seq, table=table, key=key, op=op, exists=False)
     return ChangeView(
         seq=seq,
         table=table,
@@ -123,16 +126,16 @@ def _row_as_change(table: str, stored: queries.StoredRow, seq: int) -> ChangeVie
 
 def _change_view(change: queries.Change, own_site: bytes) -> ChangeView:
     row = change.change
-    cleared = row.cleared if row.exists else []
-    values = {**dict.fromkeys(cleared), **row.values} if row.exists else {}
+    cleared = [name for name in row.cleared if not is_internal(name)] if row.exists else []
+    values = {**dict.fromkeys(cleared), **without_internal(row.values)} if row.exists else {}
     return ChangeView(
         seq=change.seq,
         table=table_text(change.schema, change.table),
-        key=change.key,
+        key=without_internal(change.key),
         op=row.op,
         exists=row.exists,
         columns={name: queries.presentable(value) for name, value in values.items()},
-        old=row.old,
+        old=without_internal(row.old),
         cleared=cleared,
         unmaterialized=list(row.unmaterialized),
         partial=row.partial,

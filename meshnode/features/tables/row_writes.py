@@ -14,6 +14,8 @@ from meshnode.engine.core.context import Context
 from meshnode.errors import NotFoundError, UsageError
 from meshnode.features.tables.where import EVERY_ROW, Condition, matching_keys
 from meshnode.model.event import Event, Scalar
+from meshnode.model.tokens import is_internal
+from meshnode.store.tables.token_keys import complete_key
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.tables import queries
 from meshnode.store.tables.definition import ReplicatedTable
@@ -50,7 +52,7 @@ def named_key(destination: ReplicatedTable, key: Key) -> dict[str, Any]:
     """Return the key as a mapping. Raises UsageError if a composite key is given as a single value."""
     if isinstance(key, Mapping):
         return dict(key)
-    names = [column.name for column in destination.key]
+    names = [column.name for column in destination.key if not is_internal(column.name)]
     if len(names) > 1:
         raise UsageError(
             f"table {destination.text!r} has a composite key ({', '.join(names)}); pass a mapping of its columns, such "
@@ -66,7 +68,7 @@ def write_rows(context: Context, tx: Tx, writes: Sequence[Write]) -> list[Event]
     """
     plan = _Plan(context, tx)
     changes = [change for each in writes for change in plan.changes(each)]
-    return write_changes(context, tx, changes) if changes else []
+    return write_changes(context, tx, changes, changeset=True) if changes else []
 
 
 def receipt_of(context: Context, tables: Iterable[str], events: Sequence[Event]) -> Receipt:
@@ -100,8 +102,6 @@ class _Plan:
         """Plan deletes for the matching rows, skipping unreplicated rows inserted by plain SQL."""
         destination, table = self._table(write.schema, write.table)
         keys = [key for key in matching_keys(self._tx, destination, write.condition) if destination.resolves(key)]
-        if self._context.adopted:
-            self._context.settle(self._tx, {destination.no: [cbor.encode(key) for key in keys]})
         live = [key for key in keys if table.get(key) is not None]
         return [LocalChange(write.schema, write.table, key, None) for key in live]
 
@@ -109,7 +109,7 @@ class _Plan:
         destination, table = self._table(write.schema, write.table)
         key, columns = _split(destination, write)
         change = LocalChange(write.schema, write.table, key, None if write.intent is Intent.DELETE else columns)
-        if not destination.resolves(key):
+        if not destination.resolves(complete_key(self._tx, destination, key)):
             return change  # the engine reports the invalid key
         at = (destination.no, cbor.encode(key))
         if at not in self._rows:

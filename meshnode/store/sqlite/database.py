@@ -24,7 +24,6 @@ _BEGIN_ATTEMPTS = 100  # one fails only if the write lock is dropped in the inst
 CACHE_KIB = 20 * 1024  # page cache; a batch of scattered rows overflows SQLite's default of 2 MiB
 CHECKPOINT_PAGES = 4000  # at SQLite's default of 1000, every full batch would trigger a checkpoint and a second fsync
 WAL_KEPT_BYTES = 16 * 1024 * 1024  # a WAL that grew during a long read is truncated to this after a checkpoint
-MAX_PAUSE_S = 0.025  # longest pause between transactions when an application shares the database
 BUSY_MS = 10_000  # milliseconds to wait for another process's write transaction
 
 
@@ -34,11 +33,10 @@ def no_fault(_point: str) -> None:
 
 @dataclass(frozen=True, slots=True)
 class Timing:
-    """Injected time functions for measuring and pacing transactions. The defaults do nothing."""
+    """Injected time functions for measuring transactions. The defaults do nothing."""
 
     now: Callable[[], float] = lambda: 0.0  # seconds, monotonic
     committed: Callable[[float, float], None] = lambda worked_s, synced_s: None  # seconds before and during COMMIT
-    sleep: Callable[[float], None] = lambda _seconds: None
 
 
 class UnreadableText(bytes):
@@ -70,7 +68,7 @@ class Tx:
     def __init__(self, connection: Any, fault: Fault) -> None:
         self._connection = connection
         self._fault = fault
-        self.adopted = False  # whether there are adopted tables
+        self.adopted: frozenset[int] = frozenset()  # the tables that an adopted file shows
         self.log_touched = False  # whether existing log rows were changed or deleted
         self.manifest_touched = False  # whether anything that store/tables/manifest.py copies has changed
 
@@ -108,10 +106,6 @@ class Database:
 
     `sqlite` is the DB-API module: sqlite3, or SQLCipher together with `key`. Raises StoreError if the file is unusable.
     """
-
-    shared = False  # whether an application also writes to this file
-    _held_s = 0.0  # how long the last transaction held the write lock
-    _ended = 0.0  # when the last transaction ended
 
     def __init__(
         self,
@@ -161,8 +155,6 @@ class Database:
         Raises StoreError if the database or disk fails, and BusyError if another program holds the lock.
         """
         tx = Tx(self._connection, self._fault)
-        if self.shared:
-            self._yield_to_application()
         try:
             self._begin(tx)
             begun = self._timing.now()
@@ -171,9 +163,7 @@ class Database:
             self._check_files()
             tx.execute("COMMIT")
             self._check_files()  # only a check after the commit proves that it can be found again
-            self._ended = self._timing.now()
-            self._held_s = self._ended - begun
-            self._timing.committed(done - begun, self._ended - done)
+            self._timing.committed(done - begun, self._timing.now() - done)
         except BaseException as error:
             _release_cursors(error)
             if self._connection.in_transaction:
@@ -222,15 +212,6 @@ class Database:
         finally:
             self._connection.rollback()
 
-    def _yield_to_application(self) -> None:
-        """Pause for as long as the last transaction ran, up to MAX_PAUSE_S.
-
-        A waiting application only polls for the lock, so back-to-back transactions would starve it.
-        """
-        wait = min(self._held_s, MAX_PAUSE_S) - (self._timing.now() - self._ended)
-        if wait > 0:
-            self._timing.sleep(wait)
-
     @contextmanager
     def beside(self, path: Path) -> Iterator[None]:
         """Attach an unencrypted database as `source`. Raises StoreError if it cannot be read."""
@@ -243,29 +224,9 @@ class Database:
         finally:
             self._connection.execute("DETACH source")
 
-    def commit_early(self) -> None:
-        """Stop waiting for fsync. A power cut may undo the latest commits, so use this only for reproducible data."""
-        self._connection.execute("PRAGMA synchronous = NORMAL")
-
-    def commit_durably(self) -> None:
-        """Wait for fsync on every commit again, and flush the commits made since `commit_early`."""
-        self._connection.execute("PRAGMA synchronous = FULL")
-        with self.transaction() as tx:
-            # Force a real commit, whose fsync covers the whole WAL.
-            tx.execute("INSERT INTO meshnode_meta (name) VALUES ('synced')")
-            tx.execute("DELETE FROM meshnode_meta WHERE name = 'synced'")
-
     def overwrite_deleted(self) -> None:
         """Make later deletes overwrite the freed space."""
         self._connection.execute("PRAGMA secure_delete = ON").fetchall()
-
-    def keep_journal(self, mode: str) -> None:
-        """Restore the application's journal mode, unless another program has the file open."""
-        self._guard.close()  # leaving WAL mode needs an exclusive lock and deletes the WAL
-        with suppress(self.sqlite.OperationalError):
-            self._connection.execute("PRAGMA busy_timeout = 0")
-            self._connection.execute(f"PRAGMA journal_mode = {'DELETE' if mode == 'delete' else 'WAL'}").fetchall()
-            self._guard = self._guard_files()
 
     def rewrite(self) -> None:
         """Run VACUUM so that no page contains deleted data.

@@ -395,7 +395,7 @@ CREATE TRIGGER meshnode_log_settled AFTER UPDATE OF state ON meshnode_log BEGIN
 """
 
 _FORMAT_5 = """
-CREATE TABLE meshnode_adopted (       -- tables whose plain SQL writes become events (capture_triggers.py)
+CREATE TABLE meshnode_adopted (       -- tables whose plain SQL writes become events
     table_no INTEGER PRIMARY KEY,
     looked BLOB                       -- rows are compared with their merge state up to this key; null when finished
 );
@@ -453,4 +453,85 @@ CREATE TABLE meshnode_log_sums (      -- a cache that can be emptied at any time
 ) WITHOUT ROWID;
 """
 
-MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7)
+# Adopted files are working copies. `meshnode_adopted` and `meshnode_captured` are only read, to move an older store out.
+_FORMAT_8 = """
+CREATE TABLE meshnode_files (         -- adopted files (adopted_files.py)
+    no INTEGER PRIMARY KEY,
+    path TEXT NOT NULL UNIQUE,
+    options BLOB NOT NULL,
+    state BLOB                        -- null after a rebuild of the store
+);
+
+CREATE TABLE meshnode_file_tables (   -- the replicated tables that each file shows
+    table_no INTEGER PRIMARY KEY,
+    file_no INTEGER NOT NULL,
+    binding BLOB NOT NULL
+);
+
+CREATE TABLE meshnode_base (          -- each row as its file held it after the last capture or checkout
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    row BLOB NOT NULL,
+    PRIMARY KEY (table_no, key)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_claims (        -- an index of the base rows by the unique values that they hold, want or refer to
+    table_no INTEGER NOT NULL,
+    claim BLOB NOT NULL,
+    role INTEGER NOT NULL,
+    row_table_no INTEGER NOT NULL,
+    row_key BLOB NOT NULL,
+    PRIMARY KEY (table_no, claim, role, row_table_no, row_key)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_unsigned (      -- base rows with captured changes that are not events yet
+    seq INTEGER PRIMARY KEY,
+    file_no INTEGER NOT NULL,
+    queue INTEGER NOT NULL,
+    at_ms INTEGER NOT NULL,
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    UNIQUE (table_no, key)
+);
+CREATE INDEX meshnode_unsigned_order ON meshnode_unsigned (file_no, queue, at_ms);
+
+CREATE TABLE meshnode_undo (          -- base rows before a checkout that the file may not have committed
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    row BLOB,
+    PRIMARY KEY (table_no, key)
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_pending (       -- rows that wait for a checkout (pending_rows.py)
+    seq INTEGER PRIMARY KEY,
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    changeset BLOB NOT NULL,
+    UNIQUE (table_no, key, changeset)
+);
+CREATE INDEX meshnode_pending_changeset ON meshnode_pending (changeset) WHERE changeset <> x'';
+
+CREATE TABLE meshnode_changesets (    -- changesets of which only some events have arrived
+    id BLOB NOT NULL PRIMARY KEY,
+    seen INTEGER NOT NULL,
+    total INTEGER,                    -- null until the last event arrives
+    newest BLOB NOT NULL,             -- clock of the newest event seen
+    seen_ms INTEGER NOT NULL
+) WITHOUT ROWID;
+
+CREATE TABLE meshnode_file_conflicts ( -- rows that a file hides, and values that it could not keep
+    id BLOB NOT NULL PRIMARY KEY,
+    table_no INTEGER NOT NULL,
+    key BLOB NOT NULL,
+    status TEXT NOT NULL,
+    active INTEGER NOT NULL,          -- 1: the row is still hidden or invalid, 2: and a repair is waiting
+    change INTEGER NOT NULL,          -- numbered together with meshnode_conflicts
+    recorded_ms INTEGER NOT NULL,
+    detail BLOB NOT NULL
+) WITHOUT ROWID;
+CREATE INDEX meshnode_file_conflicts_row ON meshnode_file_conflicts (table_no, key);
+CREATE INDEX meshnode_file_conflicts_change ON meshnode_file_conflicts (change);
+CREATE INDEX meshnode_file_conflicts_waiting ON meshnode_file_conflicts (table_no) WHERE active = 2;
+"""
+
+MIGRATIONS: Final = (_FORMAT_1, _FORMAT_2, _FORMAT_3, _FORMAT_4, _FORMAT_5, _FORMAT_6, _FORMAT_7, _FORMAT_8)

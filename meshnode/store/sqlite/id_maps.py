@@ -8,6 +8,7 @@ from typing import Final
 from meshnode.model.event import is_reserved
 from meshnode.model.hlc import ZERO, Hlc
 from meshnode.model.policy import TableClass
+from meshnode.model.tokens import plain_name, token_name
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.u64 import from_sql, to_sql
 
@@ -75,7 +76,8 @@ class TableEntry:
     @property
     def text(self) -> str:
         """The display and SQL name: `name` in schema main, otherwise `schema.name` (profile §5)."""
-        return self.name if self.schema == "main" else f"{self.schema}.{self.name}"
+        name = plain_name(self.name)
+        return name if self.schema == "main" else f"{self.schema}.{name}"
 
 
 _COLUMNS: Final = "no, schema, name, registered, own_numbers, horizon_physical, horizon_logical, class"
@@ -100,6 +102,14 @@ class TableNumbers:
             entry = self._remember(_entry(tx, row) if row else TableEntry(schema, name, None))
             entry.reserved = is_reserved(schema, name)
         return entry
+
+    def named(self, tx: Tx, schema: str, name: str) -> TableEntry:
+        """Return the entry for a name that a user gave, which may stand for a token-keyed table (profile §5.10)."""
+        entry = self.entry(tx, schema, name)
+        if entry.registered:
+            return entry
+        keyed = self.entry(tx, schema, token_name(name))
+        return keyed if keyed.registered or (entry.no is None and keyed.no is not None) else entry
 
     def numbered(self, tx: Tx, number: int) -> TableEntry:
         """Return the entry for an existing table number."""
@@ -134,6 +144,12 @@ class TableNumbers:
             "UPDATE meshnode_tables SET registered = 1, own_numbers = ? WHERE no = ?", (int(own_numbers), number)
         )
         entry.registered, entry.own_numbers = True, own_numbers
+
+    def unregister(self, tx: Tx, entry: TableEntry) -> None:
+        """Stop applying a table's events. Its rows and their states are kept, and later events are held."""
+        tx.manifest_touched = True
+        tx.execute("UPDATE meshnode_tables SET registered = 0 WHERE no = ?", (entry.no,))
+        entry.registered = False
 
     def set_horizon(self, tx: Tx, entry: TableEntry, horizon: Hlc) -> None:
         """Set the horizon, below which events no longer change the table (profile §5)."""

@@ -41,6 +41,7 @@ class ReplicatedTable:
     has_triggers: bool
     key_names: frozenset[str] = field(default=frozenset())
     shows_defaults: tuple[str, ...] = ()
+    has_token: bool = False  # the key is an id and a birth token (profile §5.10)
 
     def resolves(self, key: Mapping[str, KeyValue]) -> bool:
         """Return whether `key` has exactly the key columns, with values that they store unchanged (SSP/1 §13.6)."""

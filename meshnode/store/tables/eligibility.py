@@ -8,11 +8,11 @@ from typing import Any, Final, NoReturn
 
 from meshnode.errors import RegistrationError
 from meshnode.limits import KEY_COLUMNS, NAME_BYTES
+from meshnode.model.tokens import plain_name
 from meshnode.store.sqlite.database import Tx, UnreadableText
 from meshnode.store.sqlite.id_maps import TableEntry
 from meshnode.store.tables import shapes
 from meshnode.store.tables.affinity import affinity_of
-from meshnode.store.tables.capture_triggers import is_trigger
 from meshnode.store.tables.definition import Column, ReplicatedTable, quote
 
 _AUTOINCREMENT: Final = re.compile(r"\bAUTOINCREMENT\b", re.IGNORECASE)
@@ -37,8 +37,8 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
     fault = next(_faults(tx, entry, described, key_rows, own_numbers=own_numbers), None)
     if fault is not None:
         raise RegistrationError(fault)
-    key = tuple(_column(row, strict=strict) for row in key_rows)
-    others = [_column(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
+    key = tuple(column_of(row, strict=strict) for row in key_rows)
+    others = [column_of(row, strict=strict) for row in described if not row[4] and row[5] == _HIDDEN_NORMAL]
     return ReplicatedTable(
         no=entry.no or 0,
         text=entry.text,
@@ -47,19 +47,11 @@ def inspect(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> ReplicatedTable:
         columns={column.name: column for column in others},
         rowid_key=_is_rowid_key(tx, entry),
         strict=strict,
+        has_token=entry.name != plain_name(entry.name),
         has_triggers=_has_triggers(tx, entry.text),
         key_names=frozenset(column.name for column in key),
         shows_defaults=tuple(column.name for column in others if column.shows_default),
     )
-
-
-def find_problems(tx: Tx, entry: TableEntry, *, own_numbers: bool) -> list[str]:
-    """Return every reason why the table cannot be replicated."""
-    try:
-        _table_kind(tx, entry)
-    except RegistrationError as error:
-        return [str(error)]
-    return list(_faults(tx, entry, *_described(tx, entry), own_numbers=own_numbers))
 
 
 def _described(tx: Tx, entry: TableEntry) -> tuple[list[Sequence[Any]], list[Sequence[Any]]]:
@@ -102,7 +94,8 @@ def table_exists(tx: Tx, name: str) -> bool:
     return found is not None
 
 
-def _column(row: Sequence[Any], *, strict: bool) -> Column:
+def column_of(row: Sequence[Any], *, strict: bool) -> Column:
+    """Describe a column, given its name, type, NOT NULL flag and default as `table_xinfo` reports them."""
     name, declared, not_null, default = row[0], row[1] or "", bool(row[2]), row[3]
     strict_type = {"INT": "INTEGER"}.get(declared.upper(), declared.upper()) if strict else None
     shows_default = not_null and default is not None and default.strip().upper() != "NULL"
@@ -186,8 +179,5 @@ def _numbering_fault(tx: Tx, entry: TableEntry, column: str) -> str:
 
 
 def _has_triggers(tx: Tx, name: str) -> bool:
-    """Return whether the table has application triggers. Capture triggers never reject a write."""
-    found = tx.execute(
-        "SELECT name FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE", (name,)
-    ).fetchall()
-    return not all(is_trigger(trigger) for (trigger,) in found)
+    sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'trigger' AND tbl_name = ? COLLATE NOCASE"
+    return tx.execute(sql, (name,)).fetchone() is not None

@@ -15,6 +15,7 @@ _PRAGMAS: Final = ("encoding", "auto_vacuum", "user_version", "application_id")
 _COLUMNS: Final = {
     "meshnode_tables": ("no", "schema", "name", "registered", "own_numbers", "class"),
     "meshnode_adopted": ("table_no",),
+    "meshnode_files": ("no", "path", "options"),
     "meshnode_forgotten": ("table_no", "key"),
     "meshnode_addresses": ("site", "address", "last_ok_ms"),
 }

@@ -25,6 +25,7 @@ from meshnode.store.tables import row_states
 from meshnode.store.tables.definition import ReplicatedTable, quote
 from meshnode.store.tables.eligibility import open_replicated_table
 from meshnode.store.tables.row_states import unpack_state
+from meshnode.store.tables.token_keys import complete_key
 
 _PAGE: Final = 1000
 ROWS_COUNTED: Final = 10_000  # limit across all tables, because counting rows needs a scan
@@ -63,7 +64,7 @@ class Table:
     """A read-only view of a registered table within one snapshot."""
 
     def __init__(self, tx: Tx, schema: str, name: str) -> None:
-        entry = TableNumbers().entry(tx, schema, name)
+        entry = TableNumbers().named(tx, schema, name)
         if not entry.registered:
             raise NotFoundError(f"table {entry.text!r} is not registered: add it first")
         destination = open_replicated_table(tx, entry)
@@ -83,6 +84,7 @@ class Table:
 
     def find(self, key: Mapping[str, KeyValue]) -> StoredRow | None:
         """Return the row with this key, live or not, or None. Raises UsageError for an invalid key."""
+        key = complete_key(self._tx, self.destination, key)
         if not self.destination.resolves(key):
             named = ", ".join(column.name for column in self.destination.key)
             raise UsageError(f"a key of table {self.entry.text!r} must have exactly the columns {named}")
@@ -200,7 +202,7 @@ def held_tables(tx: Tx) -> dict[str, int]:
         "SELECT t.schema, t.name, sum(h.events) FROM meshnode_held AS h JOIN meshnode_tables AS t ON t.no = h.table_no"
         " GROUP BY t.no ORDER BY t.schema, t.name"
     )
-    return {name if schema == "main" else f"{schema}.{name}": int(events) for schema, name, events in found}
+    return {TableEntry(schema, name, None).text: int(events) for schema, name, events in found}
 
 
 def event_counts(tx: Tx) -> tuple[int, int]:

@@ -10,6 +10,7 @@ import msgspec
 from meshnode.errors import REPAIR_ADVICE, CorruptStateError
 from meshnode.merge.rows import RowState
 from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
 
 StoredRow: TypeAlias = tuple[int, bytes, bytes, str | None]
 
@@ -40,8 +41,9 @@ def unpack_state(stored: bytes) -> RowState:
         ) from error
 
 
-def save(tx: Tx, rows: Iterable[StoredRow]) -> None:
+def save(tx: Tx, rows: Sequence[StoredRow]) -> None:
     """Write `(table, key, state, reason)` of one batch."""
+    pending_rows.add(tx, (row[:2] for row in rows))
     tx.executemany("INSERT OR REPLACE INTO meshnode_rows VALUES (?, ?, ?, ?)", rows)
 
 
@@ -62,8 +64,9 @@ def keys_after(tx: Tx, table_no: int, after: bytes, limit: int) -> list[bytes]:
     return [key for (key,) in found]
 
 
-def remove(tx: Tx, table_no: int, keys: Iterable[bytes]) -> None:
+def remove(tx: Tx, table_no: int, keys: Sequence[bytes]) -> None:
     """Delete the state of these rows."""
+    pending_rows.add(tx, ((table_no, key) for key in keys))
     tx.executemany("DELETE FROM meshnode_rows WHERE table_no = ? AND key = ?", [(table_no, key) for key in keys])
 
 

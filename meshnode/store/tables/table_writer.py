@@ -21,7 +21,6 @@ from meshnode.model.event import Scalar
 from meshnode.store.log.value_lookup import lookup_values
 from meshnode.store.sqlite.database import Tx
 from meshnode.store.sqlite.id_maps import SiteNumbers
-from meshnode.store.tables.capture_triggers import suppress_capture
 from meshnode.store.tables.definition import ReplicatedTable, quote
 
 Parameters: TypeAlias = tuple[Any, ...]
@@ -88,10 +87,6 @@ class TableWriter:
 
     def write(self, writes: Sequence[RowWrite]) -> None:
         """Apply the deletes, updates and inserts. Raises only if the database fails or the transaction is lost."""
-        with suppress_capture(self._tx):
-            self._write(writes)
-
-    def _write(self, writes: Sequence[RowWrite]) -> None:
         inserts: list[RowWrite] = []
         deletes: list[RowWrite] = []
         updates: dict[tuple[str, ...], list[tuple[RowWrite, Parameters]]] = {}

@@ -1,1 +1,0 @@
-"""Signing the plain SQL writes that are captured from adopted tables."""

@@ -1,0 +1,183 @@
+"""A short-lived connection to an application's file, and the reads that capture needs."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterator, Sequence
+from contextlib import closing, contextmanager
+from pathlib import Path
+from typing import Any, Final, NamedTuple
+
+from meshnode.errors import BusyError, NotFoundError, StoreError
+from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.store.sqlite.database import UnreadableText, read_text
+from meshnode.store.tables.adopted_files import Position
+from meshnode.store.tables.definition import quote
+
+NOTES: Final = "meshnode_notes"
+POSITION: Final = "meshnode_position"
+WRITTEN, INSERTED, DELETED = range(3)  # the kinds of note
+BUSY_S: Final = 1.0  # how long one attempt waits for the application's lock
+
+_EPOCH_JULIAN_DAY: Final = 2440587.5
+_DAY_MS: Final = 86_400_000
+
+
+class Note(NamedTuple):
+    """What the capture triggers recorded about one key, in milliseconds. None means that it did not happen."""
+
+    written_ms: int
+    inserted_ms: int | None = None  # the first insert
+    deleted_ms: int | None = None  # the last delete
+
+
+class FileRow(NamedTuple):
+    """What the file has under one key."""
+
+    key: tuple[Any, ...]
+    values: Values | None
+    note: Note | None = None
+
+
+class Stamp(NamedTuple):
+    """The content of the file's position table."""
+
+    mesh_id: bytes
+    position: Position
+    at_ms: int  # the time of the last checkout
+
+
+@contextmanager
+def open_file(path: Path, busy_s: float = BUSY_S) -> Iterator[sqlite3.Connection]:
+    """Open the file for writing, without creating it. Turns SQLite's errors in the block into StoreError.
+
+    A read-only connection that closes last would leave a WAL, which SQLite replays over a file restored later.
+    """
+    if not path.is_file():
+        raise NotFoundError(f"there is no database {path}")
+    try:
+        uri = f"{path.absolute().as_uri()}?mode=rw"
+        with closing(sqlite3.connect(uri, uri=True, timeout=busy_s, isolation_level=None)) as db:
+            db.text_factory = read_text
+            db.execute("PRAGMA foreign_keys = OFF")
+            yield db
+    except sqlite3.Error as error:
+        if getattr(error, "sqlite_errorcode", 0) & 0xFF in (sqlite3.SQLITE_BUSY, sqlite3.SQLITE_LOCKED):
+            raise BusyError(f"the database {path} is locked by another program") from error
+        raise StoreError(f"the database {path} cannot be used: {error}") from error
+
+
+@contextmanager
+def transaction(db: sqlite3.Connection, *, write: bool = False) -> Iterator[None]:
+    """Hold a snapshot, or with `write` the application's write lock. A write is on disk when the block ends."""
+    if write:
+        db.execute("PRAGMA synchronous = FULL")
+        db.execute("PRAGMA secure_delete = ON")
+    db.execute("BEGIN IMMEDIATE" if write else "BEGIN")
+    try:
+        yield
+        if db.in_transaction:
+            db.execute("COMMIT")
+    finally:
+        db.rollback()
+
+
+def read_catalog(db: sqlite3.Connection) -> dict[tuple[str, Any], Any]:
+    """Return the SQL of every schema object, by type and name."""
+    return {(kind, name): sql for kind, name, sql in db.execute("SELECT type, name, sql FROM main.sqlite_master")}
+
+
+def schema_version(db: sqlite3.Connection) -> int:
+    return int(db.execute("PRAGMA main.schema_version").fetchall()[0][0])
+
+
+def modified_ms(path: Path) -> int:
+    """Return when the file was last written. An empty WAL is created by merely opening it."""
+    found = (each.stat() for each in (path, path.with_name(path.name + "-wal")) if each.exists())
+    return max((each.st_mtime_ns // 1_000_000 for each in found if each.st_size), default=0)
+
+
+def has_table(db: sqlite3.Connection, name: str) -> bool:
+    """Return whether the file has a table, ignoring case."""
+    sql = "SELECT 1 FROM main.sqlite_master WHERE type = 'table' AND name = ? COLLATE NOCASE"
+    return bool(db.execute(sql, (name,)).fetchall())
+
+
+def read_stamp(db: sqlite3.Connection) -> Stamp | None:
+    """Return the file's position, or None if it lacks one of the node's tables."""
+    if not (has_table(db, POSITION) and has_table(db, NOTES)):
+        return None
+    rows = db.execute("SELECT mesh_id, file_id, count, random, at_ms FROM meshnode_position").fetchall()
+    return Stamp(rows[0][0], Position(*rows[0][1:4]), rows[0][4]) if rows else None
+
+
+def write_stamp(db: sqlite3.Connection, stamp: Stamp) -> None:
+    """Replace the file's position."""
+    position = stamp.position
+    db.execute("DELETE FROM meshnode_position")
+    db.execute(
+        "INSERT INTO meshnode_position VALUES (?, ?, ?, ?, ?)",
+        (stamp.mesh_id, position.file_id, position.count, position.random, stamp.at_ms),
+    )
+
+
+def last_note(db: sqlite3.Connection, up_to: int = 2**63 - 1) -> tuple[int, float] | None:
+    """Return the number and time of the newest note. The time tells it from a lost note with the same number."""
+    rows = db.execute("SELECT seq, at FROM meshnode_notes WHERE seq <= ? ORDER BY seq DESC LIMIT 1", (up_to,)).fetchall()
+    return (rows[0][0], rows[0][1]) if rows else None
+
+
+def noted_tables(db: sqlite3.Connection, after: int) -> set[int]:
+    """Return the numbers of the tables that have notes after this one."""
+    return {number for (number,) in db.execute("SELECT DISTINCT tbl FROM meshnode_notes WHERE seq > ?", (after,))}
+
+
+def noted_rows(db: sqlite3.Connection, table: AppTable, after: int) -> Iterator[FileRow]:
+    """Yield each row that has notes after this one, once, in the order of their first notes."""
+    key = ", ".join(f"k{at}" for at in range(len(table.key)))
+    found = db.execute(
+        f"SELECT max(at), min(CASE kind WHEN {INSERTED} THEN at END), max(CASE kind WHEN {DELETED} THEN at END), {key}"  # noqa: S608
+        f" FROM meshnode_notes WHERE seq > ? AND tbl = ? GROUP BY {key} ORDER BY min(seq)",
+        (after, table.number),
+    )
+    for written, inserted, deleted, *values in found:
+        note = Note(note_ms(written), inserted and note_ms(inserted), deleted and note_ms(deleted))
+        yield FileRow(tuple(values), read_row(db, table, values), note)
+
+
+def read_row(db: sqlite3.Connection, table: AppTable, key: Sequence[Any]) -> Values | None:
+    """Return the row with exactly this key, or None."""
+    rows = db.execute(f"{_select(table)} WHERE {table.key_condition}", key).fetchall()
+    if not rows or rows[0][: len(key)] != tuple(key):  # with NOCASE, 'A' finds 'a'
+        return None
+    return dict(zip(table.names, rows[0], strict=True))
+
+
+def all_rows(db: sqlite3.Connection, table: AppTable) -> Iterator[FileRow]:
+    """Yield every row of a table."""
+    for row in db.execute(f"{_select(table)} NOT INDEXED"):
+        yield FileRow(row[: len(table.key)], dict(zip(table.names, row, strict=True)))
+
+
+def has_rows(db: sqlite3.Connection, table: AppTable) -> bool:
+    """Return whether a table has any rows."""
+    return bool(db.execute(f"SELECT 1 FROM {table.quoted} LIMIT 1").fetchall())  # noqa: S608
+
+
+def count_rows(db: sqlite3.Connection, table: AppTable) -> int:
+    """Count a table's rows."""
+    return int(db.execute(f"SELECT count(*) FROM {table.quoted}").fetchall()[0][0])  # noqa: S608
+
+
+def placeholder(value: Any) -> str:
+    """Return the SQL parameter that stores a value with its type."""
+    return "CAST(? AS TEXT)" if isinstance(value, UnreadableText) else "?"
+
+
+def _select(table: AppTable) -> str:
+    return f"SELECT {', '.join(map(quote, table.names))} FROM {table.quoted}"  # noqa: S608
+
+
+def note_ms(julian_day: float) -> int:
+    """Convert the time of a note to milliseconds since the Unix epoch."""
+    return round((julian_day - _EPOCH_JULIAN_DAY) * _DAY_MS)

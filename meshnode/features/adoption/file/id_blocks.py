@@ -1,0 +1,81 @@
+"""Make devices choose different integer keys.
+
+Ids are divided into blocks, which belong to 256 slots in turn, and each member has a slot. SQLite continues above the
+largest id it has seen, so a device that receives another's rows must move on to its own next block.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from dataclasses import dataclass
+from typing import Final
+
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.model.membership import Membership
+from meshnode.store.tables.definition import quote
+
+SLOTS: Final = 256
+_HIGHEST: Final = 2**62  # above this, ids are random or hashed, and the sequence would soon run out
+
+
+@dataclass(frozen=True, slots=True)
+class IdBlocks:
+    """The blocks of one device."""
+
+    slot: int
+    size: int
+
+    def owns(self, row_id: int) -> bool:
+        """Return whether an id lies in one of the blocks."""
+        return row_id // self.size % SLOTS == self.slot
+
+    def next_block(self, row_id: int) -> int:
+        """Return the start of the first block above an id."""
+        block = row_id // self.size + 1
+        return (block + (self.slot - block) % SLOTS) * self.size
+
+
+def slot_of(membership: Membership, site: bytes) -> int:
+    """Return a member's slot. Members that know each other have different slots, and the first member has slot 0.
+
+    The first choice comes from the site id, so that members who join unaware of each other rarely clash.
+    """
+    taken: set[int] = set()
+    for member in sorted(membership.members(), key=lambda each: (each.cutoff is not None, each.admitted_at, each.site)):
+        first = member.site[0] if taken else 0
+        slot = next((each % SLOTS for each in range(first, first + SLOTS) if each % SLOTS not in taken), first)
+        if member.site == site:
+            return slot
+        taken.add(slot)
+    return site[0]
+
+
+def largest_id(db: sqlite3.Connection, table: AppTable) -> int:
+    """Return the id above which SQLite numbers the table's next row."""
+    ((largest,),) = db.execute(f"SELECT max({quote(table.key[0].name)}) FROM {table.quoted}").fetchall()  # noqa: S608
+    sequence = db.execute("SELECT seq FROM sqlite_sequence WHERE name = ?", (table.name,)).fetchall()
+    return max(each for each in (0, largest, *(row[0] for row in sequence)) if type(each) is int)
+
+
+def can_number(largest: int) -> bool:
+    """Return whether a table has room for blocks above its largest id."""
+    return largest < _HIGHEST
+
+
+def has_overflowed(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks) -> bool:
+    """Return whether the application has counted its way out of this device's block."""
+    following = largest_id(db, table) + 1
+    if blocks.owns(following) or not can_number(following):
+        return False
+    end_of_block = following // blocks.size * blocks.size - 1
+    return bool(db.execute(f"SELECT 1 FROM {table.quoted} WHERE {table.key_condition}", (end_of_block,)).fetchall())  # noqa: S608
+
+
+def raise_sequence(db: sqlite3.Connection, table: AppTable, blocks: IdBlocks, largest_known: int) -> None:
+    """Make the table's next id one of this device's, and higher than any that the store knows."""
+    current = largest_id(db, table)
+    largest = max(current, largest_known)
+    sequence = largest if blocks.owns(largest + 1) else blocks.next_block(largest) - 1
+    if sequence != current and can_number(largest):
+        db.execute("DELETE FROM sqlite_sequence WHERE name = ?", (table.name,))
+        db.execute("INSERT INTO sqlite_sequence VALUES (?, ?)", (table.name, sequence))

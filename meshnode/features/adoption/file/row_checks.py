@@ -1,0 +1,119 @@
+"""Evaluate a table's constraints for one row without touching the file, in an empty copy of the table."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Mapping
+from contextlib import suppress
+from functools import cached_property
+from typing import Any, Final
+
+from meshnode.features.adoption.file.tables import AppTable, Values
+from meshnode.store.sqlite.database import read_text
+from meshnode.store.tables.definition import Column, quote
+
+_MISSING: Final = re.compile(r"no such (function|collation sequence): (.+)")
+
+
+class RowChecks:
+    """The checks of one table. Use it on one thread at a time."""
+
+    def __init__(self, table: AppTable) -> None:
+        self._table = table
+        self._stubbed: set[str] = set()
+        self._required = [name for name, column in table.columns.items() if column.not_null]
+        self._insert = (
+            f"INSERT OR ABORT INTO {table.quoted} ({', '.join(map(quote, table.names))})"  # noqa: S608
+            f" VALUES ({', '.join('?' * len(table.names))})"
+        )
+
+    @cached_property
+    def defaults(self) -> Values:
+        """The default of each column that has one. A default that needs the application's code counts as none."""
+        found = {name: self._default(column) for name, column in self._table.columns.items() if column.default}
+        return {name: value for name, value in found.items() if value is not None}
+
+    @property
+    def missing_code(self) -> set[str]:
+        """The functions and collations in the table's definition that only the application has."""
+        _ = self._scratch
+        return self._stubbed
+
+    def problem(self, row: Mapping[str, Any]) -> str:
+        """Return why NOT NULL, CHECK or STRICT rejects the row, or an empty string."""
+        for name in self._required:
+            if row.get(name) is None:
+                return f"NOT NULL constraint failed: {self._table.name}.{name}"
+        if self._table.needs_evaluation:
+            try:
+                self._load(row, checked=True)
+            except sqlite3.IntegrityError as error:
+                return str(error)
+            except sqlite3.OperationalError:
+                pass  # a check that needs the application's code never hides a row
+        return ""
+
+    def claims(self, row: Mapping[str, Any]) -> list[bytes]:
+        """Return the unique values that the row needs, its key first."""
+        claims, loaded = [], False
+        for unique in self._table.uniques:
+            values: Any = None
+            if unique.columns is not None:
+                values = [row.get(name) for name in unique.columns]
+            else:
+                with suppress(sqlite3.IntegrityError, sqlite3.OperationalError):
+                    loaded = loaded or self._load(row, checked=False)
+                    query = f"SELECT {', '.join(unique.terms)} FROM {self._table.quoted} WHERE {unique.condition or 1}"  # noqa: S608
+                    values = self._scratch.execute(query).fetchone()
+            if values is not None and (claim := unique.claim(values)) is not None:
+                claims.append(claim)
+        return claims
+
+    def _load(self, row: Mapping[str, Any], *, checked: bool) -> bool:
+        db = self._scratch
+        db.execute(f"DELETE FROM {self._table.quoted}")  # noqa: S608
+        values = [row.get(name) for name in self._table.names]
+        try:
+            db.execute(self._insert, values)
+        except (sqlite3.IntegrityError, sqlite3.OperationalError):
+            if checked:
+                raise
+            db.execute("PRAGMA ignore_check_constraints = ON")
+            try:
+                db.execute(self._insert, values)
+            finally:
+                db.execute("PRAGMA ignore_check_constraints = OFF")
+        return True
+
+    def _default(self, column: Column) -> Any:
+        # SQLite reports a default without its parentheses, and reads a bare name as a string.
+        for default in (f"({column.default})", column.default):
+            with suppress(sqlite3.OperationalError):
+                self._scratch.execute("DROP TABLE IF EXISTS temp.meshnode_default")
+                self._scratch.execute(f"CREATE TABLE temp.meshnode_default (x {column.affinity} DEFAULT {default})")
+                self._scratch.execute("INSERT INTO temp.meshnode_default DEFAULT VALUES")
+                return self._scratch.execute("SELECT x FROM temp.meshnode_default").fetchall()[0][0]
+        return None
+
+    @cached_property
+    def _scratch(self) -> sqlite3.Connection:
+        db = sqlite3.connect(":memory:", isolation_level=None, check_same_thread=False)
+        db.text_factory = read_text
+        while True:
+            try:
+                db.execute(self._table.sql)
+                return db
+            except sqlite3.OperationalError as error:
+                missing = _MISSING.fullmatch(str(error))
+                if missing is None or missing[2] in self._stubbed:
+                    raise
+                self._stubbed.add(missing[2])
+                if missing[1] == "function":
+                    db.create_function(missing[2], -1, _unavailable, deterministic=True)
+                else:
+                    db.create_collation(missing[2], lambda one, other: (one > other) - (one < other))
+
+
+def _unavailable(*_arguments: Any) -> None:
+    raise NotImplementedError

@@ -1,0 +1,229 @@
+"""Describe a file's tables, and say why some of them cannot sync."""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
+from dataclasses import replace
+from graphlib import CycleError, TopologicalSorter
+from itertools import groupby
+from typing import Any, Final
+
+from meshnode.errors import RegistrationError
+from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file.row_checks import RowChecks
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import AppTable, Reference, Unique
+from meshnode.limits import KEY_COLUMNS, NAME_BYTES
+from meshnode.model.tokens import parent_name, token_name
+from meshnode.store.sqlite.database import UnreadableText
+from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.definition import Column, quote
+from meshnode.store.tables.eligibility import column_of
+
+LEDGERS: Final = frozenset(
+    (
+        *("django_migrations", "alembic_version", "migratehistory", "_yoyo_migration", "_yoyo_log", "_yoyo_version"),
+        *("_sqlx_migrations", "__diesel_schema_migrations", "_prisma_migrations", "flyway_schema_history"),
+        *("schema_migrations", "ar_internal_metadata", "_sqlite_migrations", "knex_migrations", "goose_db_version"),
+        *("__drizzle_migrations", "__efmigrationshistory", "room_master_table", "sequelizemeta"),
+    )
+)
+"""Tables in which migration tools record what they did to this one file."""
+
+NOT_CHOSEN: Final = "it was left out at adoption"
+LEDGER: Final = "it records which migrations ran on this device"
+_SHADOW: Final = re.compile(r"(.*)_(content|data|idx|docsize|config|segments|segdir|stat|node|parent|rowid|chunks)\Z")
+_COLLATIONS: Final = ("BINARY", "NOCASE", "RTRIM")
+_NUMERIC: Final = (Affinity.INTEGER, Affinity.NUMERIC)
+
+
+def application_tables(db: sqlite3.Connection) -> list[str | UnreadableText]:
+    """List the ordinary tables, without views, virtual tables and their parts, and SQLite's and the node's own."""
+    found = db.execute("SELECT name, type FROM pragma_table_list WHERE schema = 'main' ORDER BY name").fetchall()
+    virtual = {name for name, kind in found if kind == "virtual"}
+
+    def is_internal(name: str) -> bool:
+        part = _SHADOW.match(name)  # SQLite recognizes the parts only of virtual tables whose module it has
+        return fold(name).startswith(("sqlite_", "meshnode_")) or (part is not None and part[1] in virtual)
+
+    return [name for name, kind in found if kind == "table" and not (isinstance(name, str) and is_internal(name))]
+
+
+def describe(
+    db: sqlite3.Connection, names: Collection[str], hints: Mapping[str, str]
+) -> tuple[list[AppTable], dict[str, str]]:
+    """Return the tables among `names` that can sync, parents first, and the reasons for the others.
+
+    `hints` maps `table.column` to the table that it refers to without saying so.
+    """
+    tables, reasons, ordinary = {}, {}, set(application_tables(db))
+    for name in sorted(names):
+        try:
+            if name not in ordinary:
+                raise RegistrationError("the file has no ordinary table with this name")
+            tables[fold(name)] = _describe(db, name)
+        except RegistrationError as error:
+            reasons[name] = str(error)
+    linked = {each.name: replace(each, references=_references(db, each, tables, hints)) for each in tables.values()}
+    return [linked[name] for name in _parents_first(linked)], reasons
+
+
+def suspected_references(tables: Collection[AppTable], parent: AppTable, hints: Mapping[str, str]) -> list[tuple[AppTable, str]]:
+    """Return the columns that are named as if they held `parent`'s ids, but are not declared to."""
+    word = _letters(parent.name.rpartition("_")[2])
+    stems = {_letters(parent.name), word, word.removesuffix("s"), word.removesuffix("es"), re.sub("ies$", "y", word)}
+    endings = tuple(stem + "id" for stem in stems if stem)
+
+    def is_suspect(table: AppTable, column: Column) -> bool:
+        name = _letters(column.name)
+        if table is parent and column.name in table.key_names:
+            return False
+        if f"{table.name}.{column.name}" in hints or any(column.name in each.columns for each in table.references):
+            return False
+        numeric = column.affinity in (*_NUMERIC, Affinity.BLOB)
+        own_parent = table is parent and name in ("parent", "parentid")
+        return numeric and (own_parent or name in stems or name.endswith(endings) or name == parent.name[0] + "id")
+
+    return [(t, column.name) for t in tables for column in (*t.key, *t.columns.values()) if is_suspect(t, column)]
+
+
+def _letters(name: str) -> str:
+    return fold(name).replace("_", "")
+
+
+def _describe(db: sqlite3.Connection, name: str) -> AppTable:
+    (sql,) = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?", (name,)).fetchone()
+    if isinstance(sql, UnreadableText):
+        raise RegistrationError("its definition is not UTF-8")
+    (strict,) = db.execute("SELECT strict FROM pragma_table_list(?) WHERE schema = 'main'", (name,)).fetchone()
+    rows = db.execute(
+        "SELECT name, type, \"notnull\", dflt_value, pk, hidden FROM pragma_table_xinfo(?, 'main')", (name,)
+    ).fetchall()
+    stored = {row[0]: column_of(row, strict=bool(strict)) for row in rows if not row[5]}
+    declared_key = tuple(row[0] for row in sorted(rows, key=lambda row: row[4]) if row[4])
+    uniques = list(_uniques(db, name, stored))
+    rowid_key = bool(declared_key) and not any(each.is_key for each in uniques)
+    if rowid_key:
+        uniques.append(Unique((quote(declared_key[0]),), ("BINARY",), declared_key, is_key=True))
+    key = _choose_key(uniques, stored)
+    assert key.columns is not None
+    others = [each for each in uniques if (each.terms, each.collations) != (key.terms, key.collations)]
+    generated = sql_text.computed_names(sql, "AS")
+    checked = sql_text.computed_names(sql, "CHECK")
+    claimed = sql_text.names_in(" ".join(part or "" for each in others for part in (*each.terms, each.condition)))
+    derived = {fold(row[0]) for row in rows if row[5]}
+
+    def read_by(words: set[str]) -> frozenset[str]:
+        words = words | generated if words & derived else words
+        return frozenset(column for column in stored if fold(column) in words)
+
+    table = AppTable(
+        name=name,
+        sql=sql,
+        key=tuple(stored[column] for column in key.columns),
+        columns={column: each for column, each in stored.items() if column not in key.columns},
+        uniques=(key, *others),
+        rowid_key=rowid_key,
+        checked=read_by(checked),
+        claimed=read_by(claimed),
+        needs_evaluation=bool(checked or strict or derived),
+    )
+    _check_names(table)
+    _check_writable(db, table)
+    if derived and (missing := generated.intersection(map(fold, RowChecks(table).missing_code))):
+        raise RegistrationError(f"a generated column needs the application's own function {min(missing)}")
+    return table
+
+
+def _uniques(db: sqlite3.Connection, table: str, stored: Mapping[str, Column]) -> Iterator[Unique]:
+    indexes = db.execute(
+        'SELECT i.name, origin, sql FROM pragma_index_list(?, \'main\') AS i LEFT JOIN sqlite_master AS m USING (name)'
+        ' WHERE "unique" ORDER BY i.name',
+        (table,),
+    ).fetchall()
+    for name, origin, sql in indexes:
+        if isinstance(sql, UnreadableText):
+            raise RegistrationError("the definition of one of its UNIQUE indexes is not UTF-8")
+        parts = db.execute("SELECT name, upper(coll) FROM pragma_index_xinfo(?, 'main') WHERE key", (name,)).fetchall()
+        names, collations = zip(*parts, strict=True)
+        if unknown := set(collations).difference(_COLLATIONS):
+            raise RegistrationError(f"one of its indexes uses the application's own collation {min(unknown)}")
+        terms, condition = sql_text.index_parts(sql) if sql else (names, None)
+        plain = condition is None and all(column in stored for column in names)
+        quoted = tuple(term if column is None else quote(column) for term, column in zip(terms, names, strict=True))
+        yield Unique(quoted, collations, names if plain else None, condition, is_key=origin == "pk")
+
+
+def _choose_key(uniques: Sequence[Unique], stored: Mapping[str, Column]) -> Unique:
+    """Return the primary key, or else a unique index that covers every row."""
+    for each in sorted(uniques, key=lambda each: (not each.is_key, each.terms)):
+        if each.columns and (each.is_key or all(stored[name].not_null for name in each.columns)):
+            return replace(each, is_key=True)
+    raise RegistrationError("it has no primary key, so its rows cannot be identified across devices")
+
+
+def _check_names(table: AppTable) -> None:
+    if len(table.key) > KEY_COLUMNS:
+        raise RegistrationError(f"it has {len(table.key)} key columns, and the limit is {KEY_COLUMNS}")
+    if any(column.affinity is Affinity.REAL for column in table.key):
+        raise RegistrationError("its key is a floating-point number")
+    if table.name.count(".") > 1 or not all(table.name.split(".")):
+        raise RegistrationError("its name cannot be read as NAME or SCHEMA.NAME")
+    keyed = (token_name(table.name), token_name(table.key[0].name)) if table.rowid_key else (table.name,)
+    for name in (*keyed, *table.names):
+        if not 0 < len(name.encode()) <= NAME_BYTES:
+            raise RegistrationError(f"the name {name[:40]!r} is empty or too long")
+
+
+def _check_writable(db: sqlite3.Connection, table: AppTable) -> None:
+    """Raise RegistrationError if an index needs code that only the application has."""
+    try:
+        indexes = "SELECT name, sql FROM sqlite_master WHERE type = 'index' AND tbl_name = ?"
+        for name, sql in db.execute(indexes, (table.name,)).fetchall():
+            if isinstance(sql, UnreadableText):
+                continue
+            terms, condition = sql_text.index_parts(sql) if sql else ([], None)
+            db.execute(f"EXPLAIN SELECT {', '.join([*terms, condition or '1'])} FROM {table.quoted}")  # noqa: S608
+            for (collation,) in db.execute("SELECT coll FROM pragma_index_xinfo(?, 'main')", (name,)).fetchall():
+                db.execute(f"EXPLAIN SELECT '' = '' COLLATE {quote(collation)}")
+    except sqlite3.OperationalError as error:
+        raise RegistrationError(f"one of its indexes needs the application's own code ({error})") from error
+
+
+def _references(
+    db: sqlite3.Connection, table: AppTable, tables: Mapping[str, AppTable], hints: Mapping[str, str]
+) -> tuple[Reference, ...]:
+    """Return the foreign keys to synced tables. Those that SQLite itself could not check are left out."""
+    rows: list[Sequence[Any]] = db.execute(
+        'SELECT id, "table", on_delete, "from", "to" FROM pragma_foreign_key_list(?, \'main\') ORDER BY id, seq',
+        (table.name,),
+    ).fetchall()
+    rows += [(name, hints[name], "", column, None) for column in table.names if hints.get(name := f"{table.name}.{column}")]
+    own = {fold(name): name for name in table.names}
+    found: dict[str, Reference] = {}
+    for (_, parent_text, on_delete), parts in groupby(rows, lambda row: tuple(row[:3])):
+        children, targets = zip(*((own.get(fold(row[3])), row[4]) for row in parts), strict=True)
+        parent = tables.get(fold(parent_text))
+        if parent is None or None in children:
+            continue
+        by_target = dict(zip(map(fold, parent.key_names if None in targets else targets), children, strict=False))
+        declared = {column.name: column for column in (*parent.key, *parent.columns.values())}
+        for target in parent.uniques:
+            if target.columns and set(map(fold, target.columns)) == by_target.keys():
+                columns = tuple(by_target[fold(name)] for name in target.columns)
+                integers = tuple(declared[name].affinity in _NUMERIC for name in target.columns)
+                found.setdefault(parent_name(columns), Reference(columns, parent.name, target, on_delete, integers))
+    return tuple(reference for cell, reference in found.items() if len(cell.encode()) <= NAME_BYTES)
+
+
+def _parents_first(tables: Mapping[str, AppTable]) -> list[str]:
+    parents = {name: sorted({each.parent for each in table.references} - {name}) for name, table in tables.items()}
+    while True:
+        try:
+            return list(TopologicalSorter(parents).static_order())
+        except CycleError as error:
+            parent, child = error.args[1][:2]
+            parents[child].remove(parent)

@@ -1,0 +1,197 @@
+"""What adoption adds to a file, and `release` removes: two tables, capture triggers and AUTOINCREMENT.
+
+A trigger records only the table, the key and the time, in the same transaction as the write. It names no other column,
+or DROP COLUMN would fail, and uses only syntax from SQLite 3.8, because every program that opens the file parses it.
+"""
+
+from __future__ import annotations
+
+import re
+import sqlite3
+from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import Any, Final
+
+from meshnode.errors import BusyError, StoreError
+from meshnode.features.adoption.file import sql_text
+from meshnode.features.adoption.file.app_file import DELETED, INSERTED, NOTES, POSITION, WRITTEN, has_table
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.store.tables.affinity import Affinity
+from meshnode.store.tables.definition import Column, quote
+
+AUTOINCREMENT: Final = " AUTOINCREMENT/*meshnode*/"  # the comment lets `release` find it, in a copy of the file too
+_TRIGGER: Final = re.compile("meshnode_capture_[0-9]+_(insert|update|move|delete)")
+_OWN_TABLES: Final = {
+    NOTES: "(seq INTEGER PRIMARY KEY, tbl INTEGER, kind INTEGER, at REAL, k0)",
+    POSITION: "(mesh_id BLOB, file_id BLOB, count INTEGER, random BLOB, at_ms INTEGER)",
+}
+
+Catalog = Mapping[tuple[str, Any], Any]
+
+
+def is_capture_trigger(name: object) -> bool:
+    """Return whether a trigger is the node's. An application's trigger may share the prefix."""
+    return isinstance(name, str) and _TRIGGER.fullmatch(name) is not None
+
+
+def has_traces(catalog: Catalog) -> bool:
+    """Return whether the file is or was adopted."""
+    return any(
+        name in _OWN_TABLES or is_capture_trigger(name) or (isinstance(sql, str) and AUTOINCREMENT in sql)
+        for (_, name), sql in catalog.items()
+    )
+
+
+def check_names_free(catalog: Catalog) -> None:
+    """Raise StoreError if the application uses the name of one of the node's tables."""
+    for (_, name), sql in catalog.items():
+        own = sql_text.fold(name) if isinstance(name, str) else ""
+        if own in _OWN_TABLES and not (isinstance(sql, str) and sql.startswith(_create(own)[:-1])):
+            raise StoreError(f"the name {name!r} is reserved for the node: rename or drop it first")
+
+
+def is_watched(catalog: Catalog, table: AppTable) -> bool:
+    """Return whether all of a table's capture triggers are installed and unmodified."""
+    return all(catalog.get(("trigger", name)) == sql for name, sql in _triggers(table).items())
+
+
+def is_installed(catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> bool:
+    """Return whether `install` would change nothing."""
+    triggers = {name: sql for (_, name), sql in catalog.items() if is_capture_trigger(name)}
+    return (
+        all(("table", name) in catalog for name in _OWN_TABLES)
+        and triggers == {name: sql for table in tables for name, sql in _triggers(table).items()}
+        and not any(map(lacks_autoincrement, numbered))
+    )
+
+
+def lacks_autoincrement(table: AppTable) -> bool:
+    """Return whether SQLite ignores `sqlite_sequence` when it numbers the table's rows."""
+    return not sql_text.has_keyword(table.sql, "AUTOINCREMENT")
+
+
+def install(db: sqlite3.Connection, catalog: Catalog, tables: Sequence[AppTable], numbered: Collection[AppTable]) -> None:
+    """Capture the writes to `tables` and no others, and give `numbered` AUTOINCREMENT. Needs the write lock."""
+    check_names_free(catalog)
+    create_own_tables(db, max((len(table.key) for table in tables), default=1))
+    wanted = {name: sql for table in tables for name, sql in _triggers(table).items()}
+    for (_, name), sql in catalog.items():
+        if is_capture_trigger(name) and wanted.get(name) != sql:
+            db.execute(f"DROP TRIGGER main.{name}")
+    for name, sql in wanted.items():
+        if catalog.get(("trigger", name)) != sql:
+            db.execute(sql)
+    if lacking := list(filter(lacks_autoincrement, numbered)):
+        db.execute("CREATE TABLE meshnode_sequence (no INTEGER PRIMARY KEY AUTOINCREMENT)")  # creates sqlite_sequence
+        db.execute("DROP TABLE meshnode_sequence")
+        with _editing_schema(db):
+            for table in lacking:
+                at = sql_text.autoincrement_offset(table.sql)
+                sql = table.sql[:at] + AUTOINCREMENT + table.sql[at:]
+                db.execute("UPDATE sqlite_master SET sql = ? WHERE type = 'table' AND name = ?", (sql, table.name))
+
+
+def create_own_tables(db: sqlite3.Connection, key_columns: int) -> None:
+    """Create the node's tables if they are missing, with room for keys of this length."""
+    for name in _OWN_TABLES:
+        if not has_table(db, name):
+            db.execute(_create(name))
+    have = {row[1] for row in db.execute("PRAGMA main.table_info(meshnode_notes)")}
+    for column in (f"k{at}" for at in range(key_columns)):
+        if column not in have:
+            db.execute(f"ALTER TABLE meshnode_notes ADD COLUMN {column}")
+
+
+def drop_triggers(db: sqlite3.Connection) -> None:
+    """Drop the capture triggers."""
+    for (name,) in db.execute("SELECT name FROM main.sqlite_master WHERE type = 'trigger'").fetchall():
+        if is_capture_trigger(name):
+            db.execute(f"DROP TRIGGER main.{name}")
+
+
+def uninstall(db: sqlite3.Connection) -> None:
+    """Undo `install`. Needs the write lock."""
+    drop_triggers(db)
+    for name in _OWN_TABLES:
+        db.execute(f"DROP TABLE IF EXISTS main.{name}")
+    edited = "FROM sqlite_master WHERE type = 'table' AND instr(sql, ?1)"
+    if not db.execute(f"SELECT 1 {edited}", (AUTOINCREMENT,)).fetchall():
+        return
+    db.execute(f"DELETE FROM sqlite_sequence WHERE name IN (SELECT name {edited})", (AUTOINCREMENT,))  # noqa: S608
+    with _editing_schema(db):
+        db.execute("UPDATE sqlite_master SET sql = replace(sql, ?1, '') WHERE instr(sql, ?1)", (AUTOINCREMENT,))
+    definitions = db.execute("SELECT sql FROM sqlite_master WHERE type = 'table'").fetchall()
+    if all(isinstance(sql, str) and not sql_text.has_keyword(sql, "AUTOINCREMENT") for (sql,) in definitions):
+        with _editing_schema(db):  # SQLite refuses to drop this table under its own name
+            db.execute(
+                "UPDATE sqlite_master SET name = ?1, tbl_name = ?1, sql = 'CREATE TABLE ' || ?1 || '(name, seq)'"
+                " WHERE name = 'sqlite_sequence'",
+                ("meshnode_sequence",),
+            )
+        db.execute("DROP TABLE meshnode_sequence")
+
+
+def journal_mode(db: sqlite3.Connection) -> str:
+    """Return `wal` or `delete`, the only modes that a file remembers."""
+    return str(db.execute("PRAGMA journal_mode").fetchall()[0][0])
+
+
+def use_wal(db: sqlite3.Connection) -> None:
+    """Switch to WAL mode, in which capture does not block the application."""
+    if journal_mode(db) != "wal" and db.execute("PRAGMA journal_mode = WAL").fetchall() != [("wal",)]:
+        raise BusyError("the database cannot be switched to WAL mode: it must be on a local disk")
+
+
+def restore_journal_mode(db: sqlite3.Connection, mode: str) -> None:
+    """Empty the WAL and leave WAL mode if the file was not in it, unless another program has the file open."""
+    with suppress(sqlite3.OperationalError):
+        db.execute("PRAGMA busy_timeout = 0")
+        db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()
+        if mode != "wal":
+            db.execute("PRAGMA journal_mode = DELETE").fetchall()
+
+
+@contextmanager
+def _editing_schema(db: sqlite3.Connection) -> Iterator[None]:
+    """Allow edits that leave the stored rows valid (https://www.sqlite.org/lang_altertable.html §7)."""
+    ((version,),) = db.execute("PRAGMA schema_version").fetchall()
+    db.execute("PRAGMA writable_schema = ON")
+    try:
+        yield
+        db.execute(f"PRAGMA schema_version = {version + 1}")
+    finally:
+        db.execute("PRAGMA writable_schema = RESET")
+    db.execute("SELECT count(*) FROM sqlite_master").fetchall()  # parses the new schema while it can be rolled back
+
+
+def _create(name: str) -> str:
+    return f"CREATE TABLE {name} {_OWN_TABLES[name]}"
+
+
+def _triggers(table: AppTable) -> dict[str, str]:
+    keys = [*map(quote, table.key_names), *(("rowid", "oid", "_rowid_") if table.rowid_key else ())]
+    moved = " OR ".join(map(_differs, table.key))
+    parts = {
+        "insert": ("INSERT", "", _note(table, "NEW", INSERTED)),
+        "update": ("UPDATE", "", _note(table, "NEW", WRITTEN)),
+        "move": (f"UPDATE OF {', '.join(keys)}", f"WHEN ({moved}) ", _note(table, "OLD", DELETED)),
+        "delete": ("DELETE", "", _note(table, "OLD", DELETED)),
+    }
+    prefix = f"meshnode_capture_{table.number}_"
+    return {
+        prefix + name: f"CREATE TRIGGER {prefix}{name} AFTER {event} ON {quote(table.name)} {when}BEGIN {note}; END"
+        for name, (event, when, note) in parts.items()
+    }
+
+
+def _note(table: AppTable, row: str, kind: int) -> str:
+    places = ", ".join(f"k{at}" for at in range(len(table.key)))
+    values = ", ".join(f"{row}.{quote(name)}" for name in table.key_names)
+    return f"INSERT INTO {NOTES} (tbl, kind, at, {places}) VALUES ({table.number}, {kind}, julianday(), {values})"  # noqa: S608
+
+
+def _differs(column: Column) -> str:
+    """Build the test for a changed key. Without affinity, types must be compared too, since 1 IS 1.0."""
+    name = quote(column.name)
+    exact = f" OR typeof(OLD.{name}) <> typeof(NEW.{name})" if column.affinity is Affinity.BLOB else ""
+    return f"OLD.{name} IS NOT NEW.{name} COLLATE BINARY{exact}"

@@ -1,0 +1,134 @@
+"""The few parts of CREATE statements that SQLite's pragmas do not report.
+
+SQLite has already accepted every statement seen here, so a tokenizer that tracks parentheses is enough.
+"""
+
+from __future__ import annotations
+
+import re
+from collections.abc import Iterator, Sequence
+from typing import Final, NamedTuple
+
+_TOKEN: Final = re.compile(
+    r"""(?P<skip>\s+|--[^\n]*|/\*.*?(?:\*/|\Z))
+    |'(?:[^']|'')*'|"(?:[^"]|"")*"|`(?:[^`]|``)*`|\[[^]]*\]
+    |[\w$\x80-\U0010ffff]+|.""",
+    re.DOTALL | re.VERBOSE,
+)
+_ASCII_LOWER: Final = {code: code + 32 for code in range(ord("A"), ord("Z") + 1)}
+_CONFLICT_CLAUSE: Final = 3  # tokens in `ON CONFLICT IGNORE`
+
+
+def fold(name: str) -> str:
+    """Return a name as SQLite compares it: only ASCII letters lose their case."""
+    return name.translate(_ASCII_LOWER)
+
+
+class _Token(NamedTuple):
+    word: str  # upper case and still quoted, so that only a keyword equals a keyword
+    name: str  # unquoted and folded
+    start: int
+    end: int
+    depth: int  # a parenthesis has the depth of its surroundings
+
+
+class Trigger(NamedTuple):
+    """A trigger, split into its header and the statements of its body."""
+
+    header: str  # from the trigger's name up to and including BEGIN
+    steps: list[tuple[str | None, str]]  # the folded name of the table that each writes, if any, and its SQL
+
+
+def has_keyword(sql: str, keyword: str) -> bool:
+    """Return whether a word occurs outside strings, comments and quoted names."""
+    return any(token.word == keyword for token in _tokens(sql))
+
+
+def names_in(sql: str) -> set[str]:
+    """Return the folded words of an expression, which include the columns that it reads."""
+    return {token.name for token in _tokens(sql)}
+
+
+def computed_names(create_table: str, keyword: str) -> set[str]:
+    """Return the folded words in the parentheses after each `keyword`, which is CHECK or AS."""
+    tokens = _tokens(create_table)
+    starts = [at + 1 for at, token in enumerate(tokens[:-1]) if token.word == keyword and tokens[at + 1].word == "("]
+    return {token.name for start in starts for token in tokens[start : _closing(tokens, start)]}
+
+
+def index_parts(create_index: str) -> tuple[list[str], str | None]:
+    """Return an index's expressions without their sort orders, and its WHERE condition."""
+    tokens = _tokens(create_index)
+    start = next(at for at, token in enumerate(tokens) if token.word == "(")
+    end = _closing(tokens, start)
+    terms = [term[:-1] if term[-1].word in ("ASC", "DESC") else term for term in _split(tokens[start + 1 : end], ",", 1)]
+    condition = tokens[end + 2 :]
+    return [_text(create_index, term) for term in terms], _text(create_index, condition) if condition else None
+
+
+def split_trigger(create_trigger: str) -> Trigger:
+    """Split a trigger as `sqlite_master` stores it, which always begins with CREATE TRIGGER."""
+    tokens = _tokens(create_trigger)
+    first_words = ("INSERT", "REPLACE", "UPDATE", "DELETE", "SELECT", "WITH", "VALUES")
+    begin = next(at for at, token in enumerate(tokens) if token.word == "BEGIN" and tokens[at + 1].word in first_words)
+    body = tokens[begin + 1 : max(at for at, token in enumerate(tokens) if token.word == "END")]
+    steps = [(_written_table(step), _text(create_trigger, step)) for step in _split(body, ";", 0)]
+    return Trigger(_text(create_trigger, tokens[2 : begin + 1]), steps)
+
+
+def autoincrement_offset(create_table: str) -> int:
+    """Return where AUTOINCREMENT belongs in the definition of a table whose key is a rowid alias."""
+    tokens = _tokens(create_table)
+    at = next(at for at, token in enumerate(tokens) if token.word == "PRIMARY") + 1
+    if tokens[at + 1].word == "(":
+        return tokens[_closing(tokens, at + 1) - 1].end
+    if tokens[at + 1].word == "ASC":
+        at += 1
+    if tokens[at + 1].word == "ON":
+        at += _CONFLICT_CLAUSE
+    return tokens[at].end
+
+
+def _tokens(sql: str) -> list[_Token]:
+    tokens, depth = [], 0
+    for match in _TOKEN.finditer(sql):
+        if match["skip"] is None:
+            text = match[0]
+            depth -= text == ")"
+            tokens.append(_Token(text.upper(), fold(_unquoted(text)), match.start(), match.end(), depth))
+            depth += text == "("
+    return tokens
+
+
+def _unquoted(text: str) -> str:
+    if text[0] in "'\"`":
+        return text[1:-1].replace(text[0] * 2, text[0])
+    return text[1:-1] if text[0] == "[" else text
+
+
+def _closing(tokens: Sequence[_Token], opening: int) -> int:
+    return next(at for at in range(opening + 1, len(tokens)) if tokens[at].depth == tokens[opening].depth)
+
+
+def _split(tokens: Sequence[_Token], separator: str, depth: int) -> Iterator[list[_Token]]:
+    part: list[_Token] = []
+    for token in tokens:
+        if token.word == separator and token.depth == depth:
+            yield part
+            part = []
+        else:
+            part.append(token)
+    if part:
+        yield part
+
+
+def _text(sql: str, tokens: Sequence[_Token]) -> str:
+    return sql[tokens[0].start : tokens[-1].end]
+
+
+def _written_table(step: Sequence[_Token]) -> str | None:
+    if step[0].word == "UPDATE":
+        return step[3 if step[1].word == "OR" else 1].name
+    if step[0].word in ("INSERT", "REPLACE", "DELETE"):
+        return step[next(at for at, token in enumerate(step) if token.word in ("INTO", "FROM")) + 1].name
+    return None

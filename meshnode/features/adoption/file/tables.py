@@ -1,0 +1,135 @@
+"""The definition of an application's table: its columns, its key and the constraints that sync must respect."""
+
+from __future__ import annotations
+
+import zlib
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from functools import cached_property
+from typing import Any, Final, TypeAlias
+
+import msgspec
+
+from meshnode.codec.digest import blake3_256
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.model.tokens import parent_name
+from meshnode.store.tables.definition import Column, quote
+
+Values: TypeAlias = dict[str, Any]
+"""A row's values, by column."""
+
+_CLAIM_BYTES: Final = 48  # a longer claim is hashed
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+
+
+@dataclass(frozen=True)
+class Unique:
+    """A primary key or a unique index."""
+
+    terms: tuple[str, ...]  # SQL expressions
+    collations: tuple[str, ...]
+    columns: tuple[str, ...] | None  # None unless every term is a stored column and every row is indexed
+    condition: str | None = None
+    is_key: bool = False
+
+    @cached_property
+    def _number(self) -> int:
+        return 0 if self.is_key else zlib.crc32(repr((self.terms, self.collations, self.condition)).encode())
+
+    def claim(self, values: Sequence[Any]) -> bytes | None:
+        """Return bytes that are equal for two rows exactly if this index forbids both, or None if a value is null."""
+        if None in values:
+            return None
+        claim = _encode([self._number, *map(_comparable, values, self.collations)])
+        return claim if len(claim) <= _CLAIM_BYTES else blake3_256(claim)
+
+
+@dataclass(frozen=True)
+class Reference:
+    """A foreign key. `columns` are in the order of the parent's index."""
+
+    columns: tuple[str, ...]
+    parent: str
+    target: Unique
+    on_delete: str
+    integers: tuple[bool, ...]  # whether the parent's column would turn '7' into 7
+
+    @cached_property
+    def cell(self) -> str:
+        """The replicated cell that says which row the columns refer to."""
+        return parent_name(self.columns)
+
+    @property
+    def parent_columns(self) -> tuple[str, ...]:
+        assert self.target.columns is not None
+        return self.target.columns
+
+    def wanted(self, row: Mapping[str, Any]) -> list[Any]:
+        """Return the values that the parent must have."""
+        return [_as_integer(row.get(name)) if cast else row.get(name) for name, cast in zip(self.columns, self.integers, strict=True)]
+
+
+@dataclass(frozen=True)
+class AppTable:
+    """A table that can sync."""
+
+    name: str
+    sql: str
+    key: tuple[Column, ...]
+    columns: dict[str, Column]  # the others, without generated ones
+    uniques: tuple[Unique, ...]  # the key comes first
+    rowid_key: bool
+    checked: frozenset[str]  # the columns that a CHECK reads
+    claimed: frozenset[str]  # the columns that a unique index reads
+    needs_evaluation: bool  # only SQLite can tell whether a row is valid
+    references: tuple[Reference, ...] = ()
+
+    @cached_property
+    def quoted(self) -> str:
+        return "main." + quote(self.name)
+
+    @cached_property
+    def key_names(self) -> tuple[str, ...]:
+        return tuple(column.name for column in self.key)
+
+    @cached_property
+    def names(self) -> tuple[str, ...]:
+        """All stored columns, key first."""
+        return (*self.key_names, *self.columns)
+
+    @cached_property
+    def number(self) -> int:
+        """Identifies the table in capture notes, on every device alike."""
+        return zlib.crc32(self.name.encode()) >> 1
+
+    @cached_property
+    def key_condition(self) -> str:
+        """A WHERE condition that finds a row by its key, with the key's own collations."""
+        key = self.uniques[0]
+        return " AND ".join(f"{term} = ? COLLATE {name}" for term, name in zip(key.terms, key.collations, strict=True))
+
+    def key_of(self, row: Mapping[str, Any]) -> tuple[Any, ...]:
+        """Return a row's key values."""
+        return tuple([row.get(name) for name in self.key_names])
+
+
+def same_value(one: Any, other: Any) -> bool:
+    """Return whether SQLite stores two values alike. In Python, 1 equals 1.0."""
+    return type(one) is type(other) and bool(one == other)
+
+
+def differing(one: Mapping[str, Any], other: Mapping[str, Any], names: Sequence[str] | Mapping[str, Any]) -> list[str]:
+    """Return the columns among `names` in which two rows differ. A missing column counts as null."""
+    return [name for name in names if not same_value(one.get(name), other.get(name))]
+
+
+def _comparable(value: Any, collation: str) -> Any:
+    if type(value) is str:
+        return fold(value) if collation == "NOCASE" else value.rstrip(" ") if collation == "RTRIM" else value
+    return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value
+
+
+def _as_integer(value: Any) -> Any:
+    if type(value) is str and value.isascii() and value.isdigit() and len(value) <= 18:
+        return int(value)
+    return int(value) if type(value) is float and value.is_integer() and abs(value) < 2**63 else value

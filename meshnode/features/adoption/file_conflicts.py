@@ -1,0 +1,161 @@
+"""Conflicts that arise in an adopted file: rows that it hides, and values that it could not keep.
+
+They are listed and resolved together with the engine's conflicts. An open one is never dropped, because it may have the
+only copy of a value. This module does not load the engine.
+"""
+
+from __future__ import annotations
+
+from typing import Any, Final, NamedTuple
+
+import msgspec
+
+from meshnode.codec.digest import blake3_256
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
+from meshnode.model.conflict import ID_BYTES, SITE_OF_RANK, Status
+from meshnode.model.hlc import Hlc, Rank, rank_bytes
+from meshnode.store.sqlite import meta
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.pending_rows import RowId
+
+VALUE: Final = "value"
+"""The kind of conflict in which one of two values lost. The other kinds say why a row is hidden or invalid."""
+
+_CLOSED_KEPT: Final = 10_000
+_INACTIVE, _ACTIVE, _AWAITS_REPAIR = range(3)
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+
+
+class Version(msgspec.Struct, frozen=True, array_like=True):
+    """One side of a conflict: a cell's value, a row's values, or None for a delete."""
+
+    rank: Rank
+    value: Any
+
+    @classmethod
+    def local(cls, site: bytes, at_ms: int, value: Any) -> Version:
+        """Return a version that was in the file and has no event."""
+        return cls(rank_bytes(Hlc(max(at_ms, 0), 0), site, bytes(32)), value)
+
+    @property
+    def site(self) -> bytes:
+        return self.rank[SITE_OF_RANK]
+
+
+class Detail(msgspec.Struct, frozen=True):
+    """What a conflict is about. If a row is hidden, it is the `first` side."""
+
+    kind: str
+    first: Version
+    second: Version
+    column: str | None = None
+    text: str = ""
+    rival: bytes | None = None  # the key of the row that is shown instead
+
+
+class FileConflict(NamedTuple):
+    """A stored conflict."""
+
+    id: bytes
+    row: RowId
+    status: Status
+    active: bool  # the row is still hidden or invalid
+    change: int
+    recorded_ms: int
+    detail: Detail
+
+
+def keep_value(tx: Tx, row: RowId, column: str | None, ours: Version, theirs: Version, now_ms: int) -> None:
+    """Record that only one of two concurrent values could be kept."""
+    conflict_id = _id(row, VALUE, column, ours.value, theirs.rank)
+    if not _select(tx, "id = ?", conflict_id):
+        _save(tx, conflict_id, row, Status.OPEN, _INACTIVE, now_ms, Detail(VALUE, ours, theirs, column))
+
+
+def set_problem(
+    tx: Tx, row: RowId, detail: Detail | None, now_ms: int, *, status: Status = Status.OPEN, awaits_repair: bool = False
+) -> None:
+    """Record why a row is hidden or invalid, or with None that it no longer is. A user's decision on it is kept."""
+    conflict_id = None if detail is None else _id(row, detail.kind, detail.rival)
+    known = {each.id: each for each in _select(tx, "table_no = ? AND key = ? AND active", *row)}
+    for each in known.values():
+        if each.id != conflict_id:
+            _save(tx, each.id, row, Status.RESOLVED, _INACTIVE, each.recorded_ms, each.detail)
+    if detail is None or conflict_id is None:
+        return
+    active, before = _AWAITS_REPAIR if awaits_repair else _ACTIVE, known.get(conflict_id)
+    if before is None:
+        _save(tx, conflict_id, row, status, active, now_ms, detail)
+    elif _encode(before.detail) != _encode(detail):
+        _save(tx, conflict_id, row, before.status, active, before.recorded_ms, detail)
+    else:
+        tx.execute("UPDATE meshnode_file_conflicts SET active = ?1 WHERE id = ?2 AND active <> ?1", (active, conflict_id))
+
+
+def set_status(tx: Tx, conflict_id: bytes, status: Status) -> None:
+    """Record the user's decision."""
+    sql = "UPDATE meshnode_file_conflicts SET status = ?, change = ? WHERE id = ?"
+    tx.execute(sql, (status.value, _next_change(tx), conflict_id))
+
+
+def any_active(tx: Tx) -> bool:
+    """Return whether any file hides a row."""
+    return tx.execute("SELECT 1 FROM meshnode_file_conflicts WHERE active LIMIT 1").fetchone() is not None
+
+
+def awaiting_repair(tx: Tx) -> list[RowId]:
+    """Return the rows that this device will repair as soon as it can."""
+    return list(tx.execute("SELECT table_no, key FROM meshnode_file_conflicts WHERE active = 2"))
+
+
+def find_by_prefix(tx: Tx, text: str) -> list[FileConflict]:
+    """Return up to two conflicts whose hexadecimal IDs start with `text`."""
+    found = _select(tx, "id >= ? ORDER BY id LIMIT 2", bytes.fromhex(text.ljust(2 * ID_BYTES, "0")))
+    return [each for each in found if each.id.hex().startswith(text)]
+
+
+def page(tx: Tx, *, table_no: int | None, everything: bool, limit: int) -> list[FileConflict]:
+    """Return the latest conflicts, newest first. Closed ones are included only with `everything`."""
+    where = "(?1 OR status = 'open') AND (?2 IS NULL OR table_no = ?2) ORDER BY change DESC LIMIT ?3"
+    return _select(tx, where, everything, table_no, limit)
+
+
+def changed_after(tx: Tx, change: int, limit: int) -> list[FileConflict]:
+    """Return the conflicts changed after a sequence number, in order of their last change."""
+    return _select(tx, "change > ? ORDER BY change LIMIT ?", change, limit)
+
+
+def count_open(tx: Tx) -> int:
+    """Count the open conflicts."""
+    return int(tx.execute("SELECT count(*) FROM meshnode_file_conflicts WHERE status = 'open'").fetchone()[0])
+
+
+def _id(row: RowId, *parts: Any) -> bytes:
+    return blake3_256(_encode([*row, *parts]))[:ID_BYTES]
+
+
+def _next_change(tx: Tx) -> int:
+    change = meta.read_counter(tx, meta.NEXT_CONFLICT_CHANGE)
+    meta.write(tx, meta.NEXT_CONFLICT_CHANGE, change + 1)
+    if change % _CLOSED_KEPT == 0:
+        sql = "DELETE FROM meshnode_file_conflicts WHERE status = 'resolved' AND NOT active AND change < ?"
+        tx.execute(sql, (change - _CLOSED_KEPT,))
+    return change
+
+
+def _save(tx: Tx, conflict_id: bytes, row: RowId, status: Status, active: int, now_ms: int, detail: Detail) -> None:
+    tx.execute(
+        "INSERT OR REPLACE INTO meshnode_file_conflicts VALUES (?, ?, ?, ?, ?, ?, ?, ?)",
+        (conflict_id, *row, status.value, active, _next_change(tx), now_ms, _encode(detail)),
+    )
+
+
+def _select(tx: Tx, where: str, *values: Any) -> list[FileConflict]:
+    rows = tx.execute(f"SELECT * FROM meshnode_file_conflicts WHERE {where}", values).fetchall()  # noqa: S608
+    try:
+        return [
+            FileConflict(each, (no, key), Status(status), bool(active), change, ms, msgspec.msgpack.decode(detail, type=Detail))
+            for each, no, key, status, active, change, ms, detail in rows
+        ]
+    except (msgspec.DecodeError, ValueError, TypeError) as error:
+        raise CorruptStateError(f"a conflict in the database cannot be read: {error}; {REPAIR_ADVICE}") from error

@@ -1,0 +1,158 @@
+"""Run the rounds of one adopted file from the event loop, whenever the file or the store changes."""
+
+from __future__ import annotations
+
+import asyncio
+import logging
+import time
+from collections.abc import Awaitable, Callable, Coroutine
+from pathlib import Path
+from typing import Any, Final, TypeVar
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import ClosedError
+from meshnode.features.adoption.working_copy import Step, WorkingCopy
+from meshnode.limits import CAPTURE_RETRY_S
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import CLOSED_MESSAGE
+from meshnode.store.sqlite.database import Tx
+from meshnode.util.file_watch import DatabaseWatch
+from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import run_in_thread_shielded
+
+T = TypeVar("T")
+
+LOG = logging.getLogger("meshnode.node")
+
+# A commit becomes visible some time after the WAL is written, possibly after an fsync, so a write is followed by polls.
+_POLLS_S: Final = (0.005, 0.02, 0.08, 0.3, 1.0)
+_IDLE_S: Final = 60.0
+_MAX_REST_S: Final = 0.1
+
+
+class LoopHost:
+    """Lets the thread of an adopted file call a node that runs on an event loop."""
+
+    def __init__(self, runtime: Runtime, caught_up: Callable[[], Awaitable[bool]]) -> None:
+        self.phase, self.done, self.total = "", 0, 0
+        self._runtime = runtime
+        self._caught_up = caught_up
+        self._loop = asyncio.get_running_loop()
+        self._cancelled = False
+
+    async def run(self, work: Callable[[], T]) -> T:
+        """Run blocking work on a thread. If the caller is cancelled, the work fails at its next call into the store."""
+        self._cancelled = False
+        running = asyncio.ensure_future(run_in_thread_shielded(work))
+        try:
+            return await asyncio.shield(running)
+        except asyncio.CancelledError:
+            self._cancelled = True
+            await asyncio.gather(running, return_exceptions=True)
+            raise
+
+    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+        async def transact() -> T:
+            storage = self._runtime.storage
+            position = storage.engine.context.next_position
+            result = await storage.transact(job)
+            if storage.engine.context.next_position != position:
+                self._runtime.peers.log_grew()
+            return result
+
+        return self._call(transact)
+
+    def caught_up(self) -> bool:
+        async def caught_up() -> bool:
+            return await self._caught_up()
+
+        return self._call(caught_up)
+
+    def progress(self, phase: str, done: int, total: int | None) -> None:
+        self.phase, self.done, self.total = (phase, self.done + done, self.total) if total is None else (phase, done, total)
+
+    def _call(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
+        if self._cancelled or self._loop.is_closed():
+            raise ClosedError(CLOSED_MESSAGE)
+        return asyncio.run_coroutine_threadsafe(work(), self._loop).result()
+
+
+class Follower:
+    """One adopted file of an open node."""
+
+    def __init__(self, runtime: Runtime, file_no: int, path: Path, host: LoopHost) -> None:
+        self.path = path
+        self.host = host
+        self.copy = WorkingCopy(file_no, path, host)
+        self.lock = asyncio.Lock()  # held while the file's thread runs
+        self._runtime = runtime
+        self._last = Step()
+        self._closed = False
+
+    async def step(self) -> Step:
+        """Run one round."""
+        async with self.lock:
+            step = Step() if self._closed else await self.host.run(self.copy.step)
+        if step.problem and step.problem != self._last.problem and not step.is_routine:
+            log_event(LOG, logging.WARNING, LogEvent.WORK_WAITS, work=f"syncing {self.path}", reason=step.problem)
+        self._last = step
+        return step
+
+    async def settle(self, deadline: float) -> Step:
+        """Run rounds until there is nothing left to do, or until a time of `time.monotonic`."""
+        while (step := await self.step()).more and time.monotonic() < deadline:
+            pass
+        return step
+
+    async def close(self) -> None:
+        """Wait for the current round, and run no more."""
+        async with self.lock:
+            self._closed = True
+
+    async def follow(self) -> None:
+        """Keep the file and the store in step until cancelled."""
+        wake = asyncio.Event()
+        relay = asyncio.create_task(self._relay_store_changes(wake))
+        try:
+            with DatabaseWatch(self.path, wake.set) as watch:
+                polls = 0
+                while True:
+                    seen, begun = (watch.stamp(), self._store_version()), time.monotonic()
+                    step = await self.step()
+                    took_s = time.monotonic() - begun
+                    if step.more or step.retry:  # give the application the lock, and the writer its other jobs
+                        await asyncio.sleep(min(took_s, _MAX_REST_S) if step.more else took_s)
+                    if not step.more:
+                        written = await self._wait(watch, wake, seen, self._next_poll_s(watch, step, polls))
+                        polls = 0 if written else polls + 1
+        finally:
+            relay.cancel()
+
+    def _next_poll_s(self, watch: DatabaseWatch, step: Step, polls: int) -> float:
+        uncertain = watch.has_wal() or step.retry
+        if polls < (len(_POLLS_S) if uncertain else 1):
+            return _POLLS_S[polls]
+        return CAPTURE_RETRY_S if uncertain else _IDLE_S
+
+    async def _wait(self, watch: DatabaseWatch, wake: asyncio.Event, seen: object, seconds: float) -> bool:
+        """Wait until the file or the store differs from `seen`, and return False if neither does in time."""
+        end = time.monotonic() + seconds
+        while (watch.stamp(), self._store_version()) == seen:
+            if (left := end - time.monotonic()) <= 0:
+                return False
+            wake.clear()
+            timer = asyncio.get_running_loop().call_later(min(left, watch.poll_s), wake.set)
+            try:
+                await wake.wait()
+            finally:
+                timer.cancel()
+        return True
+
+    def _store_version(self) -> tuple[int, int, int]:
+        context = self._runtime.storage.engine.context
+        return context.next_position, context.last_change, context.generation
+
+    async def _relay_store_changes(self, wake: asyncio.Event) -> None:
+        while True:
+            await self._runtime.storage.changed.listen().wait()
+            wake.set()

@@ -1,0 +1,252 @@
+"""Adopting a file and releasing it. This code blocks, like that of `WorkingCopy`."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Mapping, Sequence
+from dataclasses import dataclass
+from datetime import UTC, datetime
+from pathlib import Path
+
+from msgspec.structs import replace
+
+from meshnode.api.views.common import parse_table, table_text
+from meshnode.engine.core.context import Context
+from meshnode.errors import NotFoundError, RegistrationError, StoreError, UsageError
+from meshnode.features.adoption.file import app_file, schema, setup
+from meshnode.features.adoption.file.setup import Catalog
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.session import Host
+from meshnode.features.adoption.sync import bindings
+from meshnode.home.database_file import create_private, is_encrypted
+from meshnode.home.default_path import CONFIG
+from meshnode.model.tokens import plain_name
+from meshnode.limits import ID_BLOCK
+from meshnode.model.formatting import pluralize
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.connection import copy_pages
+from meshnode.store.sqlite.database import BUSY_MS, Tx, no_fault
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, Existing, FileOptions, FileState
+from meshnode.store.tables.definition import quote
+
+_BUSY_S = BUSY_MS / 1000
+
+
+@dataclass(frozen=True, slots=True, kw_only=True)
+class Request:
+    """The arguments of `adopt_file`, validated. None keeps what an earlier adoption of the file chose."""
+
+    tables: Sequence[str] = ()
+    local: Sequence[str] = ()
+    schema: str | None = None
+    own_numbers: bool = False
+    existing: Existing | None = None
+    references: Mapping[str, str] | None = None
+    id_block: int | None = None
+
+
+@dataclass(frozen=True, slots=True)
+class Proposal:
+    """What adopting a file would do."""
+
+    options: FileOptions
+    state: FileState
+    tables: list[str]  # by their names in the mesh
+    destinations: list[tuple[str, str]]  # the schema and replicated name of each table that was asked for
+    changes: list[str]
+    is_new: bool
+
+
+def check_adoptable(path: Path) -> None:
+    """Raise unless the path is a plain SQLite database."""
+    if not path.is_file():
+        raise NotFoundError(f"there is no database {path}")
+    if is_encrypted(path):
+        raise UsageError(
+            f"{path} is encrypted or is not a database, and cannot be adopted; to replicate encrypted data, copy it "
+            "into tables in the node's own database (`meshnode table add`)"
+        )
+
+
+def propose(host: Host, path: Path, known: AdoptedFile | None, request: Request, *, is_store: bool) -> Proposal:
+    """Work out what to sync, changing nothing. Raises RegistrationError if a table that was named cannot.
+
+    `is_store` says that the file is the node's own database.
+    """
+    active = known if known is not None and not known.state.released else None
+    options = _options(FileOptions() if active is None else active.options, request, is_new=active is None)
+    with app_file.open_file(path, _BUSY_S) as db, app_file.transaction(db):
+        catalog, stamp, journal = app_file.read_catalog(db), app_file.read_stamp(db), setup.journal_mode(db)
+        setup.check_names_free(catalog)
+        store_mesh = None if is_store else _old_store_mesh(db, path)
+        tables, local = _select(db, options, request, active.state.local if active else {})
+        _check_references(tables, request.references or {})
+    names = [table.name for table in tables]
+    added = [name for name in names if name not in options.tables]
+    options = replace(
+        options,
+        tables=sorted({*options.tables, *names} - set(request.local)),
+        own_numbers=sorted({*options.own_numbers, *(added if request.own_numbers else ())}),
+        journal_mode=options.journal_mode if active else journal,
+    )
+
+    def job(context: Context, tx: Tx) -> Proposal:
+        if store_mesh is not None and (store_mesh != context.mesh_id or (path.parent / CONFIG).exists()) and not known:
+            raise StoreError(f"the database {path} belongs to another node: release it there first")
+        primary = options.primary or not any(each.options.primary for each in adopted_files.read_all(tx))
+        if not is_store:
+            _check_clashes(context, tx, active and active.no, options, tables, local if primary and not active else {})
+        entries = {table.name: bindings.choose_entry(context, tx, options, table) for table in tables}
+        state = active.state if active else FileState(pristine=not setup.has_traces(catalog))
+        if added:
+            state.existing, state.modified_ms = Existing.ASK, app_file.modified_ms(path)
+            state.awaits_peer |= _has_joined(context)
+        if active is None and context.mesh_id in (store_mesh, stamp and stamp.mesh_id):
+            state.existing, state.awaits_peer = Existing.COPY, True
+        elif active is None and known is not None:
+            state.existing = Existing.RELEASED
+        state.existing, state.local = request.existing or state.existing, local
+        numbered = [table for table in tables if entries[table.name].name != plain_name(entries[table.name].name)]
+        return Proposal(
+            replace(options, primary=primary),
+            state,
+            sorted(entry.text for entry in entries.values()),
+            [(entries[name].schema, entries[name].name) for name in request.tables or names],
+            _changes(catalog, journal, tables, numbered),
+            is_new=active is None,
+        )
+
+    return host.transact(job)
+
+
+def back_up(host: Host, path: Path, folder: Path, now_ms: int) -> Path:
+    """Copy the file into a folder that only this user can read, and return the copy's path."""
+    stamp = datetime.fromtimestamp(now_ms / 1000, UTC).strftime("%Y%m%d-%H%M%S-%f")[:-3]
+    copy = folder / f"{path.stem}-{stamp}{path.suffix}"
+    try:
+        folder.mkdir(mode=0o700, exist_ok=True)
+        create_private(copy)
+        with app_file.open_file(path, _BUSY_S) as db:
+            copy_pages(sqlite3, db, copy, None, lambda done, total: host.progress("copying", done, total))
+    except BaseException as error:
+        copy.unlink(missing_ok=True)
+        if isinstance(error, OSError):
+            raise StoreError(f"cannot back up {path} in {folder}: {error.strerror}") from error
+        raise
+    return copy
+
+
+def release(host: Host, path: Path, file: AdoptedFile | None) -> list[str]:
+    """Stop syncing a file and remove what adoption added. Return the tables that no longer replicate.
+
+    The store lets go first. If the file is then left as it is, releasing it again finishes the job.
+    """
+
+    def job(context: Context, tx: Tx) -> list[str]:
+        assert file is not None
+        names = []
+        for no, binding in bindings.read_bindings(tx, file.no).items():
+            if binding.name not in file.options.created:
+                names.append(context.tables.numbered(tx, no).text)
+            bindings.unbind(context, tx, no, unregister=binding.name not in file.options.created)
+        adopted_files.save(tx, file.path, file.options, FileState(released=True))
+        return sorted(names)
+
+    options = FileOptions() if file is None else file.options
+    if file is not None and not path.exists():
+        return host.transact(job)
+    with app_file.open_file(path, _BUSY_S) as db:
+        with app_file.transaction(db, write=True):
+            if _old_store_mesh(db, path) and file is None:
+                raise StoreError(f"the database {path} belongs to another node: release it there")
+            tables = [] if file is None else host.transact(job)
+            for name in options.created if app_file.read_stamp(db) else ():
+                db.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
+            setup.uninstall(db)
+        setup.restore_journal_mode(db, options.journal_mode)
+    return tables
+
+
+def _options(before: FileOptions, request: Request, *, is_new: bool) -> FileOptions:
+    if request.schema is not None:
+        parse_table(f"{request.schema}.table")
+        if not is_new and request.schema != before.schema:
+            raise UsageError(f"the file is adopted under the schema {before.schema!r}: release it to change that")
+    if request.id_block is not None and not 16 <= request.id_block <= ID_BLOCK:
+        raise UsageError(f"the id block must be between 16 and {ID_BLOCK}, got {request.id_block}")
+    if synced := set(request.local).intersection(before.tables):
+        raise UsageError(f"table {min(synced)!r} already syncs: release the file to make it local")
+    return replace(
+        before,
+        schema=request.schema or before.schema,
+        references={**before.references, **(request.references or {})},
+        id_block=request.id_block or before.id_block,
+    )
+
+
+def _select(db: sqlite3.Connection, options: FileOptions, request: Request, local_before: Mapping[str, str]) -> tuple[list[AppTable], dict[str, str]]:
+    """Return the tables to sync, and why each of the others stays local."""
+    found = schema.application_tables(db)
+    names = {name for name in found if isinstance(name, str)}
+    local = {repr(bytes(name)): "its name is not UTF-8" for name in found if not isinstance(name, str)}
+    if unknown := set(request.local) - names:
+        raise NotFoundError(f"the file has no table {min(unknown)!r}")
+    for name in names - {*request.tables, *options.tables}:
+        if request.tables or name in request.local or local_before.get(name) == schema.NOT_CHOSEN:
+            local[name] = schema.NOT_CHOSEN
+        elif fold(name) in schema.LEDGERS:
+            local[name] = schema.LEDGER
+    tables, reasons = schema.describe(db, {*names, *request.tables} - local.keys(), options.references)
+    if refused := [f"table {name!r}: {reason}" for name, reason in reasons.items() if name in request.tables or not tables]:
+        raise RegistrationError("nothing was adopted; " + "; ".join(refused))
+    if not tables:
+        raise NotFoundError("the file has no tables to adopt" + "".join(f"; {name}: {why}" for name, why in local.items()))
+    return tables, dict(sorted({**local, **reasons}.items()))
+
+
+def _check_references(tables: Sequence[AppTable], references: Mapping[str, str]) -> None:
+    columns = {f"{table.name}.{name}" for table in tables for name in table.names}
+    parents = {table.name for table in tables if len(table.key) == 1}
+    for column, parent in references.items():
+        if column not in columns or (parent and parent not in parents):
+            raise UsageError(f"invalid reference {column}={parent}: name a synced TABLE.COLUMN, and a synced table with a one-column key")
+
+
+def _check_clashes(context: Context, tx: Tx, file_no: int | None, options: FileOptions, tables: Sequence[AppTable], local: Mapping[str, str]) -> None:
+    clashes = {table.name: bindings.clash(context, tx, file_no, options, table) for table in tables}
+    for name in local:  # the primary file would show the node's table under that name
+        entry = context.tables.entry(tx, "main", name)
+        if entry.registered and entry.no not in context.adopted:
+            raise RegistrationError(f"nothing was adopted: the node has a table {name!r} too; adopt the file's as well, or rename one")
+    if found := [f"table {name!r}: {why}" for name, why in clashes.items() if why]:
+        raise RegistrationError(f"nothing was adopted; {'; '.join(found)}. Give this file a name of its own with `--schema NAME`, on every device")
+
+
+def _old_store_mesh(db: sqlite3.Connection, path: Path) -> bytes | None:
+    """Return the mesh of the store that a file contains, as one adopted up to format 7 does, or None."""
+    tx = Tx(db, no_fault)
+    if not migrations.is_present(tx):
+        return None
+    if meta.read(tx, meta.PROJECTION) is not None:
+        raise StoreError(f"{path} is the database of an attached app and cannot be adopted or released")
+    return meta.read(tx, meta.MESH_ID)  # type: ignore[no-any-return]
+
+
+def _has_joined(context: Context) -> bool:
+    members = sorted(context.membership.members(), key=lambda member: (member.admitted_at, member.site))
+    return bool(members) and members[0].site != context.site
+
+
+def _changes(catalog: Catalog, journal: str, tables: Sequence[AppTable], numbered: Sequence[AppTable]) -> list[str]:
+    unwatched = [table for table in tables if not setup.is_watched(catalog, table)]
+    lacking = [table.name for table in numbered if setup.lacks_autoincrement(table)]
+    changes = {
+        "switch to WAL mode": journal != "wal",
+        f"add the tables {app_file.NOTES} and {app_file.POSITION}": ("table", app_file.NOTES) not in catalog,
+        f"add four capture triggers to each of {pluralize(len(unwatched), 'table')}": unwatched,
+        f"add AUTOINCREMENT to {', '.join(lacking)}": lacking,
+        f"take new ids from this device's blocks in {pluralize(len(numbered), 'table')}": numbered,
+    }
+    return [text for text, applies in changes.items() if applies]

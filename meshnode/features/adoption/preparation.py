@@ -1,0 +1,149 @@
+"""Get a file ready for a round: follow its schema, install what is missing, and notice if it was restored."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+
+from msgspec.structs import replace
+
+from meshnode.engine.delivery.policy import PolicyChange
+from meshnode.engine.schema import schema_changes
+from meshnode.features.adoption import store_move
+from meshnode.features.adoption.file import app_file, id_blocks, schema, setup, writer
+from meshnode.features.adoption.file.app_file import Stamp
+from meshnode.features.adoption.file.setup import Catalog
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.session import FileChangedError, Session
+from meshnode.features.adoption.sync import bindings
+from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import Existing, FileOptions, FileState
+
+NOT_ADOPTED = "it is not adopted; `meshnode adopt` adds it"
+
+
+class Preparation:
+    """Prepares one file. It takes the write lock only if something must be installed."""
+
+    def __init__(self, session: Session) -> None:
+        self.warnings: list[str] = []
+        self._session = session
+        self._prepared: tuple[Catalog, FileOptions] | None = None
+
+    def run(self, db: sqlite3.Connection, sign_captured: Callable[[], None]) -> None:
+        """Leave the file with its triggers and an expected position. Raises FileChangedError."""
+        session = self._session
+        definitions = session.update(self._include_added_tables)
+        with app_file.transaction(db):
+            catalog, stamp = app_file.read_catalog(db), app_file.read_stamp(db)
+            session.schema_version = app_file.schema_version(db)
+            if session.state.planned is not None:
+                session.resolve_plan(committed=stamp is not None and stamp.position == session.state.planned)
+            expected = session.is_expected(db)
+            missing = [sql for name, sql in definitions.items() if not app_file.has_table(db, name)]
+            if expected and not missing and self._prepared == (catalog, session.options):
+                return
+            self._prepared = None
+            tables, local = schema.describe(db, session.options.tables, session.options.references)
+            others = {str(name): NOT_ADOPTED for name in schema.application_tables(db) if name not in session.options.tables}
+        if missing:
+            with app_file.transaction(db, write=True):
+                for sql in missing:
+                    db.execute(sql)
+            raise FileChangedError
+        if not expected:
+            sign_captured()  # from the file that was here before
+            session.update(lambda workspace, state: self._start_over(workspace, state, catalog, stamp))
+        unwatched = [table.name for table in tables if expected and not setup.is_watched(catalog, table)]
+        self._bind(tables, unwatched, {**others, **local})
+        numbered = [table.app for table in session.numbered]
+        if expected and setup.is_installed(catalog, tables, numbered) and not self._is_outside_block(db):
+            self._prepared = (catalog, session.options)
+            return
+        self._install(db, catalog, None if expected else Stamp(session.mesh_id, session.state.position, stamp.at_ms if stamp else 0))
+        raise FileChangedError  # describe the tables again, as installed
+
+    def has_caught_up(self, db: sqlite3.Connection) -> bool:
+        """Return whether the file's existing rows may be matched with the store now."""
+        session = self._session
+        matching = [table.app for table in session.tables if session.bindings[table.no].scan is Scan.MATCH]
+        if not any(app_file.has_rows(db, table) for table in matching):
+            return True
+        if not session.host.caught_up():
+            return False
+        session.update(lambda _workspace, state: setattr(state, "awaits_peer", False))
+        self._prepared = None  # the mesh may have turned out to use another key form
+        raise FileChangedError
+
+    def _include_added_tables(self, workspace: Workspace, _state: FileState) -> dict[str, str]:
+        """Make the primary file show the tables of `table add`. Return the definitions of all that it shows."""
+        context, tx = workspace.context, workspace.tx
+        file = self._session.read_file(tx)
+        options = file.options
+        for entry in context.tables.registered(tx) if options.primary else ():
+            table = context.destination(tx, entry)
+            if entry.schema == "main" and entry.no not in context.adopted and table and not table.has_token and entry.name not in options.tables and not _is_chosen_elsewhere(workspace, file.no, entry.name):
+                lists = {name: [*getattr(options, name), entry.name] for name in ("tables", "own_numbers", "created")}
+                options = replace(options, **lists)
+        if options != file.options:
+            adopted_files.save(tx, file.path, options, file.state)
+        sql = "SELECT sql FROM sqlite_master WHERE type = 'table' AND name = ?"
+        return {name: found for name in options.created for (found,) in tx.execute(sql, (name,))}
+
+    def _start_over(self, workspace: Workspace, state: FileState, catalog: Catalog, stamp: Stamp | None) -> None:
+        """Discard the base, because the file is new, restored or someone else's, and give the file a new position."""
+        session, known = self._session, state.position
+        if known.file_id and not any(each.scan is Scan.MATCH for each in session.bindings.values()):
+            state.existing, state.pristine = Existing.COPY, not setup.has_traces(catalog)
+            ours = stamp is None or (stamp.position.file_id == known.file_id and stamp.position.count <= known.count)
+            state.awaits_peer |= not ours  # it may have rows that the store has yet to receive
+            state.modified_ms = 0
+        state.modified_ms = state.modified_ms or app_file.modified_ms(session.path)
+        state.position, state.note = session.next_position(workspace, known), None
+        bindings.set_scan(workspace.tx, session.file_no, Scan.MATCH)
+
+    def _bind(self, tables: list[AppTable], unwatched: list[str], local: dict[str, str]) -> None:
+        session = self._session
+
+        def job(workspace: Workspace, state: FileState) -> list[BoundTable]:
+            for name, reason in local.items():
+                if name in session.options.tables and state.local.get(name) != reason:
+                    workspace.context.record_notice(workspace.tx, "table-unusable", None, f"table {name!r} of {session.path} no longer syncs: {reason}", table=name)
+            state.local = {name: state.local.get(name, reason) if reason is NOT_ADOPTED else reason for name, reason in local.items()}
+            return bindings.bind(workspace.context, workspace.tx, session.read_file(workspace.tx), tables, unwatched)
+
+        session.tables = session.update(job)
+        while session.run(lambda workspace: schema_changes.step(workspace.context, workspace.tx)):
+            pass  # new columns are being filled from the log
+
+    def _is_outside_block(self, db: sqlite3.Connection) -> bool:
+        """Return whether a table that was just scanned or rebuilt would take another device's ids."""
+        session = self._session
+        scanned = [table for table in session.numbered if session.bindings[table.no].scan]
+        largest = (id_blocks.largest_id(db, table.app) for table in scanned)
+        return any(id_blocks.can_number(each) and not session.blocks.owns(each + 1) for each in largest)
+
+    def _install(self, db: sqlite3.Connection, catalog: Catalog, stamp: Stamp | None) -> None:
+        session = self._session
+        tables, largest = [table.app for table in session.tables], session.run(session.largest_ids)
+        setup.use_wal(db)
+        with app_file.transaction(db, write=True):
+            if app_file.read_catalog(db) != catalog:
+                return
+            setup.install(db, catalog, tables, [table.app for table in session.numbered])
+            store_move.remove_old_store(db, tables, session.state)
+            for table in session.numbered:
+                id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
+            if stamp is not None:
+                app_file.write_stamp(db, stamp)
+            failed = writer.limit_triggers(db, tables)
+        self.warnings = [f"trigger {name!r} does not run for other devices' changes: {why}" for name, why in failed.items()]
+
+
+def _is_chosen_elsewhere(workspace: Workspace, file_no: int, name: str) -> bool:
+    """Return whether another file is about to bind a table."""
+    others = (file.options for file in adopted_files.read_all(workspace.tx) if file.no != file_no)
+    return any(options.schema == "main" and fold(name) in map(fold, options.tables) for options in others)

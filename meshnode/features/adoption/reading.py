@@ -1,0 +1,118 @@
+"""Read one snapshot of a file's changes into the store, a page at a time."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Iterable, Iterator
+from functools import partial
+from itertools import count, islice
+from typing import Final
+
+from meshnode.features.adoption.file import app_file, id_blocks
+from meshnode.features.adoption.file.app_file import FileRow
+from meshnode.features.adoption.session import Session
+from meshnode.features.adoption.sync import base_rows, bindings, limits
+from meshnode.features.adoption.sync.bindings import BoundTable, Scan
+from meshnode.features.adoption.sync.capture import Capture
+from meshnode.features.adoption.sync.matching import Matcher
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.limits import MIB
+from meshnode.store.tables.adopted_files import Existing, FileState
+
+PAGE_ROWS: Final = 1024
+PAGE_BYTES: Final = 8 * MIB
+
+
+class FileReader:
+    """Captures what one transaction of the file sees. Nothing is signed until the whole snapshot has been read."""
+
+    def __init__(self, session: Session, db: sqlite3.Connection) -> None:
+        self._session = session
+        self._db = db
+
+    def capture(self) -> bool:
+        """Capture the noted rows and run the scheduled scans. Return whether there were any. Raises QuestionError."""
+        session, db = self._session, self._db
+        newest, after = app_file.last_note(db), (session.state.note or (0,))[0]
+        scans = {table.no: scan for table in session.tables if (scan := session.bindings[table.no].scan)}
+        if newest == session.state.note and not scans:
+            return False
+        rows = sum(app_file.count_rows(db, table.app) for table in session.tables if table.no in scans)
+        session.host.progress("reading", 0, rows)
+        matched = [no for no, scan in scans.items() if scan is Scan.MATCH]
+        if matched:
+            session.run(lambda workspace: [bindings.clear_base(workspace.tx, no) for no in matched])
+        noted = app_file.noted_tables(db, after)
+        for table in session.tables:
+            if table.no in matched:
+                self._match(table)
+                continue
+            if table.app.number in noted:
+                self._compare(table, app_file.noted_rows(db, table.app, after))
+            if table.no in scans:
+                self._compare(table, app_file.all_rows(db, table.app))
+                self._find_missing(table)
+
+        def finish(workspace: Workspace, state: FileState) -> None:
+            bindings.finish_scans(workspace.tx, session.file_no, scans)
+            state.note = newest
+            if matched:
+                state.existing, state.awaits_peer, state.pristine = Existing.COPY, False, False
+
+        session.update(finish)
+        session.host.progress("signing", 0, rows)
+        return True
+
+    def _compare(self, table: BoundTable, rows: Iterable[FileRow]) -> None:
+        added = self._session.bindings[table.no].added
+        displaced: list[FileRow] = []
+        for page in self._pages(rows):
+            displaced += self._session.run(lambda workspace, page=page: Capture(workspace, table, added).read(page))  # type: ignore[misc]
+        if gone := [row for row in displaced if app_file.read_row(self._db, table.app, row.key) is None]:
+            self._session.run(lambda workspace: Capture(workspace, table).read(gone))
+
+    def _find_missing(self, table: BoundTable) -> None:
+        """A row that vanished while the table had no triggers may have been lost by accident, so it is put back."""
+        run, after = self._session.run, b""
+        while page := run(lambda workspace: base_rows.page(workspace.tx, table.no, after, PAGE_ROWS)):  # noqa: B023
+            shown = ((key, table.app.key_of(base.view)) for key, base in page if not base.hidden)
+            missing = [key for key, values in shown if app_file.read_row(self._db, table.app, values) is None]
+            if missing:
+                run(lambda workspace: Capture(workspace, table).forget(missing))  # noqa: B023
+            after = page[-1][0]
+
+    def _match(self, table: BoundTable) -> None:
+        session, db = self._session, self._db
+        stamp = app_file.read_stamp(db)
+        largest = max(id_blocks.largest_id(db, table.app), session.run(session.largest_ids)[table.no]) if table.is_numbered else 0
+
+        def new_ids() -> Iterator[int]:
+            session.check_references(table)
+            # The application is numbering from the current block meanwhile.
+            return filter(session.blocks.owns, count(session.blocks.next_block(largest + 1)))
+
+        matcher = Matcher(table, session.state, stamp.at_ms if stamp else 0, new_ids)
+        notes = {row.key: row._replace(values=None) for row in app_file.noted_rows(db, table.app, 0)}
+
+        def rows() -> Iterator[FileRow]:
+            for row in app_file.all_rows(db, table.app):
+                noted = notes.pop(row.key, None)
+                yield row._replace(note=noted.note) if noted else row
+            yield from notes.values()
+
+        for page in self._pages(rows()):
+            session.run(partial(matcher.read, rows=page))
+        session.run(matcher.finish)
+
+    def _pages(self, rows: Iterable[FileRow]) -> Iterator[list[FileRow]]:
+        page: list[FileRow] = []
+        size = 0
+        for row in rows:
+            page.append(row)
+            size += sum(len(value) for value in (row.values or {}).values() if isinstance(value, str | bytes))
+            if len(page) == PAGE_ROWS or size > PAGE_BYTES:
+                yield page
+                self._session.host.progress("reading", len(page), None)
+                page, size = [], 0
+        if page:
+            yield page

@@ -1,0 +1,160 @@
+"""What the thread of an adopted file knows about it, and its calls into the store."""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable
+from pathlib import Path
+from typing import Final, Protocol, TypeVar
+
+from meshnode.engine.core.context import Context
+from meshnode.errors import NotFoundError
+from meshnode.features.adoption.file import app_file, schema
+from meshnode.features.adoption.file.id_blocks import IdBlocks, slot_of
+from meshnode.features.adoption.sync import checkout
+from meshnode.features.adoption.sync.bindings import Binding, BoundTable, Scan, read_bindings
+from meshnode.features.adoption.sync.matching import QuestionError
+from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import adopted_files
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions, FileState, Position
+from meshnode.store.tables.definition import quote
+
+T = TypeVar("T")
+
+_RANDOM_BYTES: Final = 8
+
+
+class Host(Protocol):
+    """The node, as the thread of an adopted file sees it."""
+
+    def transact(self, job: Callable[[Context, Tx], T]) -> T:
+        """Run a job in a transaction of the store, and wait for it."""
+
+    def caught_up(self) -> bool:
+        """Return whether the store has everything that at least one peer has."""
+
+    def progress(self, phase: str, done: int, total: int | None) -> None:
+        """Report `done` more units of long work. A total starts a new count."""
+
+
+class FileChangedError(Exception):
+    """The file was migrated, restored or replaced since it was prepared, so the round must start again."""
+
+
+class Session:
+    """The attributes are copies of the store's state as of the last call."""
+
+    def __init__(self, file_no: int, path: Path, host: Host) -> None:
+        self.file_no = file_no
+        self.path = path
+        self.host = host
+        self.options = FileOptions()
+        self.state = FileState()
+        self.tables: list[BoundTable] = []  # those that the file has now, parents first
+        self.bindings: dict[int, Binding] = {}
+        self.blocks = IdBlocks(0, 1)
+        self.mesh_id = b""
+        self.now_ms = 0
+        self.has_deferred = False
+        self.schema_version = -1
+
+    @property
+    def numbered(self) -> list[BoundTable]:
+        """The tables whose ids come from this device's blocks."""
+        return [table for table in self.tables if table.is_numbered]
+
+    @property
+    def is_matching(self) -> bool:
+        """Whether a table has yet to be matched with the store."""
+        return any(self.bindings[table.no].scan is Scan.MATCH for table in self.tables)
+
+    def run(self, job: Callable[[Workspace], T]) -> T:
+        """Run a job in one transaction of the store."""
+        return self.host.transact(lambda context, tx: job(Workspace(context, tx, self.file_no, self.tables)))
+
+    def update(self, job: Callable[[Workspace, FileState], T]) -> T:
+        """Run a job that may change the file's state, and refresh the copies once it has committed."""
+
+        def run(workspace: Workspace) -> tuple[T, AdoptedFile, dict[int, Binding]]:
+            context, tx, state = workspace.context, workspace.tx, self.read_file(workspace.tx).state
+            result = job(workspace, state)
+            file = self.read_file(tx)
+            if file.state != state:
+                adopted_files.save_state(tx, self.file_no, state)
+            self.blocks = IdBlocks(slot_of(context.membership, context.site), file.options.id_block)
+            self.mesh_id, self.now_ms = context.mesh_id, workspace.now_ms
+            deferred = "SELECT 1 FROM meshnode_unsigned WHERE file_no = ? AND queue = ? LIMIT 1"
+            self.has_deferred = tx.execute(deferred, (self.file_no, Queue.DEFERRED.value)).fetchone() is not None
+            return result, file._replace(state=state), read_bindings(tx, self.file_no)
+
+        result, file, self.bindings = self.run(run)
+        self.options, self.state = file.options, file.state
+        return result
+
+    def read_file(self, tx: Tx) -> AdoptedFile:
+        """Return the file's record. Raises NotFoundError if it was released."""
+        for file in adopted_files.read_all(tx):
+            if file.no == self.file_no:
+                return file
+        raise NotFoundError(f"{self.path} is no longer adopted")
+
+    def record_problem(self, problem: str) -> None:
+        """Store why the file is not current, for `status` and `wait`."""
+        if problem != self.state.problem:
+            self.update(lambda _workspace, state: setattr(state, "problem", problem))
+
+    # --- Positions
+
+    def is_expected(self, db: sqlite3.Connection) -> bool:
+        """Return whether the file continues from where capture and checkout left it."""
+        stamp, note = app_file.read_stamp(db), self.state.note
+        if stamp is None or stamp.position != self.state.position:
+            return False
+        return note is None or app_file.last_note(db, note[0]) == note
+
+    def verify(self, db: sqlite3.Connection) -> None:
+        """Raise FileChangedError unless the transaction sees the file that was prepared."""
+        if app_file.schema_version(db) != self.schema_version or not self.is_expected(db):
+            raise FileChangedError
+
+    def next_position(self, workspace: Workspace, after: Position) -> Position:
+        """Return a position that no copy of the file has."""
+        random = workspace.context.env.random_bytes
+        return Position(after.file_id or random(_RANDOM_BYTES), after.count + 1, random(_RANDOM_BYTES))
+
+    def resolve_plan(self, *, committed: bool) -> None:
+        """Confirm or undo the planned checkout."""
+
+        def job(workspace: Workspace, state: FileState) -> None:
+            if committed and state.planned is not None:
+                checkout.confirm(workspace.tx, self.file_no)
+                state.position, state.note = state.planned, None
+            else:
+                checkout.undo(workspace.tx, self.file_no)
+            state.planned = None
+
+        self.update(job)
+
+    # --- Integer keys
+
+    def largest_ids(self, workspace: Workspace) -> dict[int, int]:
+        """Return the largest id in the store of each numbered table, hidden rows included."""
+        return {
+            table.no: workspace.tx.execute(
+                f"SELECT coalesce(max({quote(table.key_names[0])}), 0) FROM {quote(table.text)}"  # noqa: S608
+            ).fetchone()[0]
+            for table in self.numbered
+        }
+
+    def check_references(self, table: BoundTable, is_affected: Callable[[str, str], bool] = lambda *_: True) -> None:
+        """Raise QuestionError if moving or hiding a row of this table could leave a column pointing to another row."""
+        texts = {each.app.name: each.text for each in self.tables}
+        suspects = schema.suspected_references([each.app for each in self.tables], table.app, self.options.references)
+        names = [f"{child.name}.{column}" for child, column in suspects if is_affected(texts[child.name], column)]
+        if names:
+            raise QuestionError(
+                f"two different rows of table {table.app.name!r} have the same id, and {', '.join(names)} may refer to "
+                f"it: run `meshnode adopt` again with `--reference {names[0]}={table.app.name}` if it does, or with "
+                f"`--reference {names[0]}=` if it does not"
+            )

@@ -1,0 +1,117 @@
+"""Move the store out of an application's file, which then becomes an adopted file like any other.
+
+A store lives in such a file after `Node.open(database=...)`, and after `adopt` up to format 7. It is copied, the config
+is switched to the copy, and only then is the original removed. An interruption therefore leaves a complete node.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Sequence
+from contextlib import closing
+from typing import Final
+
+from meshnode.features.adoption.file import app_file, setup
+from meshnode.features.adoption.file.tables import AppTable
+from meshnode.features.adoption.sync.bindings import create_store_table, store_type
+from meshnode.home.database_file import DatabaseFile, create_private
+from meshnode.home.default_path import DATABASE
+from meshnode.home.directory import Home
+from meshnode.home.output_file import database_files
+from meshnode.runtime.storage import wall_ms
+from meshnode.store.log.value_lookup import lookup_values
+from meshnode.store.sqlite import meta, migrations
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.store.tables import adopted_files, queries, row_states
+from meshnode.store.tables.adopted_files import CAPTURED_BEFORE, OLD_JOURNAL, Existing, FileOptions, FileState
+from meshnode.store.tables.definition import ReplicatedTable, quote
+
+_OTHER_DATABASE: Final = "store.db"  # the store's name if the application's tables are in the home's own database
+_PAGE_ROWS: Final = 1024
+
+
+def move_store_out(home: Home) -> None:
+    """Give the store a file of its own. The home must be locked, and no node may be writing."""
+    old, setting = home.database_path, home.config.database or DATABASE
+    name = _OTHER_DATABASE if old.resolve() == (home.path / DATABASE).resolve() else DATABASE
+    for leftover in database_files(home.path / name):
+        leftover.unlink(missing_ok=True)
+    create_private(home.path / name)
+    with closing(DatabaseFile(old).writer()) as source, source.transaction() as tx:
+        migrations.migrate(tx)
+    with (
+        closing(DatabaseFile(old).reader()) as reader,
+        reader.snapshot() as source_tx,
+        closing(DatabaseFile(home.path / name).writer()) as target,
+        target.transaction() as tx,
+    ):
+        _copy_store(source_tx, tx)
+        tables = [table for _, table in queries.registered_tables(source_tx) if isinstance(table, ReplicatedTable)]
+        for table in tables:
+            _copy_signed_rows(source_tx, tx, table)
+        _record_file(source_tx, tx, setting, tables)
+    home.change_setting("database", "" if name == DATABASE else name)
+
+
+def remove_old_store(db: sqlite3.Connection, tables: Sequence[AppTable], state: FileState) -> None:
+    """Drop a store that is still in a file, keeping its unsigned writes as notes. Needs the write lock."""
+    if not app_file.has_table(db, "meshnode_log") or not app_file.has_table(db, "meshnode_meta"):
+        return
+    if state.existing is Existing.CURRENT:
+        for table in tables:
+            key = ", ".join(f"k{at}" for at in range(len(table.key)))
+            if db.execute("SELECT 1 FROM pragma_table_info('meshnode_captured') WHERE name = ?", (f"k{len(table.key) - 1}",)).fetchall():
+                db.execute(
+                    f"INSERT INTO meshnode_notes (tbl, kind, at, {key})"  # noqa: S608
+                    f" SELECT ?, CASE WHEN gone THEN ? ELSE ? END, julianday(? / 1000.0, 'unixepoch'), {key}"
+                    " FROM meshnode_captured JOIN meshnode_tables ON no = table_no"
+                    " WHERE ? IN (schema || '.' || name, CASE schema WHEN 'main' THEN name END) ORDER BY seq",
+                    (table.number, app_file.DELETED, app_file.INSERTED, state.modified_ms, table.name),
+                )
+    for name in sorted(migrations.OWN):
+        db.execute(f"DROP TABLE IF EXISTS main.{name}")
+
+
+def _copy_store(source: Tx, tx: Tx) -> None:
+    objects = source.execute("SELECT type, name, tbl_name, sql FROM sqlite_master WHERE sql NOT NULL ORDER BY type <> 'table'")
+    for kind, name, table, sql in objects.fetchall():
+        if table in migrations.OWN and not setup.is_capture_trigger(name):
+            tx.execute(sql)
+            if kind == "table" and name not in ("meshnode_adopted", "meshnode_captured"):
+                rows = source.execute(f"SELECT * FROM {name}")  # noqa: S608
+                tx.executemany(f"INSERT INTO {name} VALUES ({', '.join('?' * len(rows.description))})", rows)  # noqa: S608
+
+
+def _copy_signed_rows(source: Tx, tx: Tx, table: ReplicatedTable) -> None:
+    """Copy a table as its events describe it. The file's values stand in for events that have left the log."""
+    key_names, sites = [column.name for column in table.key], SiteNumbers()
+    create_store_table(
+        tx,
+        table.text,
+        {column.name: store_type(column) for column in table.key},
+        {name: store_type(column) for name, column in table.columns.items()},
+    )
+    names = [*key_names, *table.columns]
+    select = f"SELECT {', '.join(map(quote, names))} FROM {table.quoted} WHERE {' AND '.join(f'{quote(name)} = ?' for name in key_names)}"  # noqa: S608
+    insert = f"INSERT INTO {table.quoted} ({', '.join(map(quote, names))}) VALUES ({', '.join('?' * len(names))})"  # noqa: S608
+    after = b""
+    while page := row_states.page(tx, table.no, after, _PAGE_ROWS):
+        for key_bytes, state, withheld in page:
+            key = queries.key_of(key_bytes)
+            if state.exists and withheld is None and table.resolves(key):
+                in_file = dict(zip(names, source.execute(select, [key[name] for name in key_names]).fetchone() or (), strict=False))
+                values = {name: in_file.get(name) for name in state.columns} | lookup_values(tx, sites, state.columns) | key
+                tx.execute(insert, [values.get(name) for name in names])
+        after = page[-1][0]
+
+
+def _record_file(source: Tx, tx: Tx, path: str, tables: Sequence[ReplicatedTable]) -> None:
+    names = [table.text for table in tables]
+    journal = meta.read(tx, OLD_JOURNAL) or "wal"
+    options = FileOptions(tables=names, own_numbers=names, journal_mode=journal, primary=True)
+    scanning = source.execute("SELECT 1 FROM meshnode_adopted WHERE looked NOT NULL").fetchone() is not None
+    modified_ms = meta.read(tx, CAPTURED_BEFORE) or wall_ms()
+    adopted_files.save(tx, path, options, FileState(existing=Existing.CURRENT, awaits_peer=scanning, modified_ms=modified_ms))
+    for name in (OLD_JOURNAL, CAPTURED_BEFORE):
+        meta.remove(tx, name)

@@ -1,0 +1,169 @@
+"""Base rows: what a file held after the last capture or checkout, and why it hides the rest.
+
+A local change is the difference between the file and its base, never between the file and the store.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from enum import IntEnum, StrEnum
+from typing import Any, NamedTuple
+
+import msgspec
+
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
+from meshnode.features.adoption.file.tables import Values
+from meshnode.store.sqlite.database import Tx, UnreadableText
+from meshnode.store.tables.pending_rows import RowId
+
+
+class Hidden(StrEnum):
+    """Why a file does not show a row."""
+
+    NO = ""
+    DELETED = "deleted"  # by the application, and the delete is not signed yet
+    INCOMPLETE = "incomplete"  # edited on one device and deleted on another
+    INVALID = "invalid"  # fails NOT NULL or CHECK
+    SAME_ID = "id"  # another row has its id
+    UNIQUE = "unique"  # another row has one of its unique values
+    DUPLICATE = "duplicate"  # another row equals it apart from the key, and stands for it
+    ORPHAN = "orphan"  # its parent is deleted or hidden
+
+
+class Action(IntEnum):
+    """What the application did to a row."""
+
+    UPDATE = 0
+    INSERT = 1
+    DELETE = 2
+    RECREATE = 3  # deleted it and inserted its key again
+    FOUND = 4  # unknown: the row was there when the file was matched with the store
+
+
+class Unsigned(msgspec.Struct, array_like=True):
+    """A captured change. The new values are in `BaseRow.kept`."""
+
+    action: Action
+    written: list[str] = []
+    unproven: list[str] = []  # columns that may be outdated rather than written, so the mesh's value wins
+
+
+class Role(IntEnum):
+    """How a row relates to a claim, which is a unique value in encoded form."""
+
+    HOLDER = 0
+    RIVAL = 1  # hidden, and needs the claim to be shown
+    CHILD = 2  # refers to it
+    DUPLICATE = 3  # the claim is the key of the row that stands for this one
+
+
+class BaseRow(msgspec.Struct, array_like=True, omit_defaults=True):
+    """One row. The file has `values`, overridden by `kept` and then by `mapped`."""
+
+    values: Values  # the store's cells and key
+    claims: list[bytes] = []
+    parents: list[tuple[int, bytes]] = []  # the table and claim of each parent
+    order: bytes = b""  # the clock of its newest claim; the earlier of two rivals is shown
+    hidden: Hidden = Hidden.NO
+    kept: Values = {}  # only in the file: defaults, and values that are unsigned or that no event can carry
+    mapped: Values = {}  # references and ids that the file has in another form
+    unsigned: Unsigned | None = None
+    rival: bytes | None = None  # the key of the row that is shown instead
+    problem: str = ""  # why the store's version is invalid; `values` is the last valid one unless the row is hidden
+    revived: bool = False  # the row was deleted once
+
+    @property
+    def own(self) -> Values:
+        """The row as the mesh should have it."""
+        return {**self.values, **self.kept} if self.kept else self.values
+
+    @property
+    def view(self) -> Values:
+        """The row as the file has it, or would if it were shown."""
+        return {**self.own, **self.mapped} if self.mapped else self.own
+
+
+class Link(NamedTuple):
+    """A row that relates to a claim."""
+
+    role: Role
+    row: RowId
+
+
+def _encode_text(value: Any) -> msgspec.msgpack.Ext:
+    return msgspec.msgpack.Ext(0, bytes(value))
+
+
+_encode = msgspec.msgpack.Encoder(enc_hook=_encode_text).encode
+_decode = msgspec.msgpack.Decoder(BaseRow, ext_hook=lambda _code, data: UnreadableText(data)).decode
+
+
+def pack(row: BaseRow) -> bytes:
+    return _encode(row)
+
+
+def unpack(data: bytes) -> BaseRow:
+    try:
+        return _decode(data)
+    except (msgspec.DecodeError, TypeError) as error:
+        raise CorruptStateError(f"the base of an adopted row cannot be read: {error}; {REPAIR_ADVICE}") from error
+
+
+def get(tx: Tx, row: RowId) -> BaseRow | None:
+    """Return a base row, or None."""
+    found = tx.execute("SELECT row FROM meshnode_base WHERE table_no = ? AND key = ?", row).fetchone()
+    return None if found is None else unpack(found[0])
+
+
+def page(tx: Tx, table_no: int, after: bytes, limit: int) -> list[tuple[bytes, BaseRow]]:
+    """Return the keys and base rows that follow a key."""
+    sql = "SELECT key, row FROM meshnode_base WHERE table_no = ? AND key > ? ORDER BY key LIMIT ?"
+    return [(key, unpack(row)) for key, row in tx.execute(sql, (table_no, after, limit)).fetchall()]
+
+
+def replace(tx: Tx, row: RowId, before: BaseRow | None, after: BaseRow | None) -> None:
+    """Store or remove a base row, and index it. `before` must be the stored version."""
+    if after is None:
+        tx.execute("DELETE FROM meshnode_base WHERE table_no = ? AND key = ?", row)
+    else:
+        tx.execute("INSERT OR REPLACE INTO meshnode_base VALUES (?, ?, ?)", (*row, _encode(after)))
+    old, new = set(_links(row, before)), set(_links(row, after))
+    for link in old - new:
+        sql = "DELETE FROM meshnode_claims WHERE (table_no, claim, role, row_table_no, row_key) = (?, ?, ?, ?, ?)"
+        tx.execute(sql, (*link, *row))
+    for link in new - old:
+        tx.execute("INSERT OR IGNORE INTO meshnode_claims VALUES (?, ?, ?, ?, ?)", (*link, *row))
+
+
+def linked(tx: Tx, table_no: int, claim: bytes, first: Role, last: Role | None = None) -> list[Link]:
+    """Return the rows that have a role, or one in a range of roles, for a claim."""
+    found = tx.execute(
+        "SELECT role, row_table_no, row_key FROM meshnode_claims WHERE table_no = ? AND claim = ? AND role BETWEEN ? AND ?",
+        (table_no, claim, first.value, (first if last is None else last).value),
+    )
+    return [Link(Role(role), (number, key)) for role, number, key in found]
+
+
+def rows_with(tx: Tx, table_no: int, claim: bytes | None, role: Role) -> list[tuple[bytes, BaseRow]]:
+    """Return the keys and base rows of one table that have this role for a claim."""
+    found = tx.execute(
+        "SELECT key, row FROM meshnode_claims AS c JOIN meshnode_base AS b ON (b.table_no, key) = (row_table_no, row_key)"
+        " WHERE c.table_no = ? AND claim = ? AND role = ?",
+        (table_no, claim, role.value),
+    )
+    return [(key, unpack(row)) for key, row in found]
+
+
+def holder(tx: Tx, table_no: int, claim: bytes | None) -> tuple[bytes, BaseRow] | None:
+    """Return the key and base of the shown row that has a claim, or None."""
+    return next(iter(rows_with(tx, table_no, claim, Role.HOLDER)), None)
+
+
+def _links(row: RowId, base: BaseRow | None) -> Iterator[tuple[int, bytes, int]]:
+    if base is None:
+        return
+    role = Role.RIVAL if base.hidden else Role.HOLDER
+    yield from ((row[0], claim, role.value) for claim in base.claims)
+    yield from ((table_no, claim, Role.CHILD.value) for table_no, claim in base.parents)
+    if base.hidden is Hidden.DUPLICATE and base.rival is not None:
+        yield row[0], base.rival, Role.DUPLICATE.value

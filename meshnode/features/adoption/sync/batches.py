@@ -1,0 +1,93 @@
+"""Choose the pending rows for one checkout, so that the file never shows part of a changeset."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, NamedTuple
+
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.changeset import mark_of
+from meshnode.model.hlc import ZERO, Hlc, split_clock
+from meshnode.store.delivery import peer_watermarks
+from meshnode.store.log import watermarks
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.pending_rows import RowId
+
+BATCH_ROWS: Final = 2048  # the application cannot write during a checkout, so only a changeset may make one longer
+GIVE_UP_MS: Final = 24 * 3_600_000  # after this long without another event, a changeset is shown as it is
+
+
+class Batch(NamedTuple):
+    """The rows to check out now."""
+
+    rows: list[RowId]
+    more: bool  # further rows are ready
+    delayed: bool  # other rows wait for the rest of a changeset
+
+
+def next_batch(workspace: Workspace) -> Batch:
+    """Take the oldest ready rows off the queue, with every row that shares a changeset with them."""
+    tx = workspace.tx
+    seen: set[bytes] = set()
+    delayed = _connected(workspace, [], _incomplete(workspace), seen)
+    rows: dict[RowId, None] = {}
+    more = False
+    for row in pending_rows.of_file(tx, workspace.file_no):
+        if row not in delayed and row not in rows:
+            if more := len(rows) >= BATCH_ROWS:
+                break
+            rows.update(_connected(workspace, [row], [], seen))
+    sql = "SELECT table_no FROM meshnode_file_tables WHERE file_no = ?"
+    own = {no for (no,) in tx.execute(sql, (workspace.file_no,))}
+    pending_rows.remove(tx, [row for row in rows if row[0] in own])
+    ready = [row for row in rows if row[0] in workspace.tables]
+    return Batch(ready, more, any(row[0] in workspace.tables for row in delayed))
+
+
+def _connected(workspace: Workspace, rows: Iterable[RowId], changesets: Iterable[bytes], seen: set[bytes]) -> dict[RowId, None]:
+    """Return the given rows, those of the given changesets, and those of every changeset that shares one with them."""
+    tx, found = workspace.tx, dict.fromkeys(rows)
+    todo = [*changesets, *(each for row in found for each in pending_rows.changesets_of(tx, row))]
+    while todo:
+        if (changeset := todo.pop()) not in seen:
+            seen.add(changeset)
+            for row in pending_rows.rows_of(tx, changeset):
+                if row not in found:
+                    found[row] = None
+                    todo += [each for each in pending_rows.changesets_of(tx, row) if each not in seen]
+    return found
+
+
+def _incomplete(workspace: Workspace) -> list[bytes]:
+    """Return the changesets whose missing events can still arrive, and stop waiting for the others."""
+    waiting, delivered = [], dict[bytes, list[tuple[bytes, Hlc]]]()
+    for changeset, newest, seen_ms in pending_rows.incomplete_changesets(workspace.tx):
+        physical, logical, site = split_clock(newest)
+        if site not in delivered:
+            delivered[site] = _delivered(workspace, site)
+        passed = any(hlc >= (physical, logical) and _covers(peer, site, hlc, changeset) for peer, hlc in delivered[site])
+        if passed or workspace.context.membership.retired(site) or workspace.now_ms - seen_ms > GIVE_UP_MS:
+            pending_rows.end_changeset(workspace.tx, changeset)
+        else:
+            waiting.append(changeset)
+    return waiting
+
+
+def _delivered(workspace: Workspace, site: bytes) -> list[tuple[bytes, Hlc]]:
+    """Return the peers that have nothing more of a site's for this file, each with the newest clock that it has."""
+    context = workspace.context
+    applied = {(each.schema, each.table): each.hlc for each in watermarks.all_watermarks(workspace.tx) if each.site == site}
+    entries = (context.tables.entry(workspace.tx, table.schema, table.name) for table in workspace.tables.values())
+    wanted = [(e.schema, e.name) for e in entries if context.policy.accepts_full_history(e.schema, e.name, e.table_class)]
+    peers = []
+    for peer in context.membership.by_site:
+        told = {group[1:]: mark.hlc for group, mark in peer_watermarks.of_peer(workspace.tx, peer).items() if group[0] == site}
+        if told and all(told.get(table, ZERO) <= applied.get(table, ZERO) for table in wanted):
+            peers.append((peer, max(told.values())))
+    return peers
+
+
+def _covers(peer: bytes, author: bytes, hlc: Hlc, changeset: bytes) -> bool:
+    """Return whether a peer that has an event also has a changeset. A relay may be in the middle of receiving it."""
+    mark = mark_of(author, hlc)
+    return peer == author or mark is None or mark.changeset != changeset or mark.last

@@ -1,0 +1,264 @@
+"""Bind each table of a file to a plain replicated table, which has its columns and none of its constraints."""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Mapping, Sequence
+from dataclasses import dataclass
+from enum import StrEnum
+from functools import cached_property
+from typing import Any
+
+import msgspec
+
+from meshnode.api.views.common import parse_table
+from meshnode.codec import cbor
+from meshnode.engine.apply.local_writes import LocalChange
+from meshnode.engine.core.context import Context
+from meshnode.engine.schema import registry
+from meshnode.engine.schema.registry import TableSpec
+from meshnode.errors import RegistrationError
+from meshnode.features.adoption.file.row_checks import RowChecks
+from meshnode.features.adoption.file.sql_text import fold
+from meshnode.features.adoption.file.tables import AppTable, Reference
+from meshnode.model.tokens import plain_name, token_name
+from meshnode.store.log import watermarks
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import TableEntry
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.adopted_files import AdoptedFile, FileOptions
+from meshnode.store.tables.affinity import Affinity, affinity_of
+from meshnode.store.tables.definition import Column, quote
+from meshnode.store.tables.eligibility import table_exists
+
+UNWATCHED = "unwatched"
+"""The notice kind for a table whose capture triggers were missing."""
+
+
+class Scan(StrEnum):
+    """Why every row of a table must be read."""
+
+    NONE = ""
+    COMPARE = "compare"  # writes may have left no notes: compare the rows with their base
+    MATCH = "match"  # there is no base: match the rows with the store's
+
+
+class Binding(msgspec.Struct, frozen=True):
+    """What the store remembers about a table of a file."""
+
+    name: str
+    definition: str  # changes whenever base rows must be read again
+    key: list[str]
+    columns: list[str]
+    scan: Scan
+    added: list[str] = []  # columns that are new since the last scan
+
+
+@dataclass(frozen=True)
+class BoundTable:
+    """A table of the file, together with the replicated table that it shows."""
+
+    app: AppTable
+    no: int
+    schema: str
+    name: str  # as in events
+    token: str | None  # the token column, if the table is token-keyed
+
+    @cached_property
+    def checks(self) -> RowChecks:
+        return RowChecks(self.app)
+
+    @cached_property
+    def key_names(self) -> tuple[str, ...]:
+        """The replicated key."""
+        return self.app.key_names if self.token is None else (*self.app.key_names, self.token)
+
+    @cached_property
+    def cells(self) -> tuple[str, ...]:
+        """The replicated columns outside the key."""
+        return (*self.app.columns, *(reference.cell for reference in self.app.references))
+
+    @cached_property
+    def owner(self) -> Reference | None:
+        """The foreign key that is also the table's key, as in a one-to-one relation."""
+        return next((each for each in self.app.references if each.columns == self.app.key_names), None)
+
+    @property
+    def text(self) -> str:
+        return TableEntry(self.schema, self.name, self.no).text
+
+    @property
+    def is_numbered(self) -> bool:
+        """Whether SQLite chooses the table's ids."""
+        return self.token is not None and self.owner is None
+
+    def encode_key(self, values: Mapping[str, Any]) -> bytes:
+        """Return the encoded replicated key of a row."""
+        return cbor.encode({name: values[name] for name in self.key_names})
+
+    def change(self, values: Mapping[str, Any], columns: Mapping[str, Any] | None) -> LocalChange:
+        """Return a write to the row with these values, or with None its deletion."""
+        return LocalChange(self.schema, self.name, {name: values[name] for name in self.key_names}, columns)
+
+
+def read_bindings(tx: Tx, file_no: int) -> dict[int, Binding]:
+    """Return a file's bindings by table number."""
+    found = tx.execute("SELECT table_no, binding FROM meshnode_file_tables WHERE file_no = ?", (file_no,))
+    return {no: msgspec.msgpack.decode(binding, type=Binding) for no, binding in found}
+
+
+def set_scan(tx: Tx, file_no: int, scan: Scan) -> None:
+    """Schedule a scan of all of a file's tables."""
+    for no, binding in read_bindings(tx, file_no).items():
+        _save(tx, no, file_no, msgspec.structs.replace(binding, scan=scan))
+
+
+def finish_scans(tx: Tx, file_no: int, table_nos: Collection[int]) -> None:
+    """Record that these tables were scanned, and queue all their rows for checkout."""
+    for no, binding in read_bindings(tx, file_no).items():
+        if no in table_nos:
+            _save(tx, no, file_no, msgspec.structs.replace(binding, scan=Scan.NONE, added=[]))
+            pending_rows.add_table(tx, no)
+
+
+def mesh_name(options: FileOptions, table: str) -> tuple[str, str]:
+    """Return the schema and plain name under which a table of the file replicates."""
+    return parse_table(table) if "." in table else (options.schema, table)
+
+
+def choose_entry(context: Context, tx: Tx, options: FileOptions, table: AppTable) -> TableEntry:
+    """Return the replicated table for a table of the file. A key form that the mesh already uses is kept."""
+    schema, name = mesh_name(options, table.name)
+    plain = context.tables.entry(tx, schema, name)
+    if not table.rowid_key:
+        return plain
+    keyed = context.tables.entry(tx, schema, token_name(name))
+    used = {group.table_no for group in watermarks.read_all(tx)}
+    preferred, other = (plain, keyed) if table.name in options.own_numbers else (keyed, plain)
+    return other if other.no in used and preferred.no not in used else preferred
+
+
+def bind(context: Context, tx: Tx, file: AdoptedFile, tables: Sequence[AppTable], unwatched: Collection[str]) -> list[BoundTable]:
+    """Create or update the replicated tables, and schedule the scans that new definitions need.
+
+    A table that has left the file keeps its binding and base, because a migration may be about to put it back.
+    """
+    known = {binding.name: (no, binding) for no, binding in read_bindings(tx, file.no).items()}
+    bound = []
+    for table in tables:
+        no, before = known.get(table.name, (None, None))
+        if no is None or before is None or before.scan is Scan.MATCH or before.key != list(table.key_names):
+            entry, before = choose_entry(context, tx, file.options, table), None
+            if no is not None and no != entry.no:
+                unbind(context, tx, no, unregister=True)
+        else:
+            entry = context.tables.numbered(tx, no)
+        token = token_name(table.key[0].name) if entry.name != mesh_name(file.options, table.name)[1] else None
+        bound.append(BoundTable(table, context.tables.number(tx, entry), entry.schema, entry.name, token))
+        _register(context, tx, entry, bound[-1])
+        if before is not None and table.name in unwatched:
+            sample = "the capture triggers were missing and have been restored; scanning the table for missed writes"
+            context.record_notice(tx, UNWATCHED, None, sample, table=entry.text)
+        _save(tx, bound[-1].no, file.no, _binding(table, before, unwatched=table.name in unwatched))
+    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
+    return bound
+
+
+def unbind(context: Context, tx: Tx, table_no: int, *, unregister: bool) -> None:
+    """Stop showing a replicated table in a file. With `unregister`, its later events are held."""
+    clear_base(tx, table_no)
+    for name in ("file_tables", "file_conflicts", "pending"):
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
+    tx.adopted = context.adopted = pending_rows.adopted_tables(tx)
+    if unregister:
+        context.tables.unregister(tx, context.tables.numbered(tx, table_no))
+        context.schema.definitions.clear()
+
+
+def clear_base(tx: Tx, table_no: int) -> None:
+    """Forget what a file holds of a table."""
+    for name in ("base", "unsigned", "undo"):
+        tx.execute(f"DELETE FROM meshnode_{name} WHERE table_no = ?", (table_no,))  # noqa: S608
+    tx.execute("DELETE FROM meshnode_claims WHERE row_table_no = ?", (table_no,))
+
+
+def clash(context: Context, tx: Tx, file_no: int | None, options: FileOptions, table: AppTable) -> str:
+    """Return why another table is in the way of replicating this one, or an empty string."""
+    entry = context.tables.named(tx, *mesh_name(options, table.name))
+    sql = "SELECT path FROM meshnode_file_tables JOIN meshnode_files ON no = file_no WHERE table_no = ? AND no IS NOT ?"
+    if other := tx.execute(sql, (entry.no, file_no)).fetchone():
+        return f"{other[0]} has a table with the same name"
+    destination = context.destination(tx, entry)
+    if destination is None:
+        known = entry.no is not None and tx.execute("SELECT shape FROM meshnode_tables WHERE no = ?", (entry.no,)).fetchone()[0]
+        return "the node's database has another table with this name" if table_exists(tx, entry.text) and not known else ""
+    key = [column.name for column in destination.key][: len(destination.key) - destination.has_token]
+    if entry.no not in context.adopted and key != list(table.key_names):
+        return "the node has a table with the same name and another key"
+    return ""
+
+
+def _binding(table: AppTable, before: Binding | None, *, unwatched: bool) -> Binding:
+    types = [(column.name, column.declared, column.not_null) for column in (*table.key, *table.columns.values())]
+    definition = repr((types, table.uniques, table.references, sorted(table.checked)))
+    scan, added = Scan.MATCH, []
+    if before is not None:
+        scan = Scan.COMPARE if unwatched or definition != before.definition else before.scan
+        added = [name for name in table.columns if name in before.added or name not in before.columns]
+    return Binding(table.name, definition, list(table.key_names), list(table.columns), scan, added)
+
+
+def _save(tx: Tx, table_no: int, file_no: int, binding: Binding) -> None:
+    tx.execute(
+        "INSERT OR REPLACE INTO meshnode_file_tables VALUES (?, ?, ?)",
+        (table_no, file_no, msgspec.msgpack.encode(binding)),
+    )
+
+
+def _register(context: Context, tx: Tx, entry: TableEntry, table: BoundTable) -> None:
+    key = {column.name: store_type(column) for column in table.app.key}
+    key.update({table.token: "INTEGER"} if table.token else {})
+    columns = {name: store_type(column) for name, column in table.app.columns.items()}
+    columns.update({reference.cell: "BLOB" for reference in table.app.references})
+    if not create_store_table(tx, entry.text, key, columns) and entry.registered:
+        return
+    sibling = context.tables.named(tx, entry.schema, plain_name(entry.name))
+    if sibling.registered and sibling is not entry:
+        context.tables.unregister(tx, sibling)
+    try:
+        registry.register(context, tx, TableSpec(entry.schema, entry.name, own_numbers=entry.own_numbers))
+    except RegistrationError as error:
+        raise RegistrationError(f"table {table.app.name!r} cannot be replicated: {error}") from error
+
+
+def create_store_table(tx: Tx, name: str, key: Mapping[str, str], columns: Mapping[str, str]) -> bool:
+    """Make the store's table have this key and these columns, keeping its rows. Return whether it changed.
+
+    Columns that the file has dropped stay, because other devices may still write them.
+    """
+    found = tx.execute("SELECT name, type, pk FROM pragma_table_info(?, 'main') ORDER BY pk", (name,)).fetchall()
+    old_key = [(column, _affinity(declared)) for column, declared, in_key in found if in_key]
+    same_key = old_key == [(column, _affinity(declared)) for column, declared in key.items()]
+    before = {column: declared for column, declared, in_key in found if not in_key} if same_key else {}
+    if same_key and all(name in before and _affinity(before[name]) is _affinity(each) for name, each in columns.items()):
+        return False
+    wanted = {fold(column) for column in (*key, *columns)}
+    kept = {column: declared for column, declared in before.items() if column in columns or fold(column) not in wanted}
+    definitions = ", ".join(f"{quote(column)} {declared}" for column, declared in {**key, **kept, **columns}.items())
+    tx.execute(f"CREATE TABLE meshnode_new ({definitions}, PRIMARY KEY ({', '.join(map(quote, key))})) WITHOUT ROWID")
+    if same_key:
+        copied = ", ".join(map(quote, (*key, *kept)))
+        tx.execute(f"INSERT INTO meshnode_new ({copied}) SELECT {copied} FROM main.{quote(name)}")  # noqa: S608
+    tx.execute(f"DROP TABLE IF EXISTS main.{quote(name)}")
+    tx.execute(f"ALTER TABLE meshnode_new RENAME TO {quote(name)}")
+    return True
+
+
+def store_type(column: Column) -> str:
+    """Return a type that gives a column of the store the same affinity, which is the declared one if possible."""
+    if registry.is_type_name(column.declared) and _affinity(column.declared) is column.affinity:
+        return column.declared
+    return column.affinity.value
+
+
+def _affinity(declared: str) -> Affinity:
+    return affinity_of(declared, strict=False)

@@ -1,0 +1,155 @@
+"""Compare rows read from the file with their base, and queue the differences for signing.
+
+Reading a row twice changes nothing, so capture can be repeated after a crash.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection, Iterable, Sequence
+from typing import Any
+
+from msgspec.structs import replace
+
+from meshnode.features.adoption.file.app_file import FileRow, Note
+from meshnode.features.adoption.file.tables import Values, differing, same_value
+from meshnode.features.adoption.sync import base_rows, limits
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Role, Unsigned
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.pending_rows import RowId
+from meshnode.store.tables.token_keys import birth_token
+
+
+class Capture:
+    """Captures rows of one table. `added` are the columns that a migration has just created."""
+
+    def __init__(self, workspace: Workspace, table: BoundTable, added: Collection[str] = ()) -> None:
+        self._workspace = workspace
+        self._tx = workspace.tx
+        self._table = table
+        self._added = added
+        self._displaced: list[FileRow] = []
+
+    def read(self, rows: Iterable[FileRow]) -> list[FileRow]:
+        """Capture rows, and return the keys of others that must be read too.
+
+        Those had a unique value that one of these rows has now. REPLACE deletes such rows without firing a trigger.
+        """
+        for row in rows:
+            if is_trackable(self._workspace, self._table, row):
+                self._read(row.key, row.values, row.note or Note(self._workspace.now_ms))
+        return self._displaced
+
+    def forget(self, keys: Iterable[bytes]) -> None:
+        """Drop the base of rows that left the file without a note, so that the next checkout puts them back."""
+        for key in keys:
+            base_rows.replace(self._tx, (self._table.no, key), base_rows.get(self._tx, (self._table.no, key)), None)
+            self._tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", (self._table.no, key))
+
+    def _read(self, key: Sequence[Any], values: Values | None, note: Note) -> None:
+        table = self._table
+        found = base_rows.holder(self._tx, table.no, table.app.uniques[0].claim(key))
+        if found is not None:
+            same_key = table.app.key_of(found[1].view) == tuple(key)  # not so if NOCASE equates two keys
+            renewed = note.deleted_ms is not None and table.is_numbered
+            if values is not None and same_key and not renewed:
+                self._update(found, values, note)
+                return
+            if values is not None or same_key:
+                gone = replace(found[1], hidden=Hidden.DELETED, claims=[], parents=[], unsigned=Unsigned(Action.DELETE))
+                self._save((table.no, found[0]), found[1], gone, note.deleted_ms or note.written_ms)
+        if values is not None:
+            self._insert(values, note)
+
+    def _insert(self, values: Values, note: Note) -> None:
+        workspace, table = self._workspace, self._table
+        key = mesh_key(workspace, table, values)
+        if table.token is not None and table.token not in key:
+            key[table.token] = birth_token(note.inserted_ms or note.written_ms, workspace.context.env.random_bytes(4))
+        row = (table.no, table.encode_key(key))
+        before = base_rows.get(self._tx, row)
+        action = Action.RECREATE if before is not None and before.hidden is Hidden.DELETED else Action.INSERT
+        after = new_base(workspace, table, key, values, Unsigned(action, list(table.app.columns)))
+        self._save(row, before, after, note.written_ms)
+
+    def _update(self, found: tuple[bytes, BaseRow], values: Values, note: Note) -> None:
+        table, before = self._table, found[1]
+        changed = differing(values, before.view, table.app.columns)
+        after = replace(
+            before,
+            kept={**before.kept, **{name: values[name] for name in changed}},
+            mapped={name: value for name, value in before.mapped.items() if name not in changed},
+            claims=table.checks.claims(values),
+        )
+        after.parents = sorted({*self._workspace.parent_claims(table, values), *self._workspace.parent_claims(table, after.own)})
+        unsigned = before.unsigned or Unsigned(Action.UPDATE)
+        written = [name for name in changed if name not in self._added]
+        filled = [name for name in changed if name in self._added]
+        unproven = [name for name in filled if not same_value(values[name], table.checks.defaults.get(name))]
+        recreated = note.deleted_ms is not None and unsigned.action is Action.UPDATE
+        if written or unproven or recreated or set(after.parents) != set(before.parents):
+            after.unsigned = Unsigned(
+                Action.RECREATE if recreated else unsigned.action,
+                list(dict.fromkeys([*unsigned.written, *written])),
+                [name for name in dict.fromkeys([*unsigned.unproven, *unproven]) if name not in written],
+            )
+        if changed or after != before:
+            self._save((table.no, found[0]), before, after, note.written_ms)
+
+    def _save(self, row: RowId, before: BaseRow | None, after: BaseRow, at_ms: int) -> None:
+        base_rows.replace(self._tx, row, before, after)
+        if after.unsigned is not None:
+            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+        held = set() if before is None or before.hidden else set(before.claims)
+        for claim in sorted(held.symmetric_difference(after.claims)):
+            for role, other in base_rows.linked(self._tx, row[0], claim, Role.HOLDER, Role.CHILD):
+                if other != row:
+                    self._affect(role, other, at_ms)
+
+    def _affect(self, role: Role, row: RowId, at_ms: int) -> None:
+        """Handle a row that relates to a claim that has just changed hands."""
+        base = base_rows.get(self._tx, row)
+        if base is None or row[0] not in self._workspace.tables:
+            return
+        if base.hidden:
+            pending_rows.add(self._tx, [row])
+        elif role is Role.HOLDER:
+            self._displaced.append(FileRow(self._table.app.key_of(base.view), None, Note(at_ms)))
+        elif base.unsigned is None:  # a child now refers to another row, or to none
+            base_rows.replace(self._tx, row, base, replace(base, unsigned=Unsigned(Action.UPDATE)))
+            self._workspace.enqueue(row, Queue.WRITTEN, at_ms)
+
+
+def is_trackable(workspace: Workspace, table: BoundTable, row: FileRow) -> bool:
+    """Return whether events can identify a row. If not, it stays local and a notice says so."""
+    if limits.is_valid_key(row.key):
+        return True
+    if row.note is None or row.note.deleted_ms is None:
+        key = dict(zip(table.app.key_names, row.key, strict=True))
+        workspace.notice(limits.UNSYNCABLE, table, f"row {str(key)[:100]} is not replicated: {limits.KEY_RULE}")
+    return False
+
+
+def mesh_key(workspace: Workspace, table: BoundTable, values: Values) -> Values:
+    """Return a row's replicated key, without the token if the row needs one of its own."""
+    key = {name: values[name] for name in table.app.key_names}
+    for reference in table.app.references:
+        if not key.keys().isdisjoint(reference.columns):
+            parent = workspace.shown_parent(reference, values)
+            key.update({name: each for name, each in workspace.translate(reference, parent).items() if name in key})
+            if table.token is not None and reference is table.owner:
+                key[table.token] = (parent and workspace.token_of(reference, parent)) or 0
+    return key
+
+
+def new_base(workspace: Workspace, table: BoundTable, key: Values, values: Values, unsigned: Unsigned) -> BaseRow:
+    """Return the base of a row of the file that is not signed yet."""
+    return BaseRow(
+        values=key,
+        kept={name: values[name] for name in table.app.columns if values[name] is not None},
+        mapped={name: values[name] for name in differing(values, key, table.app.key_names)},
+        claims=table.checks.claims(values),
+        parents=workspace.parent_claims(table, values),
+        unsigned=unsigned,
+    )

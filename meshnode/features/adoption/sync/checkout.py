@@ -1,0 +1,137 @@
+"""Plan a checkout in the store, and confirm or undo it once the file has committed or failed to.
+
+The two databases cannot commit together. So the store commits first, keeping the earlier base rows, and the position
+that the file holds afterwards shows which of the two versions it has.
+"""
+
+from __future__ import annotations
+
+from collections import Counter
+from collections.abc import Mapping
+from dataclasses import dataclass, field
+from typing import Final
+
+from meshnode.engine.apply.local_writes import write_captured
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.tables import Reference, differing
+from meshnode.features.adoption.file.writer import Edit
+from meshnode.features.adoption.file_conflicts import Detail, Version
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow, Hidden
+from meshnode.features.adoption.sync.batches import next_batch
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.repairs import Repairs, parent_key
+from meshnode.features.adoption.sync.visibility import Visibility
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import Status
+from meshnode.model.tokens import without_internal
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.pending_rows import RowId
+
+_UNDONE: Final = b"undone"  # the changeset that keeps the rows of an undone checkout together
+_OF_FILE: Final = "table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?)"
+_TEXTS: Final = {
+    Hidden.INCOMPLETE: "hidden: the row was edited on one device and deleted on another",
+    Hidden.SAME_ID: "hidden: another row has the same id; resolving gives this one a new id",
+    Hidden.UNIQUE: "hidden: another row has the same unique value",
+    Hidden.DUPLICATE: "merged with an equal row",
+    Hidden.ORPHAN: "hidden: the row that it refers to is deleted, hidden or has not arrived",
+}
+
+
+@dataclass(slots=True)
+class Plan:
+    """What one checkout writes to the file."""
+
+    edits: list[Edit] = field(default_factory=list)
+    rows: int = 0  # taken off the queue
+    more: bool = False  # further rows are ready
+    delayed: bool = False  # other rows wait for the rest of a changeset
+    awaits_repair: bool = False
+    collisions: list[tuple[BoundTable, int]] = field(default_factory=list)  # ids that two different rows have
+
+
+def plan(workspace: Workspace, rejected: Mapping[RowId, str]) -> Plan:
+    """Move the base to the store's state for the next batch of rows, and return the edits that the file needs."""
+    tx, batch = workspace.tx, next_batch(workspace)
+    visibility = Visibility(workspace, rejected)
+    repairs = Repairs(workspace, visibility.before)
+    rows = list(dict.fromkeys([*batch.rows, *(row for row in file_conflicts.awaiting_repair(tx) if row[0] in workspace.tables)]))
+    after: dict[RowId, BaseRow | None] = {}
+    while rows:
+        visibility.update(rows)
+        after = {row: base_rows.get(tx, row) for row in visibility.before}
+        for row, base in after.items():
+            if base is not None and base.hidden is Hidden.ORPHAN:
+                repairs.restore_parents(row, base, visibility.missing_parents(workspace.tables[row[0]], base))
+            elif base is not None and base.problem and base.hidden is not Hidden.INVALID:
+                repairs.make_valid(row, base)
+        changes = repairs.take()
+        write_captured(workspace.context, tx, ((workspace.now_ms, each) for row in changes for each in changes[row]))
+        rows = list(changes)
+    result = Plan(_edits(workspace, visibility.before, after), len(batch.rows), batch.more, batch.delayed, bool(repairs.postponed))
+    undo = [(edit.row, visibility.before[edit.row]) for edit in result.edits]
+    tx.executemany("INSERT INTO meshnode_undo VALUES (?, ?, ?)", [(*row, base and base_rows.pack(base)) for row, base in undo])
+    any_active = bool(after) and file_conflicts.any_active(tx)
+    for row, base in after.items():
+        table, detail = workspace.tables[row[0]], None
+        if base is not None and (base.hidden or base.problem):
+            detail = describe(workspace, row, base, visibility.missing_parents(table, base))
+            if base.hidden is Hidden.SAME_ID:
+                result.collisions.append((table, base.values[table.key_names[0]]))
+        if detail is not None or any_active:
+            status = Status.RESOLVED if base is not None and base.hidden is Hidden.DUPLICATE else Status.OPEN
+            file_conflicts.set_problem(tx, row, detail, workspace.now_ms, status=status, awaits_repair=row in repairs.postponed)
+    return result
+
+
+def confirm(tx: Tx, file_no: int) -> None:
+    """Drop the earlier base rows of a checkout that the file has committed."""
+    tx.execute(f"DELETE FROM meshnode_undo WHERE {_OF_FILE}", (file_no,))  # noqa: S608
+
+
+def undo(tx: Tx, file_no: int) -> None:
+    """Restore the base rows of a checkout that the file has not committed, and queue the rows again."""
+    for table_no, key, packed in tx.execute(f"SELECT * FROM meshnode_undo WHERE {_OF_FILE}", (file_no,)).fetchall():  # noqa: S608
+        row = (table_no, key)
+        base_rows.replace(tx, row, base_rows.get(tx, row), packed and base_rows.unpack(packed))
+        pending_rows.add(tx, [row], _UNDONE)
+    confirm(tx, file_no)
+
+
+def describe(workspace: Workspace, row: RowId, base: BaseRow, missing: list[Reference]) -> Detail | None:
+    """Return the conflict that lets a user bring back a hidden or invalid row."""
+    table = workspace.tables[row[0]]
+    stored = store_rows.load(workspace.tx, table, row[1])
+    if stored is None or base.hidden is Hidden.DELETED:
+        return None
+    first = Version(stored.newest(table.app.claimed if base.rival else stored.values), without_internal(base.values))
+    if base.hidden in (Hidden.NO, Hidden.INVALID):
+        valid = None if base.hidden else without_internal(base.view)
+        text = f"{'hidden' if base.hidden else 'not shown'}: {base.problem}"
+        second = Version.local(workspace.context.site, 0, valid)
+        return Detail(Hidden.INVALID, Version(stored.latest, without_internal(stored.values)), second, text=text)
+    other, value = stored, None
+    if base.rival is not None and (rival := store_rows.load(workspace.tx, table, base.rival)):
+        other, value = rival, without_internal(rival.values)
+    elif missing and (key := parent_key(workspace, missing[0], base.own)):
+        other = store_rows.load(workspace.tx, workspace.parent_table(missing[0]), key) or stored
+    rank = other.newest(table.app.claimed) if value else other.state.tombstone or other.latest
+    return Detail(base.hidden, first, Version(rank, value), text=_TEXTS[base.hidden], rival=base.rival)
+
+
+def _edits(workspace: Workspace, before: Mapping[RowId, BaseRow | None], after: Mapping[RowId, BaseRow | None]) -> list[Edit]:
+    place = {no: at for at, no in enumerate(workspace.tables)}
+    shown = {row: [None if each is None or each.hidden else each for each in (before[row], after[row])] for row in after}
+    held = Counter((row[0], claim) for row, (old, new) in shown.items() if old and new for claim in old.claims)
+    edits = []
+    for row in sorted(shown, key=lambda row: place[row[0]]):
+        table, (old, new) = workspace.tables[row[0]].app, shown[row]
+        if old is None or new is None:
+            if old or new:
+                edits.append(Edit(row, table, old and old.view, new and new.view))
+        elif changed := differing(old.view, new.view, table.names):
+            takes = any(held[row[0], claim] for claim in new.claims if claim not in old.claims)
+            edits.append(Edit(row, table, old.view, new.view, takes or changed[0] in table.key_names))
+    return edits

@@ -1,0 +1,52 @@
+"""What an event can carry of an application's row (profile §4)."""
+
+from __future__ import annotations
+
+import math
+from collections.abc import Iterator, Mapping, Sequence
+from typing import Any, Final
+
+from meshnode.features.adoption.file.tables import Values
+from meshnode.limits import EVENT_BYTES, KIB, PAYLOAD_COLUMNS
+from meshnode.store.sqlite.database import UnreadableText
+
+UNSYNCABLE: Final = "unsyncable"
+"""The notice kind for a row or value that no event can carry."""
+
+KEY_RULE: Final = "a key must be an integer, text or a blob of at most 512 KiB"
+_ROOM: Final = EVENT_BYTES - 4 * KIB  # for the key and the values
+
+
+def is_valid_key(key: Sequence[Any]) -> bool:
+    """Return whether an event can identify a row by these values."""
+    return all(type(value) in (int, str, bytes) for value in key) and size_of(key) <= _ROOM // 2
+
+
+def value_problem(value: Any, key_bytes: int = 0) -> str:
+    """Return why no event can carry a value, or an empty string."""
+    if isinstance(value, UnreadableText):
+        return "its text is not UTF-8"
+    if type(value) is float and not math.isfinite(value):
+        return "it is infinite"
+    if isinstance(value, str | bytes) and size_of([value]) + key_bytes > _ROOM:
+        return f"the value and its key exceed the event size limit of {EVENT_BYTES} bytes"
+    return ""
+
+
+def payloads(columns: Mapping[str, Any], key_bytes: int) -> Iterator[Values]:
+    """Split a write into payloads that each fit an event. A write without columns gives one empty payload."""
+    part: Values = {}
+    size = key_bytes
+    for name, value in columns.items():
+        cost = size_of([name, value]) + 8
+        if part and (len(part) == PAYLOAD_COLUMNS or size + cost > _ROOM):
+            yield part
+            part, size = {}, key_bytes
+        part[name] = value
+        size += cost
+    yield part
+
+
+def size_of(values: Sequence[Any]) -> int:
+    """Return the size of values in an event, without their headers."""
+    return sum(len(each.encode()) if type(each) is str else len(each) if isinstance(each, bytes) else 9 for each in values)

@@ -1,0 +1,211 @@
+"""First contact: match the rows of a file that has no base with the rows of the store.
+
+This is the path for adoption, and for a file that was restored, replaced or stripped of the node's tables. Equal rows
+cost no event, and rows that the mesh has never seen are added. Elsewhere the mesh wins and the file's value is kept as a
+conflict, unless a note proves that the application has just written it. Missing rows are not deletions.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import dataclass
+from typing import Any
+
+import msgspec
+from msgspec.structs import replace
+
+from meshnode.codec import cbor
+from meshnode.codec.digest import blake3_256
+from meshnode.errors import UsageError
+from meshnode.features.adoption.file.app_file import FileRow, Note
+from meshnode.features.adoption.file.tables import Unique, Values, differing, same_value
+from meshnode.features.adoption.sync import base_rows, store_rows
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Hidden, Unsigned
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.capture import is_trackable, mesh_key, new_base
+from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.model.event import Event
+from meshnode.store.log import removed_ranges
+from meshnode.store.tables import token_keys
+from meshnode.store.tables.adopted_files import Existing, FileState
+from meshnode.store.tables.definition import quote
+
+_encode = msgspec.msgpack.Encoder(enc_hook=bytes).encode
+
+
+class QuestionError(UsageError):
+    """The file cannot sync until the user has decided something."""
+
+
+@dataclass(slots=True)
+class _Doubt:
+    """A row that was written after it was found, in columns that may only be outdated."""
+
+    columns: list[str]
+    at_ms: int
+
+
+class Matcher:
+    """Matches the rows of one table, over several transactions.
+
+    `synced_ms` is the time of the file's last checkout. `new_ids` returns unused ids, or raises QuestionError.
+    """
+
+    def __init__(self, table: BoundTable, state: FileState, synced_ms: int, new_ids: Callable[[], Iterator[int]]) -> None:
+        self._table = table
+        self._state = state
+        self._synced_ms = synced_ms
+        self._new_ids = new_ids
+        self._ids: Iterator[int] | None = None
+        self._doubts: dict[bytes, _Doubt] = {}
+        self._indexes: list[Unique] = []
+
+    def read(self, workspace: Workspace, rows: Iterable[FileRow]) -> None:
+        """Give each row a base, and queue it for signing. Raises QuestionError."""
+        for row in rows:
+            if not is_trackable(workspace, self._table, row):
+                continue
+            if row.values is not None:
+                self._found(workspace, row.values, row.note)
+            elif row.note is not None and row.note.deleted_ms is not None:
+                self._deleted(workspace, row.key, row.note.deleted_ms)
+
+    def finish(self, workspace: Workspace) -> None:
+        """Decide the doubts. A value that the cell has had before may be outdated; any other is a new write."""
+        tx, table = workspace.tx, self._table
+        thinned = removed_ranges.any_of(tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+        for key, events in store_rows.histories(tx, table.no, self._doubts).items():
+            doubt, base, stored = self._doubts[key], base_rows.get(tx, (table.no, key)), store_rows.load(tx, table, key)
+            if base is None or base.unsigned is None or stored is None:
+                continue
+            had_ms = self._synced_ms if thinned else doubt.at_ms  # without history, trust only what the file has seen
+            written = [
+                name
+                for name in doubt.columns
+                if written_ms(stored.newest([name])) <= had_ms and not _has_had(events, name, base.view.get(name))
+            ]
+            unproven = [name for name in base.unsigned.unproven if name not in written]
+            values = {**base.values, **{name: stored.values.get(name) for name in written}}
+            kept = {**base.kept, **{name: base.own.get(name) for name in written}}
+            after = replace(base, values=values, kept=kept, unsigned=Unsigned(Action.FOUND, written, unproven))
+            base_rows.replace(tx, (table.no, key), base, after)
+        for at in range(len(self._indexes)):
+            tx.execute(f"DROP INDEX IF EXISTS meshnode_match_{table.no}_{at}")
+
+    def _found(self, workspace: Workspace, values: Values, note: Note | None) -> None:
+        table, state = self._table, self._state
+        own = dict(values)
+        for reference in table.app.references:
+            own.update(workspace.translate(reference, workspace.shown_parent(reference, values)))
+        key = mesh_key(workspace, table, values)
+        if table.is_numbered:
+            key = self._identify(workspace, own, note)
+        elif state.existing is Existing.MERGE:
+            key = self._by_unique_value(workspace, own) or key
+        row = (table.no, table.encode_key(key))
+        stored = store_rows.load(workspace.tx, table, row[1])
+        if note is None and state.existing is Existing.RELEASED and stored is not None and stored.whole:
+            note = Note(state.modified_ms)
+        unsigned = Unsigned(Action.FOUND, unproven=list(table.app.columns))
+        base = new_base(workspace, table, key, values, unsigned)
+        if note is not None and stored is not None:
+            changed = differing(own, stored.values, table.app.columns)
+            if not stored.whole:
+                if note.inserted_ms is not None and note.written_ms > written_ms(stored.latest):
+                    base.unsigned = Unsigned(Action.INSERT, list(table.app.columns))
+            elif state.existing is Existing.CURRENT:
+                base.values, base.unsigned = stored.values, Unsigned(Action.UPDATE, changed)
+                base.kept = {name: values[name] for name in changed}
+            elif changed:
+                self._doubts[row[1]] = _Doubt(changed, note.written_ms)
+        base_rows.replace(workspace.tx, row, base_rows.get(workspace.tx, row), base)
+        workspace.enqueue(row, Queue.WRITTEN if note else Queue.FOUND, note.written_ms if note else state.modified_ms)
+
+    def _deleted(self, workspace: Workspace, values: Sequence[Any], at_ms: int) -> None:
+        """Capture a delete, unless the row was written later. That is so if the delete was captured before."""
+        table, key = self._table, dict(zip(self._table.app.key_names, values, strict=True))
+        if table.token is not None:
+            rows = token_keys.rows_with_id(workspace.tx, table.no, table.app.key[0].name, values[0])
+            seen = [token for token, _ in rows if not self._is_other_row(token, None)]
+            if self._state.existing is not Existing.COPY or not seen:
+                return
+            key[table.token] = seen[0]
+        row = (table.no, table.encode_key(key))
+        stored = store_rows.load(workspace.tx, table, row[1])
+        known = base_rows.get(workspace.tx, row) is not None
+        if stored is not None and stored.state.exists and written_ms(stored.latest) <= at_ms and not known:
+            base = BaseRow(stored.values, hidden=Hidden.DELETED, unsigned=Unsigned(Action.DELETE))
+            base_rows.replace(workspace.tx, row, None, base)
+            workspace.enqueue(row, Queue.WRITTEN, at_ms)
+
+    # --- Tables that SQLite numbers
+
+    def _identify(self, workspace: Workspace, own: Values, note: Note | None) -> Values:
+        """Return the replicated key of a row: that of the same row in the store, or a new one."""
+        table, existing = self._table, self._state.existing
+        column, token_column = table.key_names
+        content = sorted((name, value) for name, value in own.items() if value is not None)
+        hashed = token_keys.content_token(blake3_256(_encode(content)))
+        inserted_ms = note and note.inserted_ms
+        keys = [{column: own[column], token_column: token} for token, _ in token_keys.rows_with_id(workspace.tx, table.no, column, own[column])]
+        free = [key for key in keys if base_rows.get(workspace.tx, (table.no, table.encode_key(key))) is None]
+        same = [(key, row) for key in free if (row := store_rows.load(workspace.tx, table, table.encode_key(key)))]
+        for key, stored in same:
+            if self._is_equal(own, stored) or (key[token_column] == hashed and (existing is not Existing.ASK or not stored.whole)):
+                return key
+        if existing is Existing.MERGE and (matched := self._by_unique_value(workspace, own)):
+            return matched
+        token = token_keys.birth_token(inserted_ms, _encode(hashed)) if inserted_ms else hashed
+        if not keys:
+            return {column: own[column], token_column: token}
+        candidates = [key for key, _ in same if not self._is_other_row(key[token_column], inserted_ms)]
+        if existing is Existing.ASK and not inserted_ms:
+            raise QuestionError(
+                f"row {own[column]} of table {table.app.name!r} differs from the mesh's row with that id: run "
+                "`meshnode adopt` again with `--existing copy` if this file is an older copy of the same data, or with "
+                "`--existing merge` if it is an unrelated database"
+            )
+        if candidates and existing not in (Existing.ASK, Existing.MERGE):
+            return next((key for key in candidates if token_keys.born_ms(key[token_column]) == inserted_ms), candidates[0])
+        self._ids = self._ids or self._new_ids()
+        return {column: next(self._ids), token_column: token}
+
+    def _is_equal(self, own: Values, stored: StoreRow) -> bool:
+        values = {**self._table.checks.defaults, **stored.values}
+        return stored.whole and not differing(own, values, self._table.app.columns)
+
+    def _is_other_row(self, token: int, inserted_ms: int | None) -> bool:
+        """Return whether the store's row was created after the file was copied, so that they only share an id."""
+        born_ms = token_keys.born_ms(token)
+        if inserted_ms is None:
+            return self._state.pristine and born_ms > 0
+        return born_ms != inserted_ms and born_ms >= self._synced_ms
+
+    def _by_unique_value(self, workspace: Workspace, own: Values) -> Values | None:
+        """Return the key of the store's row that has one of this row's unique values, or None."""
+        table, tx = self._table, workspace.tx
+        if not self._indexes:
+            self._indexes = [unique for unique in table.app.uniques[1:] if unique.columns]
+            for at, unique in enumerate(self._indexes):
+                tx.execute(f"CREATE INDEX IF NOT EXISTS meshnode_match_{table.no}_{at} ON {quote(table.text)} ({', '.join(_terms(unique))})")
+        for unique in self._indexes:
+            where = " AND ".join(f"{term} = ?" for term in _terms(unique))
+            sql = f"SELECT {', '.join(map(quote, table.key_names))} FROM {quote(table.text)} WHERE {where}"  # noqa: S608
+            for found in tx.execute(sql, [own[name] for name in unique.columns or ()]).fetchall():
+                key = dict(zip(table.key_names, found, strict=True))
+                if base_rows.get(tx, (table.no, cbor.encode(key))) is None:
+                    return key
+        return None
+
+
+def _terms(unique: Unique) -> list[str]:
+    return [f"{term} COLLATE {collation}" for term, collation in zip(unique.terms, unique.collations, strict=True)]
+
+
+def _has_had(events: Sequence[Event], column: str, value: Any) -> bool:
+    """Return whether a cell has ever had a value. An insert leaves its nulls out."""
+    payloads = [event.columns for event in events if event.columns is not None]
+    if value is None and payloads and column not in payloads[0]:
+        return True
+    return any(column in payload and same_value(payload[column], value) for payload in payloads)

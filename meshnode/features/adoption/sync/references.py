@@ -1,0 +1,37 @@
+"""The cell beside each foreign key, which says which row it refers to (profile §5.10).
+
+The cell repeats the foreign key's values, followed by the parent's token, or by null if the application itself left the
+reference dangling. A cell with other values is outdated and is ignored, as after a write by a node that does not know it.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from contextlib import suppress
+from typing import Any, Final
+
+from meshnode.codec import cbor
+from meshnode.errors import CodecError
+from meshnode.features.adoption.file.tables import Reference
+from meshnode.features.adoption.sync.limits import value_problem
+
+DANGLING: Final = "dangling"
+
+
+def encode(reference: Reference, row: Mapping[str, Any], parent: int | str | None) -> bytes | None:
+    """Return the cell for a parent's token or for DANGLING. A parent without a token needs none."""
+    wanted = reference.wanted(row)
+    if parent is None or any(value is None or value_problem(value) for value in wanted):
+        return None
+    return cbor.encode([*wanted, None if parent == DANGLING else parent])
+
+
+def decode(reference: Reference, row: Mapping[str, Any]) -> int | str | None:
+    """Return the parent's token, DANGLING, or None if any row with the right values is the parent."""
+    cell = row.get(reference.cell)
+    if type(cell) is bytes:
+        with suppress(CodecError):
+            items = cbor.decode_untrusted(cell)
+            if isinstance(items, list) and items and items[:-1] == reference.wanted(row):
+                return DANGLING if items[-1] is None else items[-1] if type(items[-1]) is int else None
+    return None

@@ -1,0 +1,132 @@
+"""The two automatic repairs: a row that concurrent edits made invalid, and a deleted parent that a new child needs.
+
+One device repairs each, with ordinary events, and what it displaces becomes a conflict. A repair writes everything that
+the constraint reads in one changeset, so whichever of two concurrent repairs wins, no further one is needed.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any
+
+from meshnode.engine.apply.local_writes import LocalChange, may_write
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.tables import Reference, Values, differing
+from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.sync import limits, references, store_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.signing import create_row
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import Rank, hlc_of_rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.log import removed_ranges, watermarks
+from meshnode.store.tables import token_keys
+from meshnode.store.tables.pending_rows import RowId
+
+
+class Repairs:
+    """Collects the repairs of one checkout. `before` has the rows as the file has them."""
+
+    def __init__(self, workspace: Workspace, before: Mapping[RowId, BaseRow | None]) -> None:
+        self.postponed: set[RowId] = set()  # the rows whose repair is this device's task, but must wait
+        self._workspace = workspace
+        self._before = before
+        self._repaired: set[RowId] = set()
+        self._changes: dict[RowId, list[LocalChange]] = {}
+
+    def take(self) -> dict[RowId, list[LocalChange]]:
+        """Return the changes collected since the last call."""
+        changes, self._changes = self._changes, {}
+        self._repaired.update(changes)
+        return changes
+
+    def make_valid(self, row: RowId, base: BaseRow) -> None:
+        """Restore the file's valid version of a row, if this device made the latest of the edits that broke it."""
+        workspace, table = self._workspace, self._workspace.tables[row[0]]
+        stored = store_rows.load(workspace.tx, table, row[1])
+        if stored is None or row in self._repaired or not table.checks.problem({**stored.values, **base.kept}):
+            return
+        cells = valid_cells(table, base, stored.values)
+        if stored.newest(cells)[SITE_OF_RANK] == workspace.context.site and self._can_repair(row, None):
+            self._changes[row] = [table.change(base.values, part) for part in limits.payloads(cells, len(row[1]))]
+            for name in differing(cells, stored.values, without_internal(cells)):
+                self._displace(row, name, cells[name], Version(stored.newest([name]), stored.values.get(name)))
+
+    def restore_parents(self, row: RowId, base: BaseRow, missing: list[Reference]) -> None:
+        """Bring back the deleted parents of a row, if this device made it refer to them."""
+        workspace, site = self._workspace, self._workspace.context.site
+        stored = store_rows.load(workspace.tx, workspace.tables[row[0]], row[1])
+        if stored is None or any(reference.on_delete == "CASCADE" for reference in missing):
+            return
+        for reference in missing:
+            table, key = workspace.parent_table(reference), parent_key(workspace, reference, base.own)
+            parent = None if key is None else store_rows.load(workspace.tx, table, key)
+            if key is None or parent is None or parent.whole or parent.state.tombstone is None:
+                continue
+            tombstone, parent_row = parent.state.tombstone, (table.no, key)
+            ours = stored.newest((*reference.columns, reference.cell))[SITE_OF_RANK] == site != tombstone[SITE_OF_RANK]
+            if not ours or parent_row in self._repaired or parent_row in self._changes:
+                continue
+            known = self._before.get(parent_row)
+            recoverable = known is not None or not removed_ranges.any_of(workspace.tx, (removed_ranges.COMPACTED, removed_ranges.EVICTED))
+            if recoverable and self._can_repair(row, (table.no, tombstone)):
+                self._changes[parent_row] = restore_row(workspace, table, key, known.values if known else None)
+                cells = self._changes[parent_row][-1].columns or {}
+                self._displace(parent_row, None, without_internal(cells), Version(tombstone, None))
+
+    def _can_repair(self, row: RowId, cause: tuple[int, Rank] | None) -> bool:
+        """A delete may have overtaken its author's earlier events, and those may delete the child too."""
+        context, ready = self._workspace.context, may_write(self._workspace.context)
+        if ready and cause is not None:
+            group = watermarks.load(self._workspace.tx, context.sites.number(self._workspace.tx, cause[1][SITE_OF_RANK]), cause[0])
+            ready = group is not None and group.reached >= hlc_of_rank(cause[1])
+        if not ready:
+            self.postponed.add(row)
+        return ready
+
+    def _displace(self, row: RowId, column: str | None, value: Any, displaced: Version) -> None:
+        workspace = self._workspace
+        ours = Version.local(workspace.context.site, workspace.now_ms, value)
+        file_conflicts.keep_value(workspace.tx, row, column, ours, displaced, workspace.now_ms)
+
+
+def valid_cells(table: BoundTable, base: BaseRow, stored: Values) -> Values:
+    """Return the cells of a valid version that, written over the store's version, make it valid again."""
+    changed = differing(base.values, stored, table.app.columns)
+    names = [name for name in table.app.columns if name in table.app.checked]
+    if table.checks.problem({**stored, **base.kept, **{name: base.own.get(name) for name in names}}):
+        names += [name for name in changed if name not in names]
+    names += [each.cell for each in table.app.references if not set(names).isdisjoint(each.columns)]
+    return {name: base.own.get(name) for name in names if not limits.value_problem(base.own.get(name))}
+
+
+def parent_key(workspace: Workspace, reference: Reference, child: Values) -> bytes | None:
+    """Return the encoded key of the row that a foreign key refers to, or None if it does not refer to a key."""
+    table, wanted = workspace.parent_table(reference), reference.wanted(child)
+    if not reference.target.is_key or not limits.is_valid_key(wanted):
+        return None
+    key = dict(zip(reference.parent_columns, wanted, strict=True))
+    if table.token is not None:
+        token = references.decode(reference, child)
+        if token is None and type(wanted[0]) is int:
+            rows = token_keys.rows_with_id(workspace.tx, table.no, reference.parent_columns[0], wanted[0])
+            token = rows[0][0] if rows else None
+        if not isinstance(token, int):
+            return None
+        key[table.token] = token
+    return table.encode_key(key)
+
+
+def restore_row(workspace: Workspace, table: BoundTable, key: bytes, known: Values | None = None, edit: Values | None = None) -> list[LocalChange]:
+    """Return the changes that bring a deleted or incomplete row back whole, with `edit` applied.
+
+    `known` is the row as the file last had it. It has the values whose events have left the log.
+    """
+    stored = store_rows.load(workspace.tx, table, key)
+    if stored is None:
+        return []
+    logged = store_rows.undeleted(store_rows.histories(workspace.tx, table.no, [key])[key])
+    values = {**(known or {}), **logged, **stored.values, **(edit or {})}
+    return create_row(workspace, table, stored, stored.values, {name: values[name] for name in table.cells if name in values})

@@ -1,0 +1,253 @@
+"""Turn captured changes into events.
+
+The store may have received events for a row since the file last saw it. The engine cannot tell that those are concurrent
+with the captured change, because it is signed afterwards. So the later write wins here, and the other becomes a conflict.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import dataclass, field
+from typing import Final
+
+from msgspec.structs import replace
+
+from meshnode.engine.apply.local_writes import LocalChange, may_write, write_captured
+from meshnode.features.adoption import file_conflicts
+from meshnode.features.adoption.file.tables import Reference, Values, differing, same_value
+from meshnode.features.adoption.file_conflicts import Version
+from meshnode.features.adoption.sync import base_rows, limits, references, store_rows
+from meshnode.features.adoption.sync.base_rows import Action, BaseRow, Role, Unsigned
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.features.adoption.sync.store_rows import StoreRow, written_ms
+from meshnode.features.adoption.sync.workspace import Queue, Workspace
+from meshnode.model.conflict import SITE_OF_RANK
+from meshnode.model.hlc import Rank
+from meshnode.model.tokens import without_internal
+from meshnode.store.log import held
+from meshnode.store.tables import pending_rows
+from meshnode.store.tables.pending_rows import RowId
+
+UNSIGNED: Final = "unsigned"
+"""The notice kind for captured writes that this device may not sign."""
+
+PAGE_ROWS: Final = 2048  # existing rows signed in one transaction
+
+
+def sign(workspace: Workspace) -> tuple[int, int, bool]:
+    """Sign one page of existing rows, or else all captured writes.
+
+    Returns the numbers of rows and of events, and whether rows may remain.
+    """
+    tx, context, allowed = workspace.tx, workspace.context, may_write(workspace.context)
+    if allowed:
+        sql = "UPDATE meshnode_unsigned SET queue = ? WHERE file_no = ? AND queue = ?"
+        tx.execute(sql, (Queue.WRITTEN.value, workspace.file_no, Queue.DEFERRED.value))
+    queue = Queue.FOUND if _queued(workspace, Queue.FOUND, 1) else Queue.WRITTEN
+    member, rows = context.membership.by_site.get(context.site), 0
+    writable_ms = max((hlc.physical + 1 for hlc in (member.role_starts if member else ())), default=0)
+
+    def changes() -> Iterator[tuple[int, LocalChange]]:
+        nonlocal rows
+        while (queue is Queue.WRITTEN or not rows) and (page := _queued(workspace, queue, PAGE_ROWS)):
+            rows += len(page)
+            for at_ms, table_no, key in page:
+                table = workspace.tables[table_no]
+                floor_ms = max(writable_ms, context.tables.entry(tx, table.schema, table.name).horizon.physical + 1)
+                signed_ms = min(max(at_ms, floor_ms), workspace.now_ms)
+                yield from ((signed_ms, each) for each in _settle(workspace, table, key, at_ms, allowed=allowed))
+
+    events = write_captured(context, tx, changes())
+    return rows, events, queue is Queue.FOUND
+
+
+def _queued(workspace: Workspace, queue: Queue, limit: int) -> list[tuple[int, int, bytes]]:
+    tables = ", ".join(map(str, workspace.tables))
+    found = workspace.tx.execute(
+        "SELECT at_ms, table_no, key FROM meshnode_unsigned INDEXED BY meshnode_unsigned_order"  # noqa: S608
+        f" WHERE file_no = ? AND queue = ? AND table_no IN ({tables}) ORDER BY at_ms, seq LIMIT ?",
+        (workspace.file_no, queue.value, limit),
+    )
+    return list(found)
+
+
+def _settle(workspace: Workspace, table: BoundTable, key: bytes, at_ms: int, *, allowed: bool) -> list[LocalChange]:
+    """Update a queued row's base and record its conflicts. Return the changes to sign."""
+    tx, row = workspace.tx, (table.no, key)
+    base = base_rows.get(tx, row)
+    outcome = _Outcome(base)
+    if base is not None and base.unsigned is not None:
+        outcome = _RowSigner(workspace, table, row, base, at_ms).decide(base.unsigned)
+    if outcome.changes and not allowed:
+        workspace.enqueue(row, Queue.DEFERRED, at_ms)
+        sample = "this device may not write to the mesh; local changes will not replicate until it is allowed to"
+        if not workspace.context.env.writes_paused():
+            workspace.notice(UNSIGNED, table, sample)
+        return []
+    tx.execute("DELETE FROM meshnode_unsigned WHERE table_no = ? AND key = ?", row)
+    base_rows.replace(tx, row, base, outcome.base)
+    pending_rows.add(tx, [row])
+    for column, ours, theirs in outcome.conflicts:
+        file_conflicts.keep_value(tx, row, column, Version.local(workspace.context.site, at_ms, ours), theirs, workspace.now_ms)
+    return outcome.changes
+
+
+@dataclass(slots=True)
+class _Outcome:
+    base: BaseRow | None
+    changes: list[LocalChange] = field(default_factory=list)
+    conflicts: list[tuple[str | None, object, Version]] = field(default_factory=list)  # column, our value, the mesh's
+
+
+class _RowSigner:
+    """Decides what one captured change does to the store. It writes nothing but notices."""
+
+    def __init__(self, workspace: Workspace, table: BoundTable, row: RowId, base: BaseRow, at_ms: int) -> None:
+        self._workspace = workspace
+        self._table = table
+        self._row = row
+        self._base = base
+        self._at_ms = at_ms
+        self._stored = store_rows.load(workspace.tx, table, row[1])
+        self._outcome = _Outcome(None)
+
+    def decide(self, unsigned: Unsigned) -> _Outcome:
+        workspace, table = self._workspace, self._table
+        entry = workspace.context.tables.entry(workspace.tx, table.schema, table.name)
+        if entry.forgotten and held.is_forgotten(workspace.tx, *self._row):
+            if unsigned.action is Action.INSERT:
+                workspace.notice(limits.UNSYNCABLE, table, "a forgotten row was written again and is not replicated")
+            elif unsigned.action is not Action.DELETE:
+                self._outcome.base = replace(self._base, unsigned=None)  # the next checkout removes it
+        elif unsigned.action is Action.DELETE:
+            self._delete()
+        else:
+            self._write(unsigned)
+        return self._outcome
+
+    def _delete(self) -> None:
+        stored = self._stored
+        if stored is None or not stored.state.exists:
+            return
+        edited = differing(stored.values, self._base.values, self._table.app.columns)
+        if edited and stored.whole:
+            rank = stored.newest(edited)
+            self._outcome.conflicts.append((None, None, Version(rank, without_internal(stored.values))))
+            if written_ms(rank) > self._at_ms:
+                return
+        self._outcome.changes += [self._table.change(each, None) for each in (self._base.values, *self._duplicates())]
+
+    def _write(self, unsigned: Unsigned) -> None:
+        table, base, stored = self._table, self._base, self._stored
+        view = base.view
+        parents = {each: self._workspace.shown_parent(each, view) for each in table.app.references}
+        whole = stored is None or not stored.whole or unsigned.action is Action.RECREATE
+        read = list(table.app.columns) if whole else [*unsigned.written, *unsigned.unproven]
+        own = dict(base.own)
+        for reference, parent in parents.items():
+            own.update({k: v for k, v in self._workspace.translate(reference, parent).items() if k in read})
+        carried = [name for name in read if name in table.app.columns and self._can_carry(name, own.get(name))]
+        if stored is not None and not whole:
+            payload, settled = self._changed_cells(unsigned, stored, own, carried)
+        else:
+            payload, settled = self._whole_row(unsigned, own, carried), carried
+        values = {**base.values, **{name: own.get(name) for name in settled}}
+        if stored is not None and payload is not None:  # a checkout keeps a local value until the store's changes
+            values.update({name: stored.values.get(name) if not whole else None for name in read if name not in settled})
+        if payload is not None:
+            for reference, parent in parents.items():
+                payload.update(self._parent_cell(unsigned, reference, parent, {**values, **payload}, payload, whole=whole))
+            values.update(payload)
+            self._emit(values, payload, whole=whole)
+        kept = {name: value for name, value in base.kept.items() if name not in settled}
+        mapped = {name: view.get(name) for name in differing(view, {**values, **kept}, table.app.names)}
+        self._outcome.base = replace(base, values=values, kept=kept, mapped=mapped, unsigned=None)
+
+    def _whole_row(self, unsigned: Unsigned, own: Values, carried: list[str]) -> Values | None:
+        """Return the payload that creates the row, or None if a delete in the store wins."""
+        table, stored = self._table, self._stored
+        if stored is not None and stored.whole:
+            for name in differing(stored.values, self._base.values, differing(stored.values, own, carried)):
+                self._conflict(name, own.get(name), stored.newest([name]))
+        elif stored is not None and unsigned.action in (Action.UPDATE, Action.FOUND):
+            if unsigned.action is Action.UPDATE and not (unsigned.written or unsigned.unproven):
+                return None
+            tombstone = stored.state.tombstone or stored.latest
+            self._outcome.conflicts.append((None, {name: own.get(name) for name in carried}, Version(tombstone, None)))
+            if unsigned.action is Action.FOUND or written_ms(tombstone) > self._at_ms:
+                return None
+        explicit = table.checks.defaults if table.token else ()  # a null that is left out would show as the default
+        return {name: own.get(name) for name in carried if own.get(name) is not None or name in explicit}
+
+    def _changed_cells(self, unsigned: Unsigned, stored: StoreRow, own: Values, carried: list[str]) -> tuple[Values, list[str]]:
+        """Return the cells to write, and the columns that no longer have a value of the file's own."""
+        payload, defaults = {}, []
+        for name in differing(own, stored.values, carried):
+            value, rank = own.get(name), stored.state.columns.get(name)
+            unproven = name in unsigned.unproven
+            if value is None and (unproven or unsigned.action is Action.INSERT):
+                continue
+            if unproven and rank is None and same_value(value, self._table.checks.defaults.get(name)):
+                defaults.append(name)
+                continue
+            rank = rank or (stored.state.tombstone if unproven else None)
+            if rank is not None and (unproven or not same_value(stored.values.get(name), self._base.values.get(name))):
+                self._conflict(name, value, rank)
+                if unproven or written_ms(rank) > self._at_ms:
+                    continue
+            payload[name] = value
+        return payload, [name for name in carried if name not in defaults]
+
+    def _parent_cell(
+        self, unsigned: Unsigned, reference: Reference, parent: BaseRow | None, row: Values, payload: Values, *, whole: bool
+    ) -> Values:
+        """Return the cells that must change so that a foreign key refers to the row that it does in the file."""
+        base, stored = self._base, {} if whole or self._stored is None else self._stored.values
+        cells: Values = {}
+        if not whole and payload.keys().isdisjoint(reference.columns):
+            if differing(stored, row, reference.columns) or (unsigned.action is Action.FOUND and (parent or reference.cell in stored)):
+                return {}
+            stored = base.values if unsigned.action is Action.UPDATE else stored
+        if not base.mapped.keys().isdisjoint(reference.columns):
+            if None in reference.wanted(base.view) or (parent is not None and not parent.mapped):
+                return {reference.cell: base.values[reference.cell]} if whole and reference.cell in base.values else {}
+            if parent is None:  # it followed a duplicate to a row that is gone
+                cells = {name: base.view[name] for name in reference.columns if name in self._table.app.columns}
+        target = references.DANGLING if parent is None else self._workspace.token_of(reference, parent)
+        cell = references.encode(reference, {**row, **cells}, target)
+        return cells if cell == stored.get(reference.cell) else {**cells, reference.cell: cell}
+
+    def _emit(self, values: Values, payload: Values, *, whole: bool) -> None:
+        table, changes = self._table, self._outcome.changes
+        if whole:
+            changes += create_row(self._workspace, table, self._stored, values, payload)
+        elif payload:
+            parts = list(limits.payloads(payload, len(self._row[1])))
+            changes += [table.change(each, part) for each in (values, *self._duplicates()) for part in parts]
+
+    def _duplicates(self) -> list[Values]:
+        """Return the hidden rows that this one stands for. They get the same writes, so that they stay equal to it."""
+        return [row.values for _, row in base_rows.rows_with(self._workspace.tx, *self._row, Role.DUPLICATE)]
+
+    def _conflict(self, column: str, value: object, rank: Rank) -> None:
+        assert self._stored is not None
+        self._outcome.conflicts.append((column, value, Version(rank, self._stored.values.get(column))))
+
+    def _can_carry(self, column: str, value: object) -> bool:
+        problem = limits.value_problem(value, len(self._row[1]) + len(column.encode()))
+        if problem:
+            key = {name: self._base.view[name] for name in self._table.app.key_names}
+            sample = f"column {column!r} of row {str(key)[:100]} is not replicated: {problem}"
+            self._workspace.notice(limits.UNSYNCABLE, self._table, sample)
+        return not problem
+
+
+def create_row(workspace: Workspace, table: BoundTable, stored: StoreRow | None, key: Values, cells: Values) -> list[LocalChange]:
+    """Return the changes that make a row have exactly these cells.
+
+    The delete clears what is left of an earlier row, and tells other devices that the write is not an edit of it.
+    """
+    tombstone = stored and stored.state.tombstone
+    cleared = stored is None or (not stored.state.exists and tombstone and tombstone[SITE_OF_RANK] == workspace.context.site)
+    writes = [table.change(key, part) for part in limits.payloads(cells, len(table.encode_key(key)))]
+    return writes if cleared else [table.change(key, None), *writes]

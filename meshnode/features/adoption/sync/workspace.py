@@ -1,0 +1,72 @@
+"""One store transaction on behalf of one adopted file."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from enum import IntEnum
+from typing import Any
+
+from meshnode.engine.core.context import Context
+from meshnode.features.adoption.file.tables import Reference, Values
+from meshnode.features.adoption.sync import base_rows
+from meshnode.features.adoption.sync.base_rows import BaseRow
+from meshnode.features.adoption.sync.bindings import BoundTable
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.pending_rows import RowId
+
+
+class Queue(IntEnum):
+    """When an unsigned row is signed."""
+
+    FOUND = 0  # existing rows, a page at a time
+    WRITTEN = 1  # captured writes, all in one changeset
+    DEFERRED = 2  # once this device may write
+
+
+class Workspace:
+    """The transaction, the file's tables, and the lookups that capture and checkout share."""
+
+    def __init__(self, context: Context, tx: Tx, file_no: int, tables: Sequence[BoundTable]) -> None:
+        self.context = context
+        self.tx = tx
+        self.file_no = file_no
+        self.tables = {table.no: table for table in tables}  # parents first
+        self.now_ms = context.env.wall_ms()
+        self._by_name = {table.app.name: table for table in tables}
+
+    def parent_table(self, reference: Reference) -> BoundTable:
+        return self._by_name[reference.parent]
+
+    def parent_claims(self, table: BoundTable, row: Mapping[str, Any]) -> list[tuple[int, bytes]]:
+        """Return the table and claim of each parent that a row refers to."""
+        claims = ((each, each.target.claim(each.wanted(row))) for each in table.app.references)
+        return [(self.parent_table(each).no, claim) for each, claim in claims if claim is not None]
+
+    def shown_parent(self, reference: Reference, view: Mapping[str, Any]) -> BaseRow | None:
+        """Return the row that a foreign key refers to in the file, or None."""
+        claim = reference.target.claim(reference.wanted(view))
+        found = None if claim is None else base_rows.holder(self.tx, self.parent_table(reference).no, claim)
+        return None if found is None else found[1]
+
+    def token_of(self, reference: Reference, parent: BaseRow) -> int | None:
+        """Return the token by which a foreign key identifies its parent, or None if its values suffice."""
+        column = self.parent_table(reference).token
+        return parent.values[column] if column is not None and reference.target.is_key else None
+
+    def translate(self, reference: Reference, parent: BaseRow | None) -> Values:
+        """Return the mesh's values for a foreign key whose parent has another key in the file than in the mesh."""
+        if parent is None or not parent.mapped:
+            return {}
+        pairs = zip(reference.columns, reference.parent_columns, strict=True)
+        return {column: parent.own.get(target) for column, target in pairs if target in parent.mapped}
+
+    def enqueue(self, row: RowId, queue: Queue, at_ms: int) -> None:
+        """Queue a base row for signing, with the time of its change, capped at the present."""
+        self.tx.execute(
+            "INSERT INTO meshnode_unsigned (file_no, queue, at_ms, table_no, key) VALUES (?, ?, ?, ?, ?)"
+            " ON CONFLICT DO UPDATE SET queue = excluded.queue, at_ms = max(at_ms, excluded.at_ms)",
+            (self.file_no, queue.value, min(at_ms, self.now_ms), *row),
+        )
+
+    def notice(self, kind: str, table: BoundTable, sample: str) -> None:
+        self.context.record_notice(self.tx, kind, None, sample, table=table.text)

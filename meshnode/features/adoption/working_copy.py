@@ -1,0 +1,218 @@
+"""Keep one adopted file in step with the store: capture its changes, sign them, and check out the store's.
+
+This code blocks, and runs on a thread of its own. It calls into the store's writer while it holds the file, and never
+the other way round, so a locked file cannot hold up replication.
+"""
+
+from __future__ import annotations
+
+import sqlite3
+from collections.abc import Callable, Iterator
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from meshnode.errors import BusyError, MeshError, StoreError
+from meshnode.features.adoption.file import app_file, id_blocks, writer
+from meshnode.features.adoption.file.app_file import Stamp
+from meshnode.features.adoption.preparation import Preparation
+from meshnode.features.adoption.reading import FileReader
+from meshnode.features.adoption.session import FileChangedError, Host, Session
+from meshnode.features.adoption.sync import checkout, signing
+from meshnode.features.adoption.sync.checkout import Plan
+from meshnode.features.adoption.sync.matching import QuestionError
+from meshnode.features.adoption.sync.workspace import Workspace
+from meshnode.features.retention import erasure_store
+from meshnode.store.tables.adopted_files import FileState
+from meshnode.store.tables.definition import quote
+from meshnode.store.tables.pending_rows import RowId
+
+NOTES_KEPT: Final = 100_000  # more notes are cleared without a checkout, once the application is quiet
+NOTES_LIMIT: Final = 1_000_000  # and this many even if it is not
+QUIET_MS: Final = 30_000
+AWAITS_PEER: Final = "its rows are not signed until this device has caught up with another member"
+AWAITS_CHANGESET: Final = "some rows wait for the rest of a transaction"
+_CAPTURED_UNDER_LOCK: Final = 1000  # more new notes are captured without the lock, and the checkout starts again
+
+
+class Step(NamedTuple):
+    """The result of one round."""
+
+    more: bool = False  # another round has work to do at once
+    problem: str = ""  # why the file is not current
+    retry: bool = False  # time alone may change that, or allow a repair or signature
+    is_error: bool = False  # the file or the store could not be used
+
+    @property
+    def is_routine(self) -> bool:
+        """Whether the problem is one that syncing resolves."""
+        return self.problem in (AWAITS_PEER, AWAITS_CHANGESET)
+
+
+class WorkingCopy:
+    """One adopted file. Calls must not overlap."""
+
+    def __init__(self, file_no: int, path: Path, host: Host) -> None:
+        self.signed = 0  # events created so far
+        self._path = path
+        self.session = Session(file_no, path, host)
+        self._preparation = Preparation(self.session)
+        self._rejected: dict[RowId, str] = {}
+        self._question: tuple[object, str] | None = None
+        self._unsigned = True  # the store may have captured rows to sign
+
+    @property
+    def warnings(self) -> list[str]:
+        """Triggers of the application that cannot run at checkout."""
+        return self._preparation.warnings
+
+    def step(self) -> Step:
+        """Do a bounded amount of work. The file is closed afterwards, so that the application can lock or replace it."""
+        try:
+            with app_file.open_file(self._path) as db:
+                step = self._step(db)
+        except FileChangedError:
+            return Step(more=True)
+        except QuestionError as question:
+            step = Step(problem=str(question))
+        except MeshError as error:
+            step = Step(problem=str(error), retry=True, is_error=True)
+        with suppress(MeshError):  # the store may be what failed
+            self.session.record_problem(step.problem)
+        return step
+
+    def _step(self, db: sqlite3.Connection) -> Step:
+        session = self.session
+        self._preparation.run(db, self._sign_all)
+        with app_file.transaction(db):
+            session.verify(db)
+            if session.state.awaits_peer and session.is_matching and not self._preparation.has_caught_up(db):
+                return Step(problem=AWAITS_PEER, retry=True)
+            captured = self._capture(db)
+            overflowed = captured and any(id_blocks.has_overflowed(db, each.app, session.blocks) for each in session.numbered)
+        if self._sign():
+            return Step(more=True)
+        plan = self._check_out(db, force=overflowed or self._notes_are_due())
+        if session.state.erase and not (plan.more or plan.delayed):
+            self._erase(db)
+        waits = plan.delayed or plan.awaits_repair or session.has_deferred
+        return Step(plan.more, AWAITS_CHANGESET if plan.delayed else "", waits)
+
+    # --- Capture
+
+    def _capture(self, db: sqlite3.Connection) -> bool:
+        """Capture a snapshot. A question is not asked again, at the cost of a scan, until something has changed."""
+        session = self.session
+        asked = (session.options, session.state.existing, session.state.position)
+        if self._question is not None and self._question[0] == asked and session.is_matching:
+            raise QuestionError(self._question[1])
+        try:
+            captured = FileReader(session, db).capture()
+        except QuestionError as question:
+            self._question = (asked, str(question))
+            raise
+        self._unsigned |= captured
+        return captured
+
+    def _sign(self) -> bool:
+        """Sign some captured rows, and return whether more remain."""
+        if not (self._unsigned or self.session.has_deferred):
+            return False
+        rows, events, self._unsigned = self.session.run(signing.sign)
+        self.signed += events
+        self.session.host.progress("signing", rows, None)
+        return self._unsigned
+
+    def _sign_all(self) -> None:
+        while self._sign():
+            pass
+
+    # --- Checkout
+
+    def _check_out(self, db: sqlite3.Connection, *, force: bool) -> Plan:
+        """Plan without the lock, which is taken only if the file must change."""
+        session = self.session
+        plan, largest = self._plan(force=force)
+        if session.state.planned is None:
+            return plan
+        with app_file.transaction(db, write=True):
+            session.verify(db)
+            newest = app_file.last_note(db)
+            if newest != session.state.note:
+                session.resolve_plan(committed=False)
+                if (newest or (0,))[0] - (session.state.note or (0,))[0] > _CAPTURED_UNDER_LOCK:
+                    return Plan(more=True)
+                self._capture(db)
+                self._sign_all()
+                plan, largest = self._plan(force=True)
+            if not self._write(db, plan, largest):
+                db.rollback()
+                return Plan(more=True)
+        session.resolve_plan(committed=True)
+        self._rejected.clear()
+        return plan
+
+    def _plan(self, *, force: bool) -> tuple[Plan, dict[int, int]]:
+        """Return the plan, and the largest id in the store of each numbered table."""
+        session = self.session
+
+        def job(workspace: Workspace, state: FileState) -> tuple[Plan, dict[int, int]]:
+            plan = checkout.plan(workspace, self._rejected)
+            for table, row_id in plan.collisions:
+                session.check_references(table, _has_value(workspace, row_id))
+            if not (plan.edits or force):
+                return plan, {}
+            state.planned = session.next_position(workspace, state.position)
+            return plan, session.largest_ids(workspace)
+
+        return session.update(job)
+
+    def _write(self, db: sqlite3.Connection, plan: Plan, largest: dict[int, int]) -> bool:
+        """Write a plan to the file. Return False if the file rejected rows, which the next plan then leaves out."""
+        session = self.session
+        assert session.state.planned is not None
+        if plan.edits:
+            writer.limit_triggers(db, [table.app for table in session.tables])
+        if rejected := writer.write_edits(db, plan.edits):
+            if rejected.keys() <= self._rejected.keys():
+                raise StoreError(f"the database {self._path} refuses a change: {min(rejected.values())}")
+            self._rejected.update(rejected)
+            return False
+        if app_file.last_note(db) != session.state.note:
+            raise StoreError(f"the triggers of {self._path} could not be turned off for a checkout")
+        for table in session.numbered:
+            id_blocks.raise_sequence(db, table.app, session.blocks, largest[table.no])
+        db.execute("DELETE FROM meshnode_notes")
+        app_file.write_stamp(db, Stamp(session.mesh_id, session.state.planned, session.now_ms))
+        return True
+
+    def _notes_are_due(self) -> bool:
+        session = self.session
+        count, at = session.state.note or (0, 0.0)
+        quiet = session.now_ms - app_file.note_ms(at) > QUIET_MS
+        return (session.state.erase and count > 0) or count > (NOTES_KEPT if quiet else NOTES_LIMIT)
+
+    def _erase(self, db: sqlite3.Connection) -> None:
+        """Rewrite the file without the traces of forgotten rows, and have the store do the same for their base."""
+
+        def done(workspace: Workspace, state: FileState) -> None:
+            state.erase = False
+            erasure_store.record_erasure(workspace.tx, erasure_store.REWRITE)
+
+        with app_file.open_file(self._path) as other:  # `db` has no triggers, and VACUUM must copy them
+            try:
+                other.execute("VACUUM")
+            except sqlite3.OperationalError as error:
+                if not str(error).startswith("no such"):  # then the overwritten row is all that can be erased
+                    raise
+        if db.execute("PRAGMA wal_checkpoint(TRUNCATE)").fetchall()[0][0]:
+            raise BusyError(f"a forgotten row remains in old pages while another program reads {self._path}")
+        self.session.update(done)
+
+
+def _has_value(workspace: Workspace, value: int) -> Callable[[str, str], bool]:
+    def has_value(table: str, column: str) -> bool:
+        sql = f"SELECT 1 FROM {quote(table)} WHERE {quote(column)} = ? LIMIT 1"  # noqa: S608
+        return workspace.tx.execute(sql, (value,)).fetchone() is not None
+
+    return has_value

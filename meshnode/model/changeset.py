@@ -1,0 +1,83 @@
+"""Changeset marks: how the events of one transaction identify each other (profile §4.6).
+
+SSP/1 events take no extra field, so the mark is the logical part of the HLC. It therefore travels through any relay and
+in bundles, and a node that does not know it sees an ordinary clock. From the highest bit down:
+
+    slot (6)    keeps the clock rising when several changesets share a millisecond
+    nonce (14)  tells the author's changesets apart
+    check (10)  a hash of the author and nonce, because other sites inherit the counter when they observe it
+    index (22)  the event's position in the changeset
+    last (1)    set on the final event
+
+That is 53 bits, which JSON readers keep exactly.
+"""
+
+from __future__ import annotations
+
+import zlib
+from typing import Final, NamedTuple
+
+from meshnode.model.hlc import Hlc
+
+MAX_EVENTS: Final = 1 << 22
+_NONCES: Final = 1 << 14
+_CHECK_BITS: Final = 10
+_TAG_SHIFT: Final = 23
+_SLOT_SHIFT: Final = 47
+_SLOTS: Final = 1 << 6
+_BELOW_SLOT: Final = (1 << _SLOT_SHIFT) - 1
+
+
+class Mark(NamedTuple):
+    """An event's place in its changeset."""
+
+    changeset: bytes  # unique among the changesets that are in transit
+    place: int
+    last: bool
+
+
+def mark_of(site: bytes, hlc: Hlc) -> Mark | None:
+    """Return the mark in an event's clock, or None if the event stands alone."""
+    if not 0 < hlc.logical >> _SLOT_SHIFT < _SLOTS:
+        return None
+    tag = (hlc.logical & _BELOW_SLOT) >> _TAG_SHIFT
+    if tag != _tag(site, tag >> _CHECK_BITS):
+        return None
+    return Mark(site + tag.to_bytes(3, "big"), (hlc.logical >> 1) % MAX_EVENTS, bool(hlc.logical & 1))
+
+
+class ChangesetClock:
+    """Issues the rising clocks of one changeset, none of them below `start`."""
+
+    def __init__(self, site: bytes, start: Hlc, nonce: int) -> None:
+        self._tag = _tag(site, nonce % _NONCES)
+        self._physical, self._slot = start.physical, (start.logical >> _SLOT_SHIFT) + 1
+        if self._slot >= _SLOTS:
+            self._physical, self._slot = start.physical + 1, 1
+        self.issued = 0
+
+    def next(self, at_ms: int, *, last: bool) -> Hlc:
+        """Return the clock of the next event, which was written at `at_ms`."""
+        if at_ms > self._physical:
+            self._physical, self._slot = at_ms, 1
+        logical = self._slot << _SLOT_SHIFT | self._tag << _TAG_SHIFT | self.issued << 1 | last
+        self.issued += 1
+        return Hlc(self._physical, logical)
+
+    @property
+    def end(self) -> Hlc:
+        """The reading from which the node's clock continues, so that its next event does not carry this mark."""
+        return Hlc(self._physical, self._slot << _SLOT_SHIFT | _BELOW_SLOT)
+
+
+def without_mark(hlc: Hlc) -> Hlc:
+    """Shrink a marked or inherited counter to 16 bits, keeping the order of slots and of the first events in each."""
+    slot = hlc.logical >> _SLOT_SHIFT
+    if not 0 < slot < _SLOTS:
+        return hlc
+    return Hlc(hlc.physical, slot << 10 | min(hlc.logical % (1 << _TAG_SHIFT), 1023))
+
+
+def _tag(site: bytes, nonce: int) -> int:
+    check = zlib.crc32(site + nonce.to_bytes(2, "big")) % ((1 << _CHECK_BITS) - 1) + 1  # never 0, as after `end`
+    return nonce << _CHECK_BITS | check

@@ -1,0 +1,43 @@
+"""The names under which birth tokens replicate (profile §5.10).
+
+SQLite numbers rows on each device, so two devices can give different rows one id. The replicated key of such a table is
+the id together with a *token* that is chosen when the row is created. Users see neither the token nor these names.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Final, TypeVar
+
+V = TypeVar("V")
+
+_TOKEN: Final = ":meshnode-token"  # noqa: S105  # a name, not a secret
+_PARENT: Final = ":meshnode-parent"
+
+
+def token_name(name: str) -> str:
+    """Return the replicated name of a token-keyed table, or the name of the token that goes with an id column.
+
+    The latter is longer than the id's name, so it comes last in an encoded key, and rows with one id sort together.
+    """
+    return name + _TOKEN
+
+
+def parent_name(columns: Sequence[str]) -> str:
+    """Return the name of the cell that says which row a foreign key refers to."""
+    return ",".join(columns) + _PARENT
+
+
+def plain_name(table: str) -> str:
+    """Return the name by which users know a replicated table."""
+    return table.removesuffix(_TOKEN)
+
+
+def is_internal(column: str) -> bool:
+    """Return whether a column holds a token rather than the application's data."""
+    return column.endswith((_TOKEN, _PARENT))
+
+
+def without_internal(values: Mapping[str, V]) -> dict[str, V]:
+    """Return only the application's columns."""
+    return {name: value for name, value in values.items() if not is_internal(name)}

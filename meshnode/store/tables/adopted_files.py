@@ -1,0 +1,137 @@
+"""The list of adopted files, with the options and the position of each."""
+
+from __future__ import annotations
+
+from enum import StrEnum
+from typing import Final, NamedTuple
+from pathlib import Path
+
+import msgspec
+
+from meshnode.errors import REPAIR_ADVICE, CorruptStateError
+from meshnode.limits import ID_BLOCK
+from meshnode.store.sqlite.database import Queryable, Tx
+
+
+OLD_JOURNAL: Final = "adopted_journal"
+"""The key in `meshnode_meta` for the journal mode of a file that was adopted up to format 7."""
+
+CAPTURED_BEFORE: Final = "captured_before"
+"""The key in `meshnode_meta` for the latest time of such a file's unsigned writes, if it came from a backup."""
+
+
+class Existing(StrEnum):
+    """How the rows that a file already has relate to the mesh's."""
+
+    ASK = "ask"
+    COPY = "copy"  # an older copy: one id means one row
+    MERGE = "merge"  # an unrelated database: one id may mean two rows
+    RELEASED = "released"  # a copy that was written without capture triggers
+    CURRENT = "current"  # the file that the store was just moved out of
+
+
+class FileOptions(msgspec.Struct, frozen=True, kw_only=True):
+    """What the user chose at adoption, and what `release` must restore."""
+
+    schema: str = "main"
+    tables: list[str] = []  # by their names in the file
+    own_numbers: list[str] = []  # the tables whose integer keys the application chooses
+    created: list[str] = []  # the tables that `table add` created in the file
+    references: dict[str, str] = {}  # undeclared foreign keys, from `table.column` to a table or to ""
+    id_block: int = ID_BLOCK
+    journal_mode: str = "wal"
+    primary: bool = False  # the file shows the tables of `table add`, and serves `query` and `open_database`
+
+
+class Position(msgspec.Struct, frozen=True, array_like=True):
+    """Identifies the last checkout. The file has a copy, which a restore or a power failure can set back."""
+
+    file_id: bytes = b""
+    count: int = 0
+    random: bytes = b""
+
+
+class FileState(msgspec.Struct, kw_only=True):
+    """How far capture and checkout have come."""
+
+    position: Position = Position()
+    planned: Position | None = None  # a checkout that the store has recorded and the file may not have committed
+    note: tuple[int, float] | None = None  # number and time of the last captured note
+    existing: Existing = Existing.ASK
+    awaits_peer: bool = False  # existing rows are not signed until the store has caught up with a peer
+    modified_ms: int = 0  # when the existing rows were last written, at the latest
+    pristine: bool = False  # the file had never been adopted when its rows were found
+    erase: bool = False  # the file may have traces of a forgotten row
+    released: bool = False
+    problem: str = ""  # why the file is paused
+    local: dict[str, str] = {}  # tables that do not sync, with reasons
+
+
+class AdoptedFile(NamedTuple):
+    """One adopted file. `path` is relative to the home unless it is absolute."""
+
+    no: int
+    path: str
+    options: FileOptions
+    state: FileState
+
+
+def read_all(tx: Queryable, *, released: bool = False) -> list[AdoptedFile]:
+    """Return the adopted files in order of adoption, and the released ones too if asked."""
+    try:
+        files = [
+            AdoptedFile(
+                no,
+                path,
+                msgspec.msgpack.decode(options, type=FileOptions),
+                msgspec.msgpack.decode(state, type=FileState) if state else _after_rebuild(),
+            )
+            for no, path, options, state in tx.execute("SELECT * FROM meshnode_files ORDER BY no").fetchall()
+        ]
+    except (msgspec.DecodeError, TypeError) as error:
+        raise CorruptStateError(f"the list of adopted files cannot be read: {error}; {REPAIR_ADVICE}") from error
+    return [file for file in files if released or not file.state.released]
+
+
+def find(tx: Queryable, home: Path, path: Path, *, released: bool = False) -> AdoptedFile | None:
+    """Return the adopted file at a path, or None."""
+    return next((each for each in read_all(tx, released=released) if (home / each.path).resolve() == path.resolve()), None)
+
+
+def has_old_adoption(tx: Queryable) -> bool:
+    """Return whether the store is inside an adopted file, as it was up to format 7."""
+    exists = tx.execute("SELECT 1 FROM sqlite_master WHERE name = 'meshnode_adopted'").fetchone()
+    return exists is not None and tx.execute("SELECT 1 FROM meshnode_adopted").fetchone() is not None
+
+
+def primary(tx: Queryable) -> AdoptedFile | None:
+    """Return the file that stands for the node's database, or None."""
+    return next((file for file in read_all(tx) if file.options.primary), None)
+
+
+def save(tx: Tx, path: str, options: FileOptions, state: FileState) -> AdoptedFile:
+    """Add a file or replace its options and state."""
+    tx.manifest_touched = True
+    ((no,),) = tx.execute(
+        "INSERT INTO meshnode_files (path, options, state) VALUES (?1, ?2, ?3)"
+        " ON CONFLICT DO UPDATE SET options = ?2, state = ?3 RETURNING no",
+        (path, msgspec.msgpack.encode(options), msgspec.msgpack.encode(state)),
+    ).fetchall()
+    return AdoptedFile(no, path, options, state)
+
+
+def save_state(tx: Tx, file_no: int, state: FileState) -> None:
+    """Replace a file's state."""
+    tx.execute("UPDATE meshnode_files SET state = ? WHERE no = ?", (msgspec.msgpack.encode(state), file_no))
+
+
+def request_erasure(tx: Tx, table_no: int) -> None:
+    """Have the file that shows a table rewritten after its next checkout."""
+    for (file_no,) in tx.execute("SELECT file_no FROM meshnode_file_tables WHERE table_no = ?", (table_no,)).fetchall():
+        (state,) = (file.state for file in read_all(tx) if file.no == file_no)
+        save_state(tx, file_no, msgspec.structs.replace(state, erase=True))
+
+
+def _after_rebuild() -> FileState:
+    """Return the state of a file whose store was rebuilt. The file may have rows that the store has yet to refetch."""
+    return FileState(existing=Existing.COPY, awaits_peer=True)

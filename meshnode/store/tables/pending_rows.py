@@ -1,0 +1,87 @@
+"""The rows that changed in the store and have yet to be checked out, and the changesets that they belong to."""
+
+from __future__ import annotations
+
+from collections.abc import Iterable
+from typing import Final, TypeAlias
+
+from meshnode.model.changeset import Mark
+from meshnode.model.hlc import Hlc, clock_bytes
+from meshnode.store.sqlite.database import Tx
+
+RowId: TypeAlias = tuple[int, bytes]
+"""A table number and an encoded key."""
+
+ALONE: Final = b""
+"""The changeset of a row that may be checked out by itself."""
+
+
+def adopted_tables(tx: Tx) -> frozenset[int]:
+    """Return the numbers of the tables that an adopted file shows."""
+    return frozenset(no for (no,) in tx.execute("SELECT table_no FROM meshnode_file_tables"))
+
+
+def add(tx: Tx, rows: Iterable[RowId], changeset: bytes = ALONE) -> None:
+    """Queue those of the rows that an adopted file shows."""
+    if tx.adopted:
+        tx.executemany(
+            "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset) VALUES (?, ?, ?)",
+            [(table_no, key, changeset) for table_no, key in rows if table_no in tx.adopted],
+        )
+
+
+def add_table(tx: Tx, table_no: int) -> None:
+    """Queue every row of a table."""
+    tx.execute(
+        "INSERT OR IGNORE INTO meshnode_pending (table_no, key, changeset)"
+        " SELECT table_no, key, ? FROM meshnode_rows WHERE table_no = ?",
+        (ALONE, table_no),
+    )
+
+
+def count_event(tx: Tx, site: bytes, hlc: Hlc, mark: Mark, row: RowId, now_ms: int) -> None:
+    """Record that an event of a changeset arrived. A changeset is listed only while it is incomplete."""
+    add(tx, [row], mark.changeset)
+    ((missing,),) = tx.execute(
+        "INSERT INTO meshnode_changesets VALUES (?1, 1, ?2, ?3, ?4) ON CONFLICT DO UPDATE SET"
+        " seen = seen + 1, total = coalesce(total, ?2), newest = max(newest, ?3), seen_ms = ?4 RETURNING total - seen",
+        (mark.changeset, mark.place + 1 if mark.last else None, clock_bytes(hlc, site), now_ms),
+    ).fetchall()
+    if missing is not None and missing <= 0:
+        end_changeset(tx, mark.changeset)
+
+
+def incomplete_changesets(tx: Tx) -> list[tuple[bytes, bytes, int]]:
+    """Return the id, newest clock and latest arrival time of each changeset that lacks events."""
+    return list(tx.execute("SELECT id, newest, seen_ms FROM meshnode_changesets"))
+
+
+def end_changeset(tx: Tx, changeset: bytes) -> None:
+    """Stop waiting for a changeset's events."""
+    tx.execute("DELETE FROM meshnode_changesets WHERE id = ?", (changeset,))
+
+
+def of_file(tx: Tx, file_no: int) -> Iterable[RowId]:
+    """Yield a file's queued rows, oldest first. A row appears once for each of its changesets."""
+    yield from tx.execute(
+        "SELECT table_no, key FROM meshnode_pending NOT INDEXED"
+        " WHERE table_no IN (SELECT table_no FROM meshnode_file_tables WHERE file_no = ?) ORDER BY seq",
+        (file_no,),
+    )
+
+
+def rows_of(tx: Tx, changeset: bytes) -> list[RowId]:
+    """Return a changeset's queued rows."""
+    sql = "SELECT table_no, key FROM meshnode_pending WHERE changeset = ? AND changeset <> x''"
+    return list(tx.execute(sql, (changeset,)))
+
+
+def changesets_of(tx: Tx, row: RowId) -> list[bytes]:
+    """Return the changesets that wrote a queued row."""
+    sql = "SELECT changeset FROM meshnode_pending WHERE table_no = ? AND key = ? AND changeset <> x''"
+    return [changeset for (changeset,) in tx.execute(sql, row)]
+
+
+def remove(tx: Tx, rows: Iterable[RowId]) -> None:
+    """Take rows off the queue."""
+    tx.executemany("DELETE FROM meshnode_pending WHERE table_no = ? AND key = ?", rows)

@@ -1,0 +1,64 @@
+"""Find the rows of a token-keyed table by their plain id (profile §5.10)."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+from typing import Any, Final
+
+from meshnode.codec import cbor
+from meshnode.merge.rows import RowState
+from meshnode.model.event import KeyValue
+from meshnode.model.tokens import token_name
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.tables.definition import ReplicatedTable
+from meshnode.store.tables.row_states import unpack_state
+
+_RANDOM_BITS: Final = 20
+_INT_MAX: Final = 2**63 - 1
+
+
+def birth_token(born_ms: int, random: bytes) -> int:
+    """Return a token for a new row. Older rows have smaller tokens."""
+    return max(born_ms, 1) << _RANDOM_BITS | int.from_bytes(random, "big") % (1 << _RANDOM_BITS)
+
+
+def content_token(digest: bytes) -> int:
+    """Return the token of a row that predates adoption. It is negative, which makes the row older than any other."""
+    return -1 - (int.from_bytes(digest[:8], "big") >> 2)
+
+
+def born_ms(token: int) -> int:
+    """Return when a row was created, or 0 if it predates adoption."""
+    return max(token, 0) >> _RANDOM_BITS
+
+
+def rows_with_id(tx: Tx, table_no: int, column: str, row_id: int) -> list[tuple[int, RowState]]:
+    """Return the token and state of every row that has had this id: live rows first, and older before younger."""
+    prefix = cbor.encode({column: row_id, token_name(column): 0})[:-1]
+    found = tx.execute(
+        "SELECT key, state FROM meshnode_rows WHERE table_no = ? AND key > ? AND key < ?",
+        (table_no, prefix, prefix + b"\x40"),  # the encodings of integers start below 0x40
+    )
+    rows: list[tuple[Any, RowState]] = [
+        (cbor.decode_untrusted(key[len(prefix) :]), unpack_state(state)) for key, state in found
+    ]
+    return sorted(rows, key=lambda row: (not row[1].exists, row[1].tombstone is not None, row[0]))
+
+
+def complete_key(
+    tx: Tx, table: ReplicatedTable, key: Mapping[str, KeyValue], new_token: int | None = None
+) -> Mapping[str, KeyValue]:
+    """Add the token to a plain id, and return any other key unchanged.
+
+    The token is that of the row that an adopted file shows under this id. If no live row has the id, it is `new_token`,
+    or else that of a deleted row.
+    """
+    if not table.has_token or len(key) != 1:
+        return key
+    column = table.key[0].name
+    row_id = key.get(column)
+    if type(row_id) is not int or not -_INT_MAX - 1 <= row_id <= _INT_MAX:
+        return key
+    rows = rows_with_id(tx, table.no, column, row_id)
+    known = rows and (rows[0][1].exists or new_token is None)
+    return {column: row_id, token_name(column): rows[0][0] if known else new_token or 0}
