@@ -98,6 +98,17 @@ async def find_table(operations: Operations | ReadOnlyNode, text: str) -> TableV
     return tables[wanted]
 
 
+async def find_key(
+    operations: Operations | ReadOnlyNode, text: str, fields: list[str], command: str
+) -> tuple[str, Values]:
+    """Return the name of a registered table and the row key in `fields`. Raises UsageError for a non-key column."""
+    table = await find_table(operations, text)
+    key, others = split_key(table, parse_fields(fields, table))
+    if others:
+        raise UsageError(f"{command} takes key columns only; not part of the key: {', '.join(others)}")
+    return table.table, key
+
+
 def _json_field(name: str, text: str) -> Any:
     try:
         return parse_value(text)

@@ -5,8 +5,9 @@ from __future__ import annotations
 import argparse
 import asyncio
 import logging
-from collections.abc import AsyncIterator, Coroutine, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+import signal
+from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterator
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, contextmanager, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, TypeVar
 
@@ -24,6 +25,7 @@ if TYPE_CHECKING:
     from meshnode.control.client import ControlClient
     from meshnode.node.read_only import ReadOnlyNode
 
+N = TypeVar("N")
 T = TypeVar("T")
 
 
@@ -57,6 +59,39 @@ def run(work: Coroutine[Any, Any, T]) -> T:
     """Run a command's coroutine, sending logged warnings to standard error."""
     with _warnings_on_stderr():
         return asyncio.run(work)
+
+
+def read(options: argparse.Namespace, call: Callable[[ControlClient | ReadOnlyNode], Awaitable[T]]) -> T:
+    """Return the result of `call` on a node opened for reading."""
+    return run_with(open_for_reading(options), call)
+
+
+def write(options: argparse.Namespace, command: str, call: Callable[[Operations], Awaitable[T]]) -> T:
+    """Return the result of `call` on a node opened for writing."""
+    return run_with(open_for_writing(options, command), call)
+
+
+def run_with(opening: AbstractAsyncContextManager[N], call: Callable[[N], Awaitable[T]]) -> T:
+    """Open a node, run `call` on it and close it."""
+
+    async def work() -> T:
+        async with opening as node:
+            return await call(node)
+
+    return run(work())
+
+
+async def cancel_on_signal(work: Coroutine[Any, Any, T]) -> T:
+    """Cancel `work` on SIGTERM or SIGHUP, so that it stops the node processes that it started."""
+    task = asyncio.ensure_future(work)
+    for name in ("SIGTERM", "SIGHUP"):
+        if hasattr(signal, name):
+            with suppress(NotImplementedError):  # Windows event loops have no signal handlers
+                asyncio.get_running_loop().add_signal_handler(getattr(signal, name), task.cancel)
+    try:
+        return await task
+    except asyncio.CancelledError:
+        raise KeyboardInterrupt from None
 
 
 @contextmanager

@@ -121,15 +121,11 @@ def main_parser() -> Parser:
         epilog="See `meshnode COMMAND --help` or `meshnode help COMMAND` for details of a command.",
         allow_abbrev=False,
     )
-    parser.add_argument("--version", action=_Version, nargs=0, help="show the version and exit")
+    parser.add_argument(
+        "--version", action="version", version=f"meshnode {__version__}", help="show the version and exit"
+    )
     add_global_options(parser, defaults=True)
     return parser
-
-
-class _Version(argparse.Action):
-    def __call__(self, parser: argparse.ArgumentParser, *_rest: object) -> None:
-        print(f"meshnode {__version__}")
-        parser.exit()
 
 
 def _command_module(command: str) -> ModuleType:

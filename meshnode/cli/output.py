@@ -38,6 +38,21 @@ def print_one(value: Any, output: str | None) -> None:
         print(f"{printable(name):{width}}  {cell(item)}")
 
 
+def print_result(value: Any, output: str | None, text: str) -> None:
+    """Print `value` if the output format is JSON, otherwise `text`."""
+    print(json_line(value) if output in ("json", "jsonl") else text)
+
+
+def print_note(text: str) -> None:
+    """Print a line on standard error at once."""
+    print(text, file=sys.stderr, flush=True)
+
+
+def print_progress(text: str) -> None:
+    """Print a progress message, which may contain untrusted text, on standard error."""
+    print_note(printable(text))
+
+
 def print_warnings(warnings: Sequence[str]) -> None:
     """Print warnings on standard error, where they do not disturb a script that reads the result."""
     for warning in warnings:

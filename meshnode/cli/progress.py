@@ -1,4 +1,4 @@
-"""A progress bar for long commands, shown only on a terminal."""
+"""Progress bars and status lines for long commands, shown only on a terminal."""
 
 from __future__ import annotations
 
@@ -26,3 +26,17 @@ def progress(what: str, things: str) -> Iterator[Advance]:
     with Progress(*columns, counted, console=Console(stderr=True)) as bar:
         task = bar.add_task(printable(what), total=None, count=0)
         yield lambda completed, total, count: bar.update(task, completed=completed, total=total, count=count)
+
+
+@contextmanager
+def status_line() -> Iterator[Callable[[str], None]]:
+    """Yield a function that replaces the terminal's current line, and clear that line afterwards."""
+
+    def show(text: str) -> None:
+        if sys.stderr.isatty():
+            print(f"\r\x1b[K{text}", end="", file=sys.stderr, flush=True)
+
+    try:
+        yield show
+    finally:
+        show("")

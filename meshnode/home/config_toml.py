@@ -16,7 +16,7 @@ from meshnode.errors import ConfigError, UsageError
 from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
 
 _HEAD = "# meshnode settings. Commented-out values are defaults. Use `meshnode config` to view or change them."
-_SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
+BOOLEAN_WORDS = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
 _AT_LINE = re.compile(r"at line (\d+)")
 _PLACE = re.compile(r" \(at [^)]*\)$")
 _DIGITS = 9  # enough for any setting, and within the length that int() accepts
@@ -111,7 +111,7 @@ def parsed_value(name: str, text: str) -> Any:
     if isinstance(setting.default, str):
         return text
     if isinstance(setting.default, bool):
-        return _SWITCH.get(text.lower(), text)
+        return BOOLEAN_WORDS.get(text.lower(), text)
     if isinstance(setting.default, int):
         return int(text) if re.fullmatch(rf"-?[0-9]{{1,{_DIGITS}}}", text, re.ASCII) else text
     return _parsed_list(text) if text.lstrip().startswith("[") else [text]

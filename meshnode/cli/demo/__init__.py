@@ -4,15 +4,13 @@ from __future__ import annotations
 
 import asyncio
 import shutil
-import signal
 import tempfile
-from contextlib import suppress
 from pathlib import Path
 
 import msgspec
 from rich.console import Console
 
-from meshnode.cli.demo.result import Result
+from meshnode.cli.connect import cancel_on_signal
 from meshnode.cli.demo.scenario import Scenario
 from meshnode.cli.demo.screen import Screen, summary
 from meshnode.errors import UsageError
@@ -23,7 +21,7 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     console = None if as_json else Console()
     folder = _folder(keep)
     try:
-        result = asyncio.run(_run_scenario(Scenario(folder, Screen(console))))
+        result = asyncio.run(cancel_on_signal(Scenario(folder, Screen(console)).run()))
     finally:
         if keep is None:
             shutil.rmtree(folder, ignore_errors=True)
@@ -32,19 +30,6 @@ def demonstrate(*, keep: str | None, as_json: bool) -> int:
     else:
         summary(console, result, keep)
     return 0 if result.converged else 1
-
-
-async def _run_scenario(story: Scenario) -> Result:
-    """Run the scenario, and stop its nodes if this process is signalled."""
-    task = asyncio.ensure_future(story.run())
-    for name in ("SIGTERM", "SIGHUP"):
-        if hasattr(signal, name):
-            with suppress(NotImplementedError):  # Windows event loops have no signal handlers
-                asyncio.get_running_loop().add_signal_handler(getattr(signal, name), task.cancel)
-    try:
-        return await task
-    except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
 
 
 def _folder(keep: str | None) -> Path:

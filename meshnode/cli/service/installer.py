@@ -5,10 +5,9 @@ from __future__ import annotations
 import os
 import shlex
 import subprocess
-from collections.abc import Iterable
-from dataclasses import asdict, dataclass, replace
+from collections.abc import Sequence
+from dataclasses import dataclass, replace
 from pathlib import Path
-from typing import Any
 
 from meshnode.cli.service.description import Service
 from meshnode.cli.service.manager import Manager, Step, ToolResult, ToolRunner
@@ -106,11 +105,6 @@ def inspect(service: Service, manager: Manager, run: ToolRunner) -> ServiceStatu
     )
 
 
-def service_status(value: Done | ServiceStatus) -> dict[str, Any]:
-    """Convert a result for printing."""
-    return asdict(value)
-
-
 def _renewed(stored: Service, service: Service, manager: Manager) -> bytes | None:
     """Render the installed service as this version would, or return None if an edit made it invalid."""
     try:
@@ -137,21 +131,19 @@ def _read(path: Path) -> bytes | None:
         raise ConfigError(f"cannot read {path}: {reason_of(error)}") from error
 
 
-def _run_steps(steps: Iterable[Step], run: ToolRunner, so_far: str) -> list[str]:
+def _run_steps(steps: Sequence[Step], run: ToolRunner, so_far: str) -> list[str]:
     """Run the steps in order. If a required step fails, raise an error that lists the remaining commands."""
-    left = list(steps)
     did = []
-    while left:
-        ran = run(left[0].command)
-        if ran.code and not left[0].optional:
-            raise _step_error(ran, left, so_far)
+    for at, step in enumerate(steps):
+        ran = run(step.command)
         if not ran.code:
-            did.append(f"Ran `{_line(left[0])}`.")
-        left.pop(0)
+            did.append(f"Ran `{_line(step)}`.")
+        elif not step.optional:
+            raise _step_error(ran, steps[at:], so_far)
     return did
 
 
-def _step_error(ran: ToolResult, left: list[Step], so_far: str) -> MeshError:
+def _step_error(ran: ToolResult, left: Sequence[Step], so_far: str) -> MeshError:
     reason = " ".join((ran.message or ran.out or f"exit code {ran.code}").split())
     calls = " && ".join(_line(step) for step in left if not step.optional)
     return MeshError(f"{so_far}: `{_line(left[0])}` failed: {reason}. To finish in a login session, run `{calls}`")

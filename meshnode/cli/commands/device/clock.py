@@ -26,13 +26,13 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show or repair the clock."""
-    view = connect.run(_read(options))
+    view = connect.run_with(connect.open_for_inspection(options), lambda node: node.clock())
     result: ClockStatus | ClockRepair = view
     if options.repair:
         require_yes(options, f"The system clock shows {time_text(view.wall_ms)}. Is that right?")
         if sys.stderr.isatty():
             print("Reissuing future-dated changes …", file=sys.stderr)
-        result = connect.run(_repair(options))
+        result = connect.write(options, "clock", lambda node: node.repair_clock(**recovery_from_options(options)))
     if options.output in ("json", "jsonl"):
         print_one(result, options.output)
     elif isinstance(result, ClockRepair):
@@ -41,13 +41,3 @@ def run(options: argparse.Namespace) -> int:
         print(f"System clock:  {time_text(view.wall_ms)}\nLogical clock: {time_text(view.hlc[0])}")
         print(f"Warning: {printable(view.warning)}." if view.warning else "No clock problem found.")
     return 0
-
-
-async def _read(options: argparse.Namespace) -> ClockStatus:
-    async with connect.open_for_inspection(options) as operations:
-        return await operations.clock()
-
-
-async def _repair(options: argparse.Namespace) -> ClockRepair:
-    async with connect.open_for_writing(options, "clock") as operations:
-        return await operations.repair_clock(**recovery_from_options(options))

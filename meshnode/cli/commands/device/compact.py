@@ -23,7 +23,7 @@ def run(options: argparse.Namespace) -> int:
     """Compact the log and print the report."""
     if options.table is not None:
         parse_table(options.table)
-    print_report(connect.run(_compact(options)), options.output)
+    print_report(connect.write(options, "compact", lambda node: node.compact(options.table)), options.output)
     return 0
 
 
@@ -34,8 +34,3 @@ def print_report(report: RetentionReport, output: str | None) -> None:
         del fields["warnings"], fields["lacking"]
     print_one(fields, output)
     print_warnings(report.warnings)
-
-
-async def _compact(options: argparse.Namespace) -> RetentionReport:
-    async with connect.open_for_writing(options, "compact") as operations:
-        return await operations.compact(options.table)

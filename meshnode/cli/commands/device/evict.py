@@ -13,7 +13,7 @@ from __future__ import annotations
 import argparse
 from datetime import UTC, datetime
 
-from meshnode.api.views.common import RetentionReport, parse_table
+from meshnode.api.views.common import parse_table
 from meshnode.cli import connect
 from meshnode.cli.commands.device.compact import print_report
 from meshnode.errors import UsageError
@@ -34,7 +34,10 @@ def run(options: argparse.Namespace) -> int:
     """Evict the events and print the report."""
     parse_table(options.table)
     before_ms = time_ms(options.before)
-    print_report(connect.run(_evict(options, before_ms)), options.output)
+    report = connect.write(
+        options, "evict", lambda node: node.evict(options.table, before_ms=before_ms, everything=options.everything)
+    )
+    print_report(report, options.output)
     return 0
 
 
@@ -53,8 +56,3 @@ def _bounded(value: int, text: str) -> int:
     if not 0 <= value < 2**63:
         raise UsageError(f"time {text!r} is out of range: it must be from 1970 onward and below 2^63 ms")
     return value
-
-
-async def _evict(options: argparse.Namespace, before_ms: int) -> RetentionReport:
-    async with connect.open_for_writing(options, "evict") as operations:
-        return await operations.evict(options.table, before_ms=before_ms, everything=options.everything)

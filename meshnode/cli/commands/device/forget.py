@@ -10,9 +10,8 @@ import argparse
 
 from meshnode.api.views.common import ForgetReport
 from meshnode.cli import connect
-from meshnode.cli.columns import find_table, parse_fields, split_key
+from meshnode.cli.columns import find_key
 from meshnode.cli.output import print_one
-from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -29,8 +28,5 @@ def run(options: argparse.Namespace) -> int:
 
 async def _forget(options: argparse.Namespace) -> ForgetReport:
     async with connect.open_for_writing(options, "forget") as operations:
-        table = await find_table(operations, options.table)
-        key, others = split_key(table, parse_fields(options.fields, table))
-        if others:
-            raise UsageError(f"forget takes key columns only; not part of the key: {', '.join(others)}")
-        return await operations.forget(table.table, key, undo=options.undo)
+        table, key = await find_key(operations, options.table, options.fields, "forget")
+        return await operations.forget(table, key, undo=options.undo)

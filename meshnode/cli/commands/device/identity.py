@@ -13,14 +13,19 @@ this copy a new device in the same mesh, with a new key; it keeps its rows and s
 from __future__ import annotations
 
 import argparse
+from collections.abc import Callable, Coroutine
 from pathlib import Path
+from typing import Any
 
 from meshnode.api.views.common import IdentityView, KeysView, MovedView
 from meshnode.cli import connect
-from meshnode.cli.commands.start.join import check_timeout, invite_text, print_progress
+from meshnode.cli.commands.start.join import check_timeout, invite_text
 from meshnode.cli.global_options import add_global_options
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_progress, print_result, printable
 from meshnode.cli.passphrase import new_passphrase, read_descriptor
+
+Action = Callable[[argparse.Namespace], Coroutine[Any, Any, tuple[Any, str]]]
+"""A subcommand, which returns its result and a message that describes it."""
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -64,7 +69,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand and print its result."""
-    action = {
+    action: Action = {
         "protect": _protect,
         "unprotect": _unprotect,
         "export": _export,
@@ -72,21 +77,12 @@ def run(options: argparse.Namespace) -> int:
         "resume": _resume,
         "renew": _renew,
     }[options.action]
-    done, message = action(options)
-    if options.output in ("json", "jsonl"):
-        print_one(done, options.output)
-    else:
-        print(message)
+    done, message = connect.run(action(options))
+    print_result(done, options.output, message)
     return 0
 
 
-def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
-    keys = connect.run(_protected(options))
-    kept = ", stored in the system keyring" if keys.keyring else ""
-    return keys, f"Protected with a passphrase{kept}: {', '.join(keys.files)}."
-
-
-async def _protected(options: argparse.Namespace) -> KeysView:
+async def _protect(options: argparse.Namespace) -> tuple[KeysView, str]:
     from meshnode.features.identity.key_encryption import protect
     from meshnode.home.key_file import is_protected
 
@@ -96,23 +92,28 @@ async def _protected(options: argparse.Namespace) -> KeysView:
             number, flag = options.passphrase_fd, "--passphrase-fd"  # there is no old passphrase to read
         home.site_key()  # ask for the current passphrase before the new one
         passphrase = new_passphrase() if number is None else read_descriptor(number, flag)
-        return protect(home, passphrase, keyring=options.keyring)
+        keys = protect(home, passphrase, keyring=options.keyring)
+    kept = ", stored in the system keyring" if keys.keyring else ""
+    return keys, f"Protected with a passphrase{kept}: {', '.join(keys.files)}."
 
 
-def _unprotect(options: argparse.Namespace) -> tuple[KeysView, str]:
-    keys = connect.run(_unprotected(options))
-    return keys, f"Passphrase removed. Only file permissions now protect: {', '.join(keys.files)}."
-
-
-async def _unprotected(options: argparse.Namespace) -> KeysView:
+async def _unprotect(options: argparse.Namespace) -> tuple[KeysView, str]:
     from meshnode.features.identity.key_encryption import unprotect
 
     async with connect.lock_stopped_home(options, "identity unprotect") as home:
-        return unprotect(home)
+        keys = unprotect(home)
+    return keys, f"Passphrase removed. Only file permissions now protect: {', '.join(keys.files)}."
 
 
-def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
-    moved = connect.run(_exported(options))
+async def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
+    from meshnode.features.identity.transfer import export_device
+    from meshnode.home.key_file import is_protected
+
+    async with connect.lock_stopped_home(options, "identity export") as home:
+        passphrase, number = None, options.passphrase_fd
+        if not is_protected(home.site_key_path):
+            passphrase = new_passphrase() if number is None else read_descriptor(number, "--passphrase-fd")
+        moved = export_device(home, options.file, passphrase)
     return moved, (
         f"Exported {printable(moved.name)!r} (site {moved.short}) to {moved.file}. This home no longer writes or "
         "sends.\nOn the new device, run `meshnode identity import FILE`, then `meshnode up`. Until then, `meshnode "
@@ -120,47 +121,34 @@ def _export(options: argparse.Namespace) -> tuple[MovedView, str]:
     )
 
 
-async def _exported(options: argparse.Namespace) -> MovedView:
-    from meshnode.features.identity.transfer import export_device
-    from meshnode.home.key_file import is_protected
+async def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
+    from meshnode.features.identity.transfer import import_device
 
-    async with connect.lock_stopped_home(options, "identity export") as home:
-        if is_protected(home.site_key_path):
-            return export_device(home, options.file, None)
-        number = options.passphrase_fd
-        passphrase = new_passphrase() if number is None else read_descriptor(number, "--passphrase-fd")
-        return export_device(home, options.file, passphrase)
-
-
-def _import(options: argparse.Namespace) -> tuple[MovedView, str]:
-    moved = connect.run(_imported(options))
+    async with connect.new_home(options, "identity import") as home:
+        moved = import_device(home, options.file)
     return moved, (
         f"Imported {printable(moved.name)!r} (site {moved.short}) into {moved.home}.\nNext: run `meshnode up`, then "
         f"delete {moved.file}. Anyone who can open it can act as this device."
     )
 
 
-async def _imported(options: argparse.Namespace) -> MovedView:
-    from meshnode.features.identity.transfer import import_device
-
-    async with connect.new_home(options, "identity import") as home:
-        return import_device(home, options.file)
-
-
-def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
-    identity = connect.run(_resumed(options))
+async def _resume(options: argparse.Namespace) -> tuple[IdentityView, str]:
+    async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
+        identity = await operations.resume()
     message = f"This copy continues as {printable(identity.name)!r} (site {identity.short})."
     return identity, message + (f" Peers asked to resend its events: {identity.asked}." if identity.asked else "")
 
 
-async def _resumed(options: argparse.Namespace) -> IdentityView:
-    async with connect.open_for_writing(options, "identity resume", taking_back=True) as operations:
-        return await operations.resume()
-
-
-def _renew(options: argparse.Namespace) -> tuple[IdentityView, str]:
+def _renew(options: argparse.Namespace) -> Coroutine[Any, Any, tuple[IdentityView, str]]:
     check_timeout(options)
-    identity = connect.run(_renewed(options, invite_text(options)[0]))
+    return _renew_with(options, invite_text(options)[0])  # prompts before the event loop takes over Ctrl-C
+
+
+async def _renew_with(options: argparse.Namespace, invite: str) -> tuple[IdentityView, str]:
+    from meshnode.features.identity.renewal import renew
+
+    async with connect.lock_stopped_home(options, "identity renew") as home:
+        identity = await renew(home, invite, name=options.name, timeout_s=options.timeout, tell=print_progress)
     message = f"This copy is now a new device: {printable(identity.name)!r}, site {identity.short}."
     if identity.former:
         message += (
@@ -168,10 +156,3 @@ def _renew(options: argparse.Namespace) -> tuple[IdentityView, str]:
             f"`meshnode retire {identity.former[:8]}`."
         )
     return identity, message
-
-
-async def _renewed(options: argparse.Namespace, invite: str) -> IdentityView:
-    from meshnode.features.identity.renewal import renew
-
-    async with connect.lock_stopped_home(options, "identity renew") as home:
-        return await renew(home, invite, name=options.name, timeout_s=options.timeout, tell=print_progress)

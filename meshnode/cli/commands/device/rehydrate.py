@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import HistoryRequest, parse_table
+from meshnode.api.views.common import parse_table
 from meshnode.cli import connect
 from meshnode.cli.output import print_one
 
@@ -16,10 +16,5 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Request the history."""
     parse_table(options.table)
-    print_one(connect.run(_rehydrate(options)), options.output)
+    print_one(connect.write(options, "rehydrate", lambda node: node.rehydrate(options.table)), options.output)
     return 0
-
-
-async def _rehydrate(options: argparse.Namespace) -> HistoryRequest:
-    async with connect.open_for_writing(options, "rehydrate") as operations:
-        return await operations.rehydrate(options.table)

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from meshnode.api.views.backup import RestoreView
 from meshnode.cli import connect
 from meshnode.cli.commands.device.backup import add_passphrase_flag, backup_passphrase, describe, step_progress
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_result, printable
 from meshnode.cli.passphrase import passphrase_from_options
 from meshnode.home.config import Config
 from meshnode.home.directory import Home
@@ -41,10 +41,7 @@ def run(options: argparse.Namespace) -> int:
             dry_run=options.dry_run,
             progress=report,
         )
-    if options.output in ("json", "jsonl"):
-        print_one(view, options.output)
-    else:
-        print("\n".join(map(printable, _lines(view))))
+    print_result(view, options.output, "\n".join(map(printable, _lines(view))))
     return 0
 
 

@@ -9,15 +9,12 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import signal
-import sys
 import tempfile
-from collections.abc import Coroutine
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
-from meshnode.cli.output import json_line, print_many, print_table, printable
+from meshnode.cli.connect import cancel_on_signal
+from meshnode.cli.output import json_line, print_many, print_progress, print_table, printable
 from meshnode.errors import UsageError, reason_of
 
 if TYPE_CHECKING:
@@ -51,27 +48,14 @@ def run(options: argparse.Namespace) -> int:
     target = None if options.svg is None else _writable(options.svg)
     with tempfile.TemporaryDirectory(prefix="meshnode-bench-", dir=_folder(options.dir)) as folder:
         tune_gc()  # as `up` does
-        work = measure(FULL if options.full else QUICK, options.only, Path(folder), _print_progress)
-        figures = asyncio.run(_cancel_on_signal(work))
+        work = measure(FULL if options.full else QUICK, options.only, Path(folder), print_progress)
+        figures = asyncio.run(cancel_on_signal(work))
     if target is not None:
         from meshnode.bench.plot import svg
 
         target.write_text(svg(figures), encoding="utf-8")
     _print(figures, "json" if options.json else options.output)
     return 0
-
-
-async def _cancel_on_signal(work: Coroutine[Any, Any, Figures]) -> Figures:
-    """Cancel the run on a signal. The nodes have their own sessions and would otherwise outlive it."""
-    task = asyncio.ensure_future(work)
-    for name in ("SIGTERM", "SIGHUP"):
-        if hasattr(signal, name):
-            with suppress(NotImplementedError):  # Windows event loops have no signal handlers
-                asyncio.get_running_loop().add_signal_handler(getattr(signal, name), task.cancel)
-    try:
-        return await task
-    except asyncio.CancelledError:
-        raise KeyboardInterrupt from None
 
 
 def _print(figures: Figures, output: str | None) -> None:
@@ -84,10 +68,6 @@ def _print(figures: Figures, output: str | None) -> None:
     else:
         print(printable(head(figures)))
         print_table(rows(lines(figures)), COLUMNS)
-
-
-def _print_progress(text: str) -> None:
-    print(printable(text), file=sys.stderr, flush=True)
 
 
 def _folder(named: str | None) -> Path | None:

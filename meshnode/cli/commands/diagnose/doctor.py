@@ -8,9 +8,8 @@ from __future__ import annotations
 
 import argparse
 import asyncio
-import sys
-from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from collections import Counter
+from collections.abc import Sequence
 
 import msgspec
 
@@ -18,6 +17,7 @@ from meshnode.api.views.doctor import FAIL, PASS, WARN, DoctorView, FindingView,
 from meshnode.cli import connect
 from meshnode.cli.output import print_with_summary, printable
 from meshnode.cli.passphrase import passphrase_from_options
+from meshnode.cli.progress import status_line
 from meshnode.control.client import ControlClient
 from meshnode.errors import BusyError, MeshError
 from meshnode.features.doctor.checks import CHECKS, ProgressCallback, select_checks
@@ -40,8 +40,8 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the checks and print the findings."""
     select_checks(options.checks)
-    with _progress() as tell:
-        found = connect.run(_doctor(options, tell))
+    with status_line() as show:
+        found = connect.run(_doctor(options, lambda name: show(name and f"checking {name} …")))
     if options.output in ("json", "jsonl"):
         print_with_summary(found, "findings", options.output)
     else:
@@ -77,18 +77,6 @@ def _with_version_check(found: DoctorView, checks: Sequence[str]) -> DoctorView:
     return msgspec.structs.replace(found, findings=findings, verdict=worst(findings))
 
 
-@contextmanager
-def _progress() -> Iterator[ProgressCallback]:
-    """Show the current check on the terminal, and clear the line afterwards."""
-    if not sys.stderr.isatty():
-        yield lambda _name: None
-        return
-    try:
-        yield lambda name: print("\r\x1b[K" + (name and f"checking {name} …"), end="", file=sys.stderr, flush=True)
-    finally:
-        print("\r\x1b[K", end="", file=sys.stderr, flush=True)
-
-
 def _print(found: DoctorView) -> None:
     width = max((len(finding.check) for finding in found.findings), default=0)
     for finding in found.findings:
@@ -99,10 +87,6 @@ def _print(found: DoctorView) -> None:
 
 
 def _summary(findings: Sequence[FindingView]) -> str:
-    verdicts: dict[str, list[FindingView]] = {}
-    for finding in findings:
-        verdicts.setdefault(finding.check, []).append(finding)
-    counts = dict.fromkeys(CODES, 0)
-    for each in verdicts.values():
-        counts[worst(each)] += 1
-    return f"{pluralize(len(verdicts), 'check')}: {counts[PASS]} pass, {counts[WARN]} warn, {counts[FAIL]} fail"
+    checks = {finding.check for finding in findings}
+    counts = Counter(worst([each for each in findings if each.check == check]) for check in checks)
+    return f"{pluralize(len(checks), 'check')}: {counts[PASS]} pass, {counts[WARN]} warn, {counts[FAIL]} fail"

@@ -12,11 +12,13 @@ from __future__ import annotations
 import argparse
 import sys
 from collections.abc import Iterator, Sequence
+from functools import partial
 
 from meshnode.api.views.common import parse_table
 from meshnode.api.views.reconcile import ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
 from meshnode.cli import connect
 from meshnode.cli.output import cell, print_table, print_with_summary, printable
+from meshnode.cli.progress import status_line
 from meshnode.model.formatting import clock_text, pluralize
 
 FAULT = 1  # exit code
@@ -43,34 +45,23 @@ def run(options: argparse.Namespace) -> int:
 
 
 async def _verify(options: argparse.Namespace) -> VerifyReport:
-    show = _ProgressLine() if sys.stderr.isatty() and options.output not in ("json", "jsonl") else None
     async with connect.open_for_inspection(options) as operations:
-        try:
-            return await operations.verify(
-                options.peer, table=options.table, repair=options.repair, tell=show.tell if show is not None else None
-            )
-        finally:
-            if show is not None:
-                show.clear()
+        verify = partial(operations.verify, options.peer, table=options.table, repair=options.repair)
+        if options.output in ("json", "jsonl") or not sys.stderr.isatty():
+            return await verify()
+        with status_line() as show:
+            return await verify(tell=lambda progress: show(_progress_text(progress)))
 
 
-class _ProgressLine:
-    """A one-line progress display on the terminal."""
-
-    def tell(self, progress: VerifyProgress) -> None:
-        """Redraw the line."""
-        read = f", {progress.items:,} events and rows" if progress.items else ""
-        print(f"\r\x1b[K{printable(progress.state)}{read} …", end="", file=sys.stderr, flush=True)
-
-    def clear(self) -> None:
-        """Erase the line."""
-        print("\r\x1b[K", end="", file=sys.stderr, flush=True)
+def _progress_text(progress: VerifyProgress) -> str:
+    read = f", {progress.items:,} events and rows" if progress.items else ""
+    return f"{printable(progress.state)}{read} …"
 
 
 def _print(report: VerifyReport) -> None:
     print_table([_table_row(each) for each in report.tables], _TABLES)
     if report.rows:
-        print_table([_row(each) for each in report.rows], _ROWS)
+        print_table([{name: getattr(each, name) for name in _ROWS} for each in report.rows], _ROWS)
     for each in report.rows:
         for line in _events(each):
             print(line)
@@ -94,10 +85,6 @@ def _table_row(table: ComparedTableView) -> dict[str, object]:
 
 def _both(here: int, there: int) -> str:
     return f"{here:,}" if here == there else f"{here:,} here, {there:,} there"
-
-
-def _row(row: ComparedRowView) -> dict[str, object]:
-    return {"kind": row.kind, "table": row.table, "key": row.key, "what": row.what}
 
 
 def _events(row: ComparedRowView) -> Iterator[str]:

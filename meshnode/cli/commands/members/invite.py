@@ -16,7 +16,7 @@ import sys
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, InvitedView, InviteView, OpenInviteView
 from meshnode.cli import connect
-from meshnode.cli.output import json_line, print_many, print_one, print_table, printable
+from meshnode.cli.output import json_line, print_many, print_note, print_result, print_table, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import INVITE_TTL_MS
@@ -62,54 +62,44 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Create an invite, or run the given action."""
     if options.action is not None:
-        return connect.run(_ACTIONS[options.action](options))
+        _ACTIONS[options.action](options)
+        return 0
     if not (math.isfinite(options.minutes) and 0 < options.minutes <= _LONGEST_MINUTES):
         raise UsageError(f"--minutes takes a number above 0 and at most {_LONGEST_MINUTES}")
     return connect.run(_invite(options))
 
 
-async def _answer(options: argparse.Namespace) -> int:
+def _answer(options: argparse.Namespace) -> None:
     if options.named is None:
         raise UsageError(f"invite {options.action} needs a device; `meshnode status` shows pending requests")
     approve = options.action == "approve"
-    async with connect.open_for_writing(options, "invite") as operations:
-        who = await operations.decide(options.named, approve=approve)
-    if options.output in ("json", "jsonl"):
-        print_one(who, options.output)
-    else:
-        print(f"{_label(who)} is now a member." if approve else f"{_label(who)}: {_FAILURES['denied']}.")
-    return 0
+    who = connect.write(options, "invite", lambda node: node.decide(options.named, approve=approve))
+    outcome = " is now a member" if approve else f": {_FAILURES['denied']}"
+    print_result(who, options.output, f"{candidate_label(who)}{outcome}.")
 
 
-async def _list(options: argparse.Namespace) -> int:
+def _list(options: argparse.Namespace) -> None:
     if options.named is not None:
         raise UsageError("invite list takes no arguments")
-    async with connect.open_for_inspection(options) as operations:
-        found = await operations.invites()
+    found = connect.run_with(connect.open_for_inspection(options), lambda node: node.invites())
     if options.output in ("json", "jsonl"):
         print_many(found, options.output)
     elif not found:
-        _print_note("No open invites.")
+        print_note("No open invites.")
     else:
         print_table([_row(each) for each in found])
-    return 0
 
 
-async def _withdraw(options: argparse.Namespace) -> int:
+def _withdraw(options: argparse.Namespace) -> None:
     if options.named is None:
         raise UsageError("invite withdraw needs an invite id; see `meshnode invite list`")
-    async with connect.open_for_writing(options, "invite") as operations:
-        view = await operations.withdraw_invite(options.named)
-    if options.output in ("json", "jsonl"):
-        print_one(view, options.output)
-    else:
-        who = "" if view.who is None else f" The request from {_label(view.who)} was denied."
-        print(f"Invite {view.id} withdrawn.{who}")
-    return 0
+    view = connect.write(options, "invite", lambda node: node.withdraw_invite(options.named))
+    who = "" if view.who is None else f" The request from {candidate_label(view.who)} was denied."
+    print_result(view, options.output, f"Invite {view.id} withdrawn.{who}")
 
 
 def _row(view: OpenInviteView) -> dict[str, str]:
-    who = "" if view.who is None else _label(view.who)
+    who = "" if view.who is None else candidate_label(view.who)
     return {
         "id": view.id,
         "expires": time_text(view.expires_ms),
@@ -132,7 +122,7 @@ async def _invite(options: argparse.Namespace) -> int:
         if not (options.wait or options.confirm):
             return 0
         if not (await operations.status()).running:
-            _print_note("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
+            print_note("No node is running. Run `meshnode up` so that the device can join, then `meshnode status`.")
             return 0
         return await _wait(operations, view, as_json=as_json)
 
@@ -146,25 +136,22 @@ async def _wait(operations: Operations, view: InviteView, *, as_json: bool) -> i
             result = await _decide(operations, view, result.who, as_json=as_json)
         seen = result.state
         if seen == "joined" and result.who is not None:
-            if as_json:
-                print(json_line(result.who))
-            else:
-                print(f"{_label(result.who)} joined.")
+            print(json_line(result.who) if as_json else f"{candidate_label(result.who)} joined.")
             return 0
         if seen in _FAILURES:
-            who = "" if result.who is None else f"{_label(result.who)}: "
+            who = "" if result.who is None else f"{candidate_label(result.who)}: "
             raise PairingError(f"{who}{_FAILURES[seen]}")
 
 
 async def _decide(operations: Operations, view: InviteView, who: CandidateView, *, as_json: bool) -> InvitedView:
     """Prompt for approval until the request is decided, here or by another command."""
-    question = f"{_label(who)} has the invite and wants to join. Approve?"
+    question = f"{candidate_label(who)} has the invite and wants to join. Approve?"
     changed = asyncio.ensure_future(operations.invited(view.id, seen="asks", timeout_s=_WAIT_S))
     answer = asyncio.ensure_future(_no_answer() if as_json else ask_async(question))
     try:
         await asyncio.wait({answer, changed}, return_when=asyncio.FIRST_COMPLETED)
         if answer.done() and answer.result() is None:
-            _print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
+            print_note(f"{question} Answer with `meshnode invite approve {who.short}`, or `deny`.")
         elif not changed.done():
             await operations.decide(who.site, approve=answer.result() or False)
         return await changed
@@ -178,12 +165,9 @@ async def _no_answer() -> bool | None:
     return None
 
 
-def _label(who: CandidateView) -> str:
+def candidate_label(who: CandidateView) -> str:
+    """Name a device that wants to join."""
     return f"{printable(repr(who.name))} (site {who.short})"
-
-
-def _print_note(text: str) -> None:
-    print(text, file=sys.stderr, flush=True)
 
 
 def _print(view: InviteView, options: argparse.Namespace) -> None:
@@ -194,7 +178,7 @@ def _print(view: InviteView, options: argparse.Namespace) -> None:
         # Invites are case-insensitive, and upper case makes the QR code a third smaller.
         segno.make(view.invite.upper(), error="l").terminal(compact=True)
     print(view.invite, flush=True)
-    _print_note(
+    print_note(
         f"\nOn the other device, run `meshnode join INVITE` within {options.minutes:g} minutes. To keep the invite "
         "out of the process list, run `meshnode join -` and paste it.\nAnyone who sees the invite can use it, once. "
         "`meshnode up` must be running here."

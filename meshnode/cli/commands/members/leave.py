@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.members import LeaveView, only_authority
+from meshnode.api.views.members import only_authority
 from meshnode.cli import connect
 from meshnode.cli.output import print_one, printable
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
@@ -19,8 +19,10 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Ask for confirmation, then leave the mesh."""
-    require_yes(options, connect.run(_question(options)))
-    view = connect.run(_leave(options))
+    only = only_authority(connect.read(options, lambda node: node.members()))
+    last = f" {LAST_AUTHORITY_WARNING}" if only is not None and only.own else ""
+    require_yes(options, f"Leave the mesh permanently? This device can rejoin only with a new identity.{last}")
+    view = connect.write(options, "leave", lambda node: node.leave())
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
         return 0
@@ -31,16 +33,3 @@ def run(options: argparse.Namespace) -> int:
             advice = f"They will be notified through {printable(', '.join(view.told))}."
         print(f"Not yet notified: {printable(', '.join(view.untold))}. {advice}")
     return 0
-
-
-async def _question(options: argparse.Namespace) -> str:
-    async with connect.open_for_reading(options) as operations:
-        views = await operations.members()
-    only = only_authority(views)
-    last = f" {LAST_AUTHORITY_WARNING}" if only is not None and only.own else ""
-    return f"Leave the mesh permanently? This device can rejoin only with a new identity.{last}"
-
-
-async def _leave(options: argparse.Namespace) -> LeaveView:
-    async with connect.open_for_writing(options, "leave") as operations:
-        return await operations.leave()

@@ -7,7 +7,6 @@ retire a senior one.
 from __future__ import annotations
 
 import argparse
-from collections.abc import Sequence
 from datetime import UTC, datetime
 from typing import Any
 
@@ -22,7 +21,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the members."""
-    views = connect.run(_members(options))
+    views = connect.read(options, lambda node: node.members())
     if options.output in ("json", "jsonl"):
         print_many(views, options.output)
     else:
@@ -44,18 +43,13 @@ def print_acknowledgements(view: MemberView | RecordView) -> None:
         )
 
 
-async def _members(options: argparse.Namespace) -> Sequence[MemberView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.members()
-
-
 def _row(view: MemberView) -> dict[str, Any]:
     role = view.role if view.seniority is None else f"{view.role} {view.seniority}"
     return {
         "site": view.short,
         "name": view.name,
         "role": f"retired by {view.retired_by}" if view.retired else role,
-        "by": f"{view.by}, {_day(view.since_ms)}",
+        "by": f"{view.by}, {_minute(view.since_ms)[:10]}",
         "last seen": "this device" if view.own else _seen(view),
         "address": view.address or "",
         "version": view.software,
@@ -68,10 +62,6 @@ def _seen(view: MemberView) -> str:
     if view.via:
         return f"through {view.via}"
     return "never" if view.last_seen_ms is None else _minute(view.last_seen_ms)
-
-
-def _day(at_ms: int) -> str:
-    return _minute(at_ms)[:10]
 
 
 def _minute(at_ms: int) -> str:

@@ -13,6 +13,7 @@ import math
 from meshnode.api.interface import Operations
 from meshnode.api.views.pairing import CandidateView, NearbyView
 from meshnode.cli import connect
+from meshnode.cli.commands.members.invite import candidate_label
 from meshnode.cli.output import json_line, print_many, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
@@ -91,18 +92,17 @@ async def _follow(operations: Operations, *, as_json: bool) -> int:
         if view.state == "asks" and view.who is not None:
             await _compare(operations, view, view.who)
         elif view.state == "joined" and view.who is not None:
-            print(json_line(view.who) if as_json else f"{_label(view.who)} joined.")
+            print(json_line(view.who) if as_json else f"{candidate_label(view.who)} joined.")
             return 0
         elif view.state == "closed":
-            who = "" if view.who is None else f"{_label(view.who)}: "
+            who = "" if view.who is None else f"{candidate_label(view.who)}: "
             raise PairingError(f"{who}no device joined: {view.reason}; run `meshnode nearby --open` to try again")
-        seen = view.state
-        view = await operations.nearby(seen=seen, timeout_s=_WAIT_S)
+        view = await operations.nearby(seen=view.state, timeout_s=_WAIT_S)
 
 
 async def _compare(operations: Operations, view: NearbyView, who: CandidateView) -> None:
     """Prompt until the user answers or the other device disconnects."""
-    question = f"{_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
+    question = f"{candidate_label(who)} wants to join. Does it show the same digits, {format_pairing_code(view.code)}?"
     answer = asyncio.ensure_future(ask_async(question))
     changed = asyncio.ensure_future(operations.nearby(seen="asks", timeout_s=_WAIT_S))
     try:
@@ -113,7 +113,3 @@ async def _compare(operations: Operations, view: NearbyView, who: CandidateView)
         for each in (answer, changed):
             each.cancel()
         await asyncio.gather(answer, changed, return_exceptions=True)
-
-
-def _label(who: CandidateView) -> str:
-    return f"{printable(repr(who.name))} (site {who.short})"

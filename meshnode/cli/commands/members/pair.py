@@ -7,13 +7,11 @@ Both devices show six digits. Confirm on both only if the digits match. DEVICE i
 from __future__ import annotations
 
 import argparse
-import sys
 
-from meshnode.api.views.pairing import JoinView
 from meshnode.cli import connect
 from meshnode.cli.commands.members.nearby import format_pairing_code
 from meshnode.cli.commands.start.join import add_join_flags, check_timeout, print_joined
-from meshnode.cli.output import printable
+from meshnode.cli.output import print_note, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 
@@ -25,17 +23,14 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Pair with the device."""
-    check_timeout(options)
-    print_joined(connect.run(_pair(options)), options.output)
-    return 0
-
-
-async def _pair(options: argparse.Namespace) -> JoinView:
     from meshnode.features.pairing.nearby_guest import pair_nearby
 
-    print(f"Looking for {printable(options.device)!r} on this network …", file=sys.stderr, flush=True)
+    check_timeout(options)
+    print_note(f"Looking for {printable(options.device)!r} on this network …")
     home = connect.resolve_home(options)
-    return await pair_nearby(home, options.device, ask=_ask, name=options.name, timeout_s=options.timeout)
+    joined = connect.run(pair_nearby(home, options.device, ask=_ask, name=options.name, timeout_s=options.timeout))
+    print_joined(joined, options.output)
+    return 0
 
 
 async def _ask(comparison: CodeComparison) -> bool:

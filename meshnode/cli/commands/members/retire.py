@@ -12,7 +12,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.members import MemberView, RecordView, only_authority
+from meshnode.api.views.members import only_authority
 from meshnode.cli import connect
 from meshnode.cli.commands.device.evict import time_ms
 from meshnode.cli.commands.members.members import print_acknowledgements
@@ -43,15 +43,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Ask for confirmation, then retire the device."""
     at_ms = None if options.at is None else time_ms(options.at)
-    member, last = connect.run(_member(options))
+    views = connect.read(options, lambda node: node.members())
+    member, alone = find_member_view(options.site, views), not options.and_whom_it_let_in
+    last = f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
     own = " This is the local device: `meshnode leave` delivers its pending writes first." if member.own else ""
-    print_warnings(connect.run(_warnings(options, member, at_ms)))
+    print_warnings(connect.run(_warnings(options, member.site, at_ms, alone=alone)))
     require_yes(
         options,
         f"Retire {printable(member.name)!r} ({member.short}) as of {options.at or 'now'}? Its later writes will be "
         f"dropped on every device. This cannot be undone.{last}{own}",
     )
-    view = connect.run(_retire(options, member, at_ms))
+    view = connect.write(
+        options,
+        "retire",
+        lambda node: node.retire(member.site, at_ms=at_ms, alone=alone, **recovery_from_options(options)),
+    )
     if options.output in ("json", "jsonl"):
         print_one(view, options.output)
         return 0
@@ -65,26 +71,9 @@ def run(options: argparse.Namespace) -> int:
     return 0
 
 
-async def _member(options: argparse.Namespace) -> tuple[MemberView, str]:
-    async with connect.open_for_reading(options) as operations:
-        views = await operations.members()
-    member = find_member_view(options.site, views)
-    return member, f" {LAST_AUTHORITY_WARNING}" if only_authority(views) == member else ""
-
-
-async def _warnings(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> list[str]:
+async def _warnings(options: argparse.Namespace, site: str, at_ms: int | None, *, alone: bool) -> list[str]:
     async with connect.open_for_reading(options) as operations:
         try:
-            preview = await operations.preview_retirement(
-                member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in
-            )
+            return (await operations.preview_retirement(site, at_ms=at_ms, alone=alone)).warnings
         except MeshError as error:  # an older running node has no preview; a lost device must still be retired
             return [f"could not check whether this retirement loses data: {error}"]
-    return preview.warnings
-
-
-async def _retire(options: argparse.Namespace, member: MemberView, at_ms: int | None) -> RecordView:
-    async with connect.open_for_writing(options, "retire") as operations:
-        return await operations.retire(
-            member.site, at_ms=at_ms, alone=not options.and_whom_it_let_in, **recovery_from_options(options)
-        )

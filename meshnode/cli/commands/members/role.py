@@ -8,9 +8,9 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.members import RecordView, only_authority
+from meshnode.api.views.members import only_authority
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_result, printable
 from meshnode.cli.prompts import LAST_AUTHORITY_WARNING, add_yes, require_yes
 from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
 from meshnode.runtime.site_lookup import find_member_view
@@ -30,26 +30,23 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Set the role, asking first if that removes the last authority."""
-    if options.role != "authority" and connect.run(_is_last(options)):
+    if options.role != "authority" and _is_last(options):
         require_yes(options, f"Make {printable(options.site)!r} {_ARTICLE[options.role]}? {LAST_AUTHORITY_WARNING}")
-    view = connect.run(_role(options))
-    if options.output in ("json", "jsonl"):
-        print_one(view, options.output)
-    else:
-        print(f"{printable(view.name)!r} ({view.short}) is now {_ARTICLE[view.role]}, set by {printable(view.by)}.")
+    view = connect.write(
+        options, "role", lambda node: node.set_role(options.site, options.role, **recovery_from_options(options))
+    )
+    print_result(
+        view,
+        options.output,
+        f"{printable(view.name)!r} ({view.short}) is now {_ARTICLE[view.role]}, set by {printable(view.by)}.",
+    )
     return 0
 
 
 _ARTICLE = {"authority": "an authority", "member": "a member", "reader": "a reader"}
 
 
-async def _is_last(options: argparse.Namespace) -> bool:
+def _is_last(options: argparse.Namespace) -> bool:
     """Return whether the device is the mesh's only authority."""
-    async with connect.open_for_reading(options) as operations:
-        views = await operations.members()
+    views = connect.read(options, lambda node: node.members())
     return find_member_view(options.site, views) == only_authority(views)
-
-
-async def _role(options: argparse.Namespace) -> RecordView:
-    async with connect.open_for_writing(options, "role") as operations:
-        return await operations.set_role(options.site, options.role, **recovery_from_options(options))

@@ -7,9 +7,8 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.members import RecordView
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_result, printable
 from meshnode.cli.recovery_option import add_recovery_flag, recovery_from_options
 
 
@@ -23,14 +22,12 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Vouch for the device."""
-    view = connect.run(_vouch(options))
-    if options.output in ("json", "jsonl"):
-        print_one(view, options.output)
-    else:
-        print(f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}), which is now a member.")
+    view = connect.write(
+        options, "vouch", lambda node: node.vouch(options.site, name=options.name, **recovery_from_options(options))
+    )
+    print_result(
+        view,
+        options.output,
+        f"{printable(view.by)} vouched for {printable(view.name)!r} ({view.short}), which is now a member.",
+    )
     return 0
-
-
-async def _vouch(options: argparse.Namespace) -> RecordView:
-    async with connect.open_for_writing(options, "vouch") as operations:
-        return await operations.vouch(options.site, name=options.name, **recovery_from_options(options))

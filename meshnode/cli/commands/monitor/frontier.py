@@ -8,7 +8,6 @@ from __future__ import annotations
 import argparse
 import sys
 
-from meshnode.api.views.replication import FrontierView
 from meshnode.cli import connect
 from meshnode.cli.output import print_many
 
@@ -21,12 +20,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the counter of each site."""
-    print_many(connect.run(_frontier(options)), options.output, _COLUMNS)
+    print_many(connect.read(options, lambda node: node.frontier(options.peer)), options.output, _COLUMNS)
     if options.output not in ("json", "jsonl"):
         print("Ordering evidence only: these counters do not measure trust or sync progress.", file=sys.stderr)
     return 0
-
-
-async def _frontier(options: argparse.Namespace) -> list[FrontierView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.frontier(options.peer)

@@ -22,7 +22,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the metrics."""
-    metrics = connect.run(_metrics(options))
+    metrics = connect.read(options, lambda node: node.metrics())
     if options.output is None:
         sys.stdout.write(exposition(metrics))
     else:
@@ -31,11 +31,6 @@ def run(options: argparse.Namespace) -> int:
 
 
 _COLUMNS = ("metric", "labels", "value")
-
-
-async def _metrics(options: argparse.Namespace) -> list[MetricView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.metrics()
 
 
 def _rows(metrics: Sequence[MetricView], *, for_people: bool) -> list[dict[str, Any]]:

@@ -11,7 +11,7 @@ import argparse
 import sys
 from typing import Any
 
-from meshnode.api.views.common import AcknowledgedView, NoticeView
+from meshnode.api.views.common import NoticeView
 from meshnode.cli import connect
 from meshnode.cli.output import TableRows, json_line, print_many, print_one, print_table
 from meshnode.errors import UsageError
@@ -39,21 +39,17 @@ def run(options: argparse.Namespace) -> int:
     if options.action:
         if bool(options.ids) is options.all or options.follow or options.kind:
             raise UsageError("acknowledge takes either notice ids or --all, and no other options")
-        print_one(connect.run(_acknowledge(options)), options.output)
+        ids = None if options.all else options.ids
+        print_one(connect.write(options, "notices", lambda node: node.acknowledge(ids)), options.output)
     elif options.follow:
         connect.run(_follow(options))
     else:
-        found = connect.run(_notices(options))
+        found = connect.read(options, lambda node: node.notices(kind=options.kind, everything=options.all))
         if options.output in ("json", "jsonl"):
             print_many(found, options.output)
         else:
             print_table([_line(each) for each in found], _COLUMNS)
     return 0
-
-
-async def _notices(options: argparse.Namespace) -> list[NoticeView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.notices(kind=options.kind, everything=options.all)
 
 
 async def _follow(options: argparse.Namespace) -> None:
@@ -65,11 +61,6 @@ async def _follow(options: argparse.Namespace) -> None:
             else:
                 rows.add([_line(notice)])
                 sys.stdout.flush()
-
-
-async def _acknowledge(options: argparse.Namespace) -> AcknowledgedView:
-    async with connect.open_for_writing(options, "notices") as operations:
-        return await operations.acknowledge(None if options.all else options.ids)
 
 
 def _line(notice: NoticeView) -> dict[str, Any]:

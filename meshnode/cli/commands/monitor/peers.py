@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import PeerView
 from meshnode.cli import connect
 from meshnode.cli.output import print_many
 
@@ -21,10 +20,5 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the peers."""
-    print_many(connect.run(_peers(options)), options.output, _COLUMNS)
+    print_many(connect.read(options, lambda node: node.peers()), options.output, _COLUMNS)
     return 0
-
-
-async def _peers(options: argparse.Namespace) -> list[PeerView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.peers()

@@ -20,7 +20,7 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Print the delivery state."""
-    states = connect.run(_states(options))
+    states = connect.read(options, lambda node: node.sync_state(options.peer))
     if options.output in ("json", "jsonl"):
         print_many(states, options.output)
         return 0
@@ -44,11 +44,6 @@ _COLUMNS = (
     "requests",
     "again",
 )
-
-
-async def _states(options: argparse.Namespace) -> list[SyncStateView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.sync_state(options.peer)
 
 
 def _row(state: SyncStateView) -> dict[str, object]:

@@ -12,7 +12,7 @@ import sys
 
 from meshnode.api.views.pairing import JoinView
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_progress, print_result, printable
 from meshnode.cli.passphrase import add_protection_flags
 from meshnode.cli.prompts import ask
 from meshnode.errors import UsageError
@@ -55,14 +55,12 @@ def add_join_flags(parser: argparse.ArgumentParser, whom: str, seconds: int) -> 
 
 def print_joined(joined: JoinView, output: str) -> None:
     """Print the new membership and the next step."""
-    if output in ("json", "jsonl"):
-        print_one(joined, output)
-        return
-    print(
+    text = (
         f"This device ({printable(joined.name)!r}, site {joined.short}) is now a member of mesh {joined.mesh_tag}, "
-        f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]})."
+        f"admitted by {printable(joined.inviter_name)!r} (site {joined.inviter[:8]}).\n"
+        "Next: run `meshnode up` to start the node."
     )
-    print("Next: run `meshnode up` to start the node.")
+    print_result(joined, output, text)
 
 
 def check_timeout(options: argparse.Namespace) -> None:
@@ -85,11 +83,6 @@ async def _join(options: argparse.Namespace, text: str) -> JoinView:
 
     home = connect.resolve_home(options)
     return await join(home, text, name=options.name, timeout_s=options.timeout, tell=print_progress)
-
-
-def print_progress(text: str) -> None:
-    """Print a progress message on standard error."""
-    print(printable(text), file=sys.stderr, flush=True)
 
 
 def _confirmed(invite: Invite, from_stdin: bool) -> bool:

@@ -15,16 +15,15 @@ from __future__ import annotations
 import argparse
 import os
 import sys
-from dataclasses import replace
+from dataclasses import asdict, replace
 from pathlib import Path
-from typing import Any
 
 from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.logs import LEVELS
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_one, print_result, printable
 from meshnode.cli.service.description import Service, inherited_environment, program_command
-from meshnode.cli.service.installer import ServiceStatus, inspect, install, remove, service_status
+from meshnode.cli.service.installer import Done, ServiceStatus, inspect, install, remove
 from meshnode.cli.service.manager import Manager, ToolRunner, run_tool
 from meshnode.errors import BusyError, MeshError, NotFoundError, UsageError
 from meshnode.home.config import Config
@@ -84,7 +83,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
         _print_status(found, options.output)
         return RUNS if found.running else NOT_RUNNING if found.installed else NOT_INSTALLED
     if options.action == "remove":
-        _print_result(remove(service, manager, tool), options.output)
+        _print_done(remove(service, manager, tool), options.output)
         return 0
     if options.print:
         sys.stdout.write(manager.text(service).decode("utf-16" if manager.name == "windows" else "utf-8"))
@@ -97,7 +96,7 @@ def act(options: argparse.Namespace, manager: Manager, tool: ToolRunner) -> int:
     done = install(service, manager, tool, now=not options.no_start)
     if warning:
         done = replace(done, notes=(*done.notes, warning))
-    _print_result(done, options.output)
+    _print_done(done, options.output)
     return 0
 
 
@@ -175,17 +174,12 @@ def _note(service: Service, manager: Manager) -> None:
         print(f"Note: {printable(warning)}", file=sys.stderr)
 
 
-def _print_result(done: Any, output: str | None) -> None:
-    if output in ("json", "jsonl"):
-        print_one(service_status(done), output)
-        return
-    for line in (*done.did, *done.notes):
-        print(printable(line))
+def _print_done(done: Done, output: str | None) -> None:
+    print_result(asdict(done), output, "\n".join(map(printable, (*done.did, *done.notes))))
 
 
 def _print_status(found: ServiceStatus, output: str | None) -> None:
-    if output in ("json", "jsonl"):
-        print_one(service_status(found), output)
-        return
-    rows = {name: value for name, value in service_status(found).items() if value not in (None, "")}
-    print_one(rows, output)
+    fields = asdict(found)
+    if output not in ("json", "jsonl"):
+        fields = {name: value for name, value in fields.items() if value not in (None, "")}
+    print_one(fields, output)

@@ -134,19 +134,15 @@ def _watch_sighup() -> asyncio.Event:
 
 async def _reload_on_hangup(node: Node, requested: asyncio.Event) -> None:
     """Reload config.toml on each SIGHUP. An invalid file is logged and ignored."""
+    from meshnode.features.settings.reload import log_reload
+
     while True:
         await requested.wait()
         requested.clear()
-        await _reload(node)
-
-
-async def _reload(node: Node) -> None:
-    try:
-        from meshnode.features.settings.reload import log_reload
-
-        log_reload(await node.reload())
-    except MeshError as error:
-        log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=str(error))
+        try:
+            log_reload(await node.reload())
+        except MeshError as error:
+            log_event(LOG, logging.ERROR, LogEvent.CONFIG_REFUSED, reason=str(error))
 
 
 def _stop_on_signals(stop: asyncio.Event) -> None:

@@ -21,7 +21,7 @@ from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import cell, print_one, print_table, print_with_summary, printable
 from meshnode.errors import ConfigError, unreadable_file
-from meshnode.home.config import SETTINGS, Config, find_setting, setting_error
+from meshnode.home.config import SETTINGS, Config, find_setting, with_settings
 from meshnode.home.config_toml import (
     find_config_errors,
     parse_config_text,
@@ -86,10 +86,7 @@ def run(options: argparse.Namespace) -> int:
         return _check(options)
     if options.action == "set":
         values = parsed_values(options.words)
-        for name, value in values.items():
-            fault = setting_error(name, value)
-            if fault is not None:
-                raise ConfigError(fault)
+        with_settings(Config(), values)  # reject invalid values before opening the home
         receipt = connect.run(_set(options, values))
     else:
         text, source = _text(options.file)

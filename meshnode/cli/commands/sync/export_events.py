@@ -20,7 +20,7 @@ import msgspec
 
 from meshnode.api.views.bundles import ExportView
 from meshnode.cli import connect
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.errors import TransportError, UsageError
 from meshnode.model.formatting import pluralize
@@ -40,10 +40,7 @@ def run(options: argparse.Namespace) -> int:
     """Write the bundle and print a summary."""
     if options.file != "-":
         view = connect.run(_export(options, Path(options.file), force=options.force))
-        if options.output in ("json", "jsonl"):
-            print_one(view, options.output)
-        else:
-            print(_text(view))
+        print_result(view, options.output, _text(view))
         return 0
     if sys.stdout.isatty():
         raise UsageError("cannot write a binary bundle to a terminal: specify a file or redirect standard output")

@@ -7,17 +7,14 @@ Changes are saved to config.toml and apply immediately, even to a running node. 
 from __future__ import annotations
 
 import argparse
-from typing import Any, cast
+from typing import Any
 
-from meshnode.api.policy_settings import PolicyName
-from meshnode.api.views.common import PolicyView
 from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_one
 from meshnode.errors import UsageError
 from meshnode.home.config import Config
-
-_SWITCH = {"true": True, "on": True, "yes": True, "false": False, "off": False, "no": False}
+from meshnode.home.config_toml import BOOLEAN_WORDS
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -37,8 +34,12 @@ def configure(parser: argparse.ArgumentParser) -> None:
 
 def run(options: argparse.Namespace) -> int:
     """Show or change the policy."""
-    work = _show(options) if options.action == "show" else _set(options, parsed(options.setting, options.values))
-    print_one(connect.run(work), options.output)
+    if options.action == "show":
+        policy = connect.read(options, lambda node: node.policy())
+    else:
+        value = parsed(options.setting, options.values)
+        policy = connect.write(options, "policy set", lambda node: node.set_policy(options.setting, value))
+    print_one(policy, options.output)
     return 0
 
 
@@ -50,17 +51,7 @@ def parsed(setting: str, values: list[str]) -> Any:
     if len(values) != 1:
         raise UsageError(f"{setting} takes one value")
     if isinstance(default, bool):
-        if values[0].lower() not in _SWITCH:
+        if values[0].lower() not in BOOLEAN_WORDS:
             raise UsageError(f"{setting} must be true or false, not {values[0]!r}")
-        return _SWITCH[values[0].lower()]
+        return BOOLEAN_WORDS[values[0].lower()]
     return int(values[0]) if values[0].isascii() and values[0].isdigit() and len(values[0]) < 10 else values[0]
-
-
-async def _show(options: argparse.Namespace) -> PolicyView:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.policy()
-
-
-async def _set(options: argparse.Namespace, value: Any) -> PolicyView:
-    async with connect.open_for_writing(options, "policy set") as operations:
-        return await operations.set_policy(cast(PolicyName, options.setting), value)

@@ -9,7 +9,6 @@ from __future__ import annotations
 import argparse
 
 from meshnode.api.views.common import parse_table
-from meshnode.api.views.replication import SyncRequest
 from meshnode.cli import connect
 from meshnode.cli.output import print_many, print_one
 
@@ -25,14 +24,9 @@ def run(options: argparse.Namespace) -> int:
     """Queue the requests and print them."""
     if options.table is not None:
         parse_table(options.table)
-    receipt = connect.run(_ask(options))
+    receipt = connect.write(options, "request-sync", lambda node: node.request_sync(options.peer, table=options.table))
     if options.output == "json":
         print_one(receipt, options.output)
     else:
         print_many(receipt.asked, options.output, _COLUMNS)
     return 0
-
-
-async def _ask(options: argparse.Namespace) -> SyncRequest:
-    async with connect.open_for_writing(options, "request-sync") as operations:
-        return await operations.request_sync(options.peer, table=options.table)

@@ -10,9 +10,9 @@ import msgspec
 from meshnode.api.json_values import to_json_builtins
 from meshnode.api.views.common import CellView, RowExplanation, RowView
 from meshnode.cli import connect
-from meshnode.cli.columns import find_table, parse_fields, split_key
+from meshnode.cli.columns import find_key
 from meshnode.cli.output import cell, print_one, print_table
-from meshnode.errors import NotFoundError, UsageError
+from meshnode.errors import NotFoundError
 
 _SHORT = 8  # digits of a site id in a table (profile §3)
 _COLUMNS = ("column", "state", "value", "site", "hlc")
@@ -45,13 +45,10 @@ def run(options: argparse.Namespace) -> int:
 
 async def _get(options: argparse.Namespace) -> RowView | RowExplanation | None:
     async with connect.open_for_reading(options) as operations:
-        table = await find_table(operations, options.table)
-        key, others = split_key(table, parse_fields(options.fields, table))
-        if others:
-            raise UsageError(f"get takes key columns only; not part of the key: {', '.join(others)}")
+        table, key = await find_key(operations, options.table, options.fields, "get")
         if options.explain:
-            return await operations.explain(table.table, key)
-        return await operations.get(table.table, key)
+            return await operations.explain(table, key)
+        return await operations.get(table, key)
 
 
 def _print(found: RowExplanation) -> None:

@@ -19,7 +19,7 @@ from meshnode.api.interface import ROWS_PER_IMPORT, Operations
 from meshnode.api.views.common import RowChange
 from meshnode.cli import connect
 from meshnode.cli.columns import find_table
-from meshnode.cli.output import print_one, printable
+from meshnode.cli.output import print_result, printable
 from meshnode.cli.progress import progress
 from meshnode.cli.row_readers import FORMATS, ParsedRow, UnreadableError, check_bom, detect_format, read_rows
 from meshnode.errors import MembershipError, RegistrationError, UsageError, unreadable_file
@@ -46,11 +46,8 @@ def run(options: argparse.Namespace) -> int:
         raise UsageError(f"unknown encoding {options.encoding!r}") from error
     importer = connect.run(_import(options))
     counts = {"rows": importer.written, "refused": importer.refused}
-    if options.output in ("json", "jsonl"):
-        print_one(counts, options.output)
-    else:
-        left_out = f", {importer.refused} refused" if importer.refused else ""
-        print(f"{pluralize(importer.written, 'row')} written{left_out}")
+    left_out = f", {importer.refused} refused" if importer.refused else ""
+    print_result(counts, options.output, f"{pluralize(importer.written, 'row')} written{left_out}")
     return 1 if importer.refused else 0
 
 

@@ -6,9 +6,8 @@ import argparse
 
 from meshnode.api.views.common import Receipt
 from meshnode.cli import connect
-from meshnode.cli.columns import find_table, parse_fields, split_key
+from meshnode.cli.columns import find_key
 from meshnode.cli.output import print_one
-from meshnode.errors import UsageError
 
 
 def configure(parser: argparse.ArgumentParser) -> None:
@@ -26,8 +25,5 @@ def run(options: argparse.Namespace) -> int:
 
 async def _remove(options: argparse.Namespace) -> Receipt:
     async with connect.open_for_writing(options, "rm") as operations:
-        table = await find_table(operations, options.table)
-        key, others = split_key(table, parse_fields(options.fields, table))
-        if others:
-            raise UsageError(f"rm takes key columns only; not part of the key: {', '.join(others)}")
-        return await operations.remove(table.table, key)
+        table, key = await find_key(operations, options.table, options.fields, "rm")
+        return await operations.remove(table, key)

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import argparse
 
-from meshnode.api.views.common import PolicyView, TableView, parse_class, parse_table
+from meshnode.api.views.common import TableView, parse_class, parse_table
 from meshnode.cli import connect
 from meshnode.cli.global_options import add_global_options
 from meshnode.cli.output import print_many, print_one
@@ -56,29 +56,21 @@ def configure(parser: argparse.ArgumentParser) -> None:
 def run(options: argparse.Namespace) -> int:
     """Run the subcommand."""
     if options.action == "list":
-        print_many([_shown(table) for table in connect.run(_list(options))], options.output, _COLUMNS)
+        tables = connect.read(options, lambda node: node.tables())
+        print_many([_shown(table) for table in tables], options.output, _COLUMNS)
         return 0
     parse_table(options.table)
     if options.table_class is not None:
         parse_class(options.table_class)
     if options.action == "class":
-        print_one(connect.run(_classify(options)), options.output)
+        policy = connect.write(options, "table class", lambda node: node.classify(options.table, options.table_class))
+        print_one(policy, options.output)
         return 0
     print_one(_shown(connect.run(_add(options))), options.output)
     return 0
 
 
 _COLUMNS = ("table", "class", "key", "columns", "rows", "withheld", "unusable")
-
-
-async def _list(options: argparse.Namespace) -> list[TableView]:
-    async with connect.open_for_reading(options) as operations:
-        return await operations.tables()
-
-
-async def _classify(options: argparse.Namespace) -> PolicyView:
-    async with connect.open_for_writing(options, "table class") as operations:
-        return await operations.classify(options.table, options.table_class)
 
 
 async def _add(options: argparse.Namespace) -> TableView:
