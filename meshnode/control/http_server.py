@@ -6,13 +6,14 @@ import asyncio
 import os
 import socket
 from collections.abc import AsyncIterator, Iterator
-from contextlib import asynccontextmanager, contextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager
 
 import uvicorn
 from starlette.types import ASGIApp
 
 from meshnode.control.connection import Connection
 from meshnode.errors import ConfigError
+from meshnode.util.notifier import ChangeNotifier
 
 SHUTDOWN_S = 2  # seconds that requests get to finish when the node stops
 BACKLOG = 64  # connections waiting to be accepted
@@ -87,9 +88,7 @@ class _Server(uvicorn.Server):
 
     async def main_loop(self) -> None:
         while not await self.on_tick(0):  # a counter of 0 refreshes the `Date` header
-            with suppress(TimeoutError):
-                async with asyncio.timeout(TICK_S):
-                    await self._leaving.wait()
+            await ChangeNotifier.wait(self._leaving, TICK_S)
 
     @contextmanager
     def capture_signals(self) -> Iterator[None]:

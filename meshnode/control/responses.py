@@ -13,6 +13,7 @@ from meshnode.api.json_values import to_json
 from meshnode.control.error_mapping import RefusedError, encode_error, http_status
 from meshnode.errors import MeshError, TransportError
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import cancel_and_wait
 
 LOG = logging.getLogger("meshnode.control")
 STOPPED: Final = "the node was stopped during the request"
@@ -50,9 +51,7 @@ async def unless_stopped(operation: Coroutine[Any, Any, T], stopping: asyncio.Ev
             raise TransportError(STOPPED)
         return answer.result()
     finally:
-        stop.cancel()
-        answer.cancel()
-        await asyncio.gather(stop, answer, return_exceptions=True)
+        await cancel_and_wait(stop, answer)
 
 
 async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIterator[bytes]:
@@ -72,10 +71,7 @@ async def _lines(views: AsyncIterator[Any], stopping: asyncio.Event) -> AsyncIte
     except Exception as error:
         yield _line(encode_error(_public_error(error)))
     finally:
-        pending = [task for task in (stop, following) if task is not None]
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_and_wait(stop, following)
         close = getattr(views, "aclose", None)
         if close is not None:
             await close()

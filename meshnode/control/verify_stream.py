@@ -10,6 +10,7 @@ import msgspec
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.reconcile import VerifyProgress, VerifyReport
+from meshnode.util.tasks import cancel_and_wait
 
 
 class VerifyLine(msgspec.Struct, frozen=True, kw_only=True, omit_defaults=True):
@@ -40,7 +41,4 @@ async def lines(operations: Operations, arguments: dict[str, Any]) -> AsyncItera
                 following.cancel()
         yield VerifyLine(report=work.result())
     finally:
-        pending = [task for task in (work, following) if task is not None]
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_and_wait(work, following)

@@ -18,6 +18,7 @@ from concurrent.futures import CancelledError, Future
 from typing import Any, TypeVar
 
 from meshnode.errors import ClosedError, UsageError
+from meshnode.util.tasks import cancel_and_wait
 
 T = TypeVar("T")
 
@@ -127,10 +128,7 @@ class LoopThread:
 
 
 async def _end_all() -> None:
-    others = [task for task in asyncio.all_tasks() if task is not asyncio.current_task()]
-    for task in others:
-        task.cancel()
-    await asyncio.gather(*others, return_exceptions=True)
+    await cancel_and_wait(*(asyncio.all_tasks() - {asyncio.current_task()}))
 
 
 def _at_exit(loop: LoopThread) -> None:

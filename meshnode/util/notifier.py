@@ -23,7 +23,7 @@ class ChangeNotifier:
 
     @staticmethod
     async def wait(event: asyncio.Event, seconds: float | None) -> None:
-        """Wait up to `seconds` for an event from `listen`."""
+        """Wait up to `seconds` for an event, such as one from `listen`."""
         with suppress(TimeoutError):
             async with asyncio.timeout(seconds):
                 await event.wait()

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
@@ -13,6 +13,14 @@ from meshnode.util.log_events import LogEvent, log_event
 T = TypeVar("T")
 
 logger = logging.getLogger("meshnode.network")
+
+
+async def cancel_and_wait(*tasks: asyncio.Future[Any] | None) -> None:
+    """Cancel the tasks, skipping None, and wait until they end. Their exceptions are discarded."""
+    started = [task for task in tasks if task is not None]
+    for task in started:
+        task.cancel()
+    await asyncio.gather(*started, return_exceptions=True)
 
 
 class BackgroundTasks:
@@ -35,9 +43,7 @@ class BackgroundTasks:
     async def stop(self) -> None:
         """Cancel all tasks and wait for them."""
         self.stopped = True
-        for task in list(self._tasks):
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
 
 
 async def _logged(work: Coroutine[None, None, None]) -> None:

@@ -15,6 +15,7 @@ from rich.text import Text
 from meshnode.api.views.common import Status
 from meshnode.cli.demo.devices import DemoDevice
 from meshnode.cli.demo.result import Result
+from meshnode.util.tasks import cancel_and_wait
 
 REFRESHES_PER_S = 4  # refresh rate
 LINES = 12  # log lines kept in view
@@ -47,8 +48,7 @@ class Screen:
             try:
                 yield
             finally:
-                task.cancel()
-                await asyncio.gather(task, return_exceptions=True)
+                await cancel_and_wait(task)
                 await self._poll(devices)
                 live.update(self._render(devices), refresh=True)
 

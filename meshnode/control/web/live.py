@@ -23,6 +23,7 @@ from meshnode.codec.digest import blake3_256
 from meshnode.errors import MeshError
 from meshnode.util.log_events import LogEvent, log_event
 from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import cancel_and_wait
 
 LOG = logging.getLogger("meshnode.dashboard")
 COARSE_TICKS: Final = 30  # ticks between refreshes of relative times
@@ -100,9 +101,7 @@ class Hub:
                 followers, self._followers = self._followers, []
                 work: list[asyncio.Task[Any]] = [*followers, *(each.html for each in self._drawn.values())]
                 self._drawn = {}
-                for each in work:
-                    each.cancel()
-                await asyncio.gather(*work, return_exceptions=True)
+                await cancel_and_wait(*work)
 
     async def html(self, fragment: LiveFragment, *, first: bool) -> str | None:
         """Render a fragment, sharing the result among streams that wake together.

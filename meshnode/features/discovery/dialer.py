@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import logging
 from collections.abc import Awaitable, Callable
-from contextlib import suppress
 from functools import partial
 
 from meshnode.errors import CloseCode, MeshError, TransportError
@@ -14,6 +13,8 @@ from meshnode.features.discovery.dial_state import Attempt
 from meshnode.net.host.addresses import Address
 from meshnode.net.quic.happy_eyeballs import STAGGER_S
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.util.tasks import cancel_and_wait
 
 logger = logging.getLogger("meshnode.net")
 
@@ -55,9 +56,7 @@ class Dialer:
                 for attempt in self._plan.due(self._now()):
                     group.create_task(self._try(attempt))
                 due = self._plan.next_due()
-                with suppress(TimeoutError):
-                    async with asyncio.timeout(None if due is None else max(0.0, due - self._now())):
-                        await self._changed.wait()
+                await ChangeNotifier.wait(self._changed, None if due is None else max(0.0, due - self._now()))
 
     async def _try(self, attempt: Attempt) -> None:
         try:
@@ -97,9 +96,7 @@ class Dialer:
                         return address, task.result()
                     errors.append(self._attribute_error(attempt, address, _as_transport(address, error)))
         finally:
-            for task in running:
-                task.cancel()
-            await asyncio.gather(*running, return_exceptions=True)
+            await cancel_and_wait(*running)
         raise _most_informative(errors)
 
     def _attribute_error(self, attempt: Attempt, address: Address, error: TransportError) -> TransportError:

@@ -12,6 +12,7 @@ from collections.abc import Callable, Collection
 from meshnode.limits import LINK_ANSWER_S, LINK_PROBE_S
 from meshnode.net.host.addresses import Address
 from meshnode.net.quic.link import Link
+from meshnode.util.tasks import cancel_and_wait
 
 
 def announces_new_path(link_boot: bytes | None, link_address: str, boot: bytes, addresses: Collection[Address]) -> bool:
@@ -43,9 +44,7 @@ class LivenessProber:
 
     async def stop(self) -> None:
         """Cancel all probes."""
-        for task in list(self._probes.values()):
-            task.cancel()
-        await asyncio.gather(*self._probes.values(), return_exceptions=True)
+        await cancel_and_wait(*self._probes.values())
 
     async def _probe(self, site: bytes) -> None:
         """Ping until the link answers or closes. A link that recovers does not need replacing."""

@@ -38,6 +38,7 @@ from meshnode.net.mdns.discovery import DISCOVERY_NOTICE, Discovery
 from meshnode.net.mdns.responder import Service
 from meshnode.net.quic.endpoint import Endpoint
 from meshnode.runtime.storage import wall_ms
+from meshnode.util.tasks import cancel_and_wait
 
 OnNotice = Callable[[str, bytes | None, str], None]
 
@@ -90,9 +91,7 @@ class PeerDiscovery:
 
     async def stop(self) -> None:
         """Stop dialing and withdraw the announcement."""
-        for task in self._tasks:
-            task.cancel()
-        await asyncio.gather(*self._tasks, return_exceptions=True)
+        await cancel_and_wait(*self._tasks)
         if self._tasks:
             await self._prober.stop()
         if self._discovery is not None:

@@ -30,6 +30,7 @@ from meshnode.limits import (
     UNKNOWN_INVITES_PER_MINUTE,
 )
 from meshnode.model.site import SiteKey
+from meshnode.util.tasks import cancel_and_wait
 
 _REFUSAL = "pairing refused"  # the same for every refusal with code 2, so that it reveals nothing
 WAITING = "waiting for confirmation"  # close reason for a proven joiner that awaits approval (profile §10.3)
@@ -170,10 +171,7 @@ async def _decided(frames: FrameStream, store: InviteStore, invite_id: bytes, un
                 return True
         return False
     finally:
-        pending = [task for task in (incoming, decision) if task is not None]
-        for task in pending:
-            task.cancel()
-        await asyncio.gather(*pending, return_exceptions=True)
+        await cancel_and_wait(incoming, decision)
 
 
 async def run_joiner(

@@ -32,7 +32,7 @@ from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, Endpoi
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
-from meshnode.util.tasks import run_in_thread_shielded
+from meshnode.util.tasks import cancel_and_wait, run_in_thread_shielded
 
 ROUND_S = 1.0  # interval between attempts on one address
 AGAIN_S = 0.5  # delay before retrying an undecided handshake
@@ -213,9 +213,7 @@ class _Search:
                     return link
             return None
         finally:
-            for task in tasks:
-                task.cancel()
-            await asyncio.gather(*tasks, return_exceptions=True)
+            await cancel_and_wait(*tasks)
 
     async def _try(self, endpoint: Endpoint, address: Address) -> Link | None:
         try:

@@ -20,6 +20,7 @@ from meshnode.features.pairing.nearby_protocol import (
 )
 from meshnode.limits import FRAME_BYTES, HANDSHAKE_S, HELLO_BYTES, NEARBY_CONFIRM_S
 from meshnode.net.quic.endpoint import ALPN_NEARBY, EndpointConfig
+from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.pairing_code import NearbyParties
 
 # Close reasons that the other side matches on. It reports any other as a lost connection.
@@ -140,7 +141,7 @@ async def _both_agree(frames: FrameStream, host: Host, asking: Awaitable[bool]) 
             if user.done() and (agreed or not user.result()):
                 return user.result()
     finally:
-        await _cancel(user, incoming)
+        await cancel_and_wait(user, incoming)
 
 
 async def _until_closed(frames: FrameStream) -> None:
@@ -203,13 +204,7 @@ async def _welcomed(
                 assert isinstance(step, Welcome)
                 return step
     finally:
-        await _cancel(user, incoming)
-
-
-async def _cancel(*tasks: asyncio.Future[Any]) -> None:
-    for each in tasks:
-        each.cancel()
-    await asyncio.gather(*tasks, return_exceptions=True)
+        await cancel_and_wait(user, incoming)
 
 
 def _host_message(error: LinkClosedError) -> str:

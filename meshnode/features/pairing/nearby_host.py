@@ -31,6 +31,7 @@ from meshnode.model.site import short_text, site_text
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
@@ -165,10 +166,7 @@ class PairingMode:
         await self._shut("closed", "no device connected in time")
 
     async def _end_visits(self) -> None:
-        visits = self._visits - {asyncio.current_task()}
-        for visit in visits:
-            visit.cancel()
-        await asyncio.gather(*visits, return_exceptions=True)
+        await cancel_and_wait(*(self._visits - {asyncio.current_task()}))
 
     async def _shut(self, state: str, reason: str) -> None:
         if self._expiry is not None:

@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable
-from contextlib import suppress
 
 from meshnode.errors import MalformedError, TransportError
 from meshnode.limits import RESOLVES_AT_ONCE
@@ -28,6 +27,7 @@ from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnoun
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import Resolved, Responder, Service
 from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
+from meshnode.util.notifier import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
 UNHEARD = (
@@ -182,9 +182,7 @@ class Discovery:
 
     async def _wait(self, seconds: float) -> None:
         """Sleep until woken, for at most `seconds`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._wakeup.wait()
+        await ChangeNotifier.wait(self._wakeup, seconds)
         self._wakeup.clear()
 
     async def _session(self) -> None:

@@ -8,6 +8,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from meshnode.errors import TransportError
 from meshnode.net.quic.link import Link
 from meshnode.net.udp.source_address import Address
+from meshnode.util.tasks import cancel_and_wait
 
 STAGGER_S = 0.25  # delay between attempts (RFC 8305 §5); the first usually succeeds within it
 
@@ -49,7 +50,5 @@ async def first_link(
                     if error.code is not None:
                         raise
     finally:
-        for task in running:
-            task.cancel()
-        await asyncio.gather(*running, return_exceptions=True)
+        await cancel_and_wait(*running)
     raise failure

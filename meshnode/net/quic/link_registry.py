@@ -23,6 +23,7 @@ from meshnode.net.quic.link import Link
 from meshnode.net.quic.notice_throttle import NoticeThrottle
 from meshnode.net.quic.protocols import TOO_MANY_PEERS, CloseInfo
 from meshnode.net.quic.topology import excess_links, link_to_evict
+from meshnode.util.notifier import ChangeNotifier
 
 _REPLACED = "replaced by another connection to the same device"
 _MIN_PING_S = 0.25  # minimum PING timeout, since acks may be queued locally after this process stalled
@@ -201,10 +202,7 @@ class LinkRegistry:
         due = loop.time() + self._config.duplicate_ping_s
         code = CloseCode.DUPLICATE
         try:
-            async with asyncio.timeout_at(due):
-                await known.wait()
-        except TimeoutError:
-            pass
+            await ChangeNotifier.wait(known, due - loop.time())
         finally:
             self._boots.pop(newer, None)
         if newer.boot is not None and newer.boot != boot:

@@ -21,6 +21,7 @@ from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import INVITE_TTL_MS
 from meshnode.model.formatting import time_text
+from meshnode.util.tasks import cancel_and_wait
 
 _MINUTES = INVITE_TTL_MS // 60_000
 _LONGEST_MINUTES = 7 * 24 * 60
@@ -156,9 +157,7 @@ async def _decide(operations: Operations, view: InviteView, who: CandidateView, 
             await operations.decide(who.site, approve=answer.result() or False)
         return await changed
     finally:
-        for each in (answer, changed):
-            each.cancel()
-        await asyncio.gather(answer, changed, return_exceptions=True)
+        await cancel_and_wait(answer, changed)
 
 
 async def _no_answer() -> bool | None:

@@ -18,6 +18,7 @@ from meshnode.cli.output import json_line, print_many, printable
 from meshnode.cli.prompts import ask_async
 from meshnode.errors import PairingError, UsageError
 from meshnode.limits import NEARBY_LONGEST_MS, NEARBY_TTL_MS
+from meshnode.util.tasks import cancel_and_wait
 
 _MINUTES = NEARBY_TTL_MS // 60_000
 _LONGEST_MINUTES = NEARBY_LONGEST_MS // 60_000
@@ -110,6 +111,4 @@ async def _compare(operations: Operations, view: NearbyView, who: CandidateView)
         if answer.done() and not changed.done():
             await operations.nearby_answer(view.code, yes=answer.result() or False)
     finally:
-        for each in (answer, changed):
-            each.cancel()
-        await asyncio.gather(answer, changed, return_exceptions=True)
+        await cancel_and_wait(answer, changed)
