@@ -30,6 +30,11 @@ class Holder(msgspec.Struct, frozen=True):
     verb: str
     since_ms: int
 
+    @property
+    def label(self) -> str:
+        """The command or program, for a message."""
+        return self.verb if self.verb.startswith("an ") else f"`meshnode {self.verb}`"
+
 
 class HomeLock:
     """A lock held until `release` or until the process exits."""
@@ -112,12 +117,8 @@ async def acquire_lock(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) ->
 def busy_text(path: Path) -> str:
     """Return the error message for a lock that is held."""
     holder = holder_of(path)
-    who = f"process {holder.pid} ({_named(holder.verb)})" if holder else "another process"
+    who = f"process {holder.pid} ({holder.label})" if holder else "another process"
     return f"{who} is using the node in {path.parent}; wait for it to finish, or stop it"
-
-
-def _named(verb: str) -> str:
-    return verb if verb.startswith("an ") else f"`meshnode {verb}`"
 
 
 def _lock_descriptor(descriptor: int) -> None:

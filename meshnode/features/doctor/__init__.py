@@ -1,4 +1,4 @@
 """Read-only diagnostic checks that report problems and how to fix them.
 
-The `probe_*` modules gather facts, pure `evaluate_*` functions turn facts into findings, and `checks` pairs them.
+For each check, a probe gathers facts and a pure `evaluate_*` function turns them into findings. `checks` pairs them.
 """

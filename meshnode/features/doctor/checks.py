@@ -2,32 +2,19 @@
 
 from __future__ import annotations
 
+import asyncio
 import difflib
 import logging
 from collections.abc import Awaitable, Callable, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from typing import Any, Final, Generic, TypeVar
 
 from meshnode.api.views.doctor import FAIL, DoctorView, FindingView, worst
 from meshnode.errors import DamagedError, MeshError, UsageError
-from meshnode.features.doctor import database, home, keys, mesh, network, rows, software
+from meshnode.features.doctor import database, home, keys, mesh, network, ports, rows, software
 from meshnode.features.doctor.adopted import evaluate_adopted, probe_adopted
-from meshnode.features.doctor.context import CachedQueries, CheckSkippedError, DiagnosticContext
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import failed, warned
-from meshnode.features.doctor.probe_database import probe_database, probe_disk, probe_wal
-from meshnode.features.doctor.probe_home import probe_config, probe_home
-from meshnode.features.doctor.probe_keys import probe_identity, probe_key, probe_recovery
-from meshnode.features.doctor.probe_mesh import (
-    probe_clock,
-    probe_conflicts,
-    probe_links,
-    probe_membership,
-    probe_notices,
-    probe_streams,
-    probe_tables,
-    probe_versions,
-)
-from meshnode.features.doctor.probe_network import probe_interfaces, probe_mdns, probe_node, probe_port
 from meshnode.features.status.overview import SOFTWARE
 from meshnode.model.formatting import quoted
 from meshnode.util.log_events import LogEvent, log_event
@@ -47,30 +34,34 @@ class Check(Generic[F]):
     standalone: bool = False
 
 
+def _in_thread(probe: Callable[[DiagnosticContext], F]) -> Callable[[DiagnosticContext], Awaitable[F]]:
+    return lambda context: asyncio.to_thread(probe, context)
+
+
 CHECKS: Final[tuple[Check[Any], ...]] = (
-    Check("home", probe_home, home.evaluate_home, standalone=True),
-    Check("config", probe_config, home.evaluate_config),
-    Check("key", probe_key, keys.evaluate_key),
-    Check("recovery", probe_recovery, keys.evaluate_recovery),
-    Check("identity", probe_identity, keys.evaluate_identity),
-    Check("database", probe_database, database.evaluate_database),
-    Check("disk", probe_disk, database.evaluate_disk),
-    Check("wal", probe_wal, database.evaluate_wal),
-    Check("versions", probe_versions, software.evaluate_versions, standalone=True),
-    Check("node", probe_node, network.evaluate_node),
-    Check("interfaces", probe_interfaces, network.evaluate_interfaces, standalone=True),
-    Check("port", probe_port, network.evaluate_port),
-    Check("mdns", probe_mdns, network.evaluate_mdns, standalone=True),
-    Check("clock", probe_clock, mesh.evaluate_clock),
-    Check("links", probe_links, mesh.evaluate_links),
-    Check("membership", probe_membership, mesh.evaluate_membership),
-    Check("schema", probe_tables, rows.evaluate_schema),
+    Check("home", _in_thread(home.probe_home), home.evaluate_home, standalone=True),
+    Check("config", home.probe_config, home.evaluate_config),
+    Check("key", _in_thread(keys.probe_key), keys.evaluate_key),
+    Check("recovery", keys.probe_recovery, keys.evaluate_recovery),
+    Check("identity", _in_thread(keys.probe_identity), keys.evaluate_identity),
+    Check("database", _in_thread(database.scan_database), database.evaluate_database),
+    Check("disk", _in_thread(database.probe_disk), database.evaluate_disk),
+    Check("wal", database.probe_wal, database.evaluate_wal),
+    Check("versions", software.probe_versions, software.evaluate_versions, standalone=True),
+    Check("node", ports.probe_node, ports.evaluate_node),
+    Check("interfaces", network.probe_interfaces, network.evaluate_interfaces, standalone=True),
+    Check("port", ports.probe_port, ports.evaluate_port),
+    Check("mdns", network.probe_mdns, network.evaluate_mdns, standalone=True),
+    Check("clock", mesh.probe_clock, mesh.evaluate_clock),
+    Check("links", mesh.probe_links, mesh.evaluate_links),
+    Check("membership", mesh.probe_membership, mesh.evaluate_membership),
+    Check("schema", rows.probe_tables, rows.evaluate_schema),
     Check("adopted", probe_adopted, evaluate_adopted),
-    Check("held", probe_tables, rows.evaluate_held),
-    Check("withheld", probe_tables, rows.evaluate_withheld),
-    Check("conflicts", probe_conflicts, rows.evaluate_conflicts),
-    Check("streams", probe_streams, rows.evaluate_streams),
-    Check("notices", probe_notices, rows.evaluate_notices),
+    Check("held", rows.probe_tables, rows.evaluate_held),
+    Check("withheld", rows.probe_tables, rows.evaluate_withheld),
+    Check("conflicts", rows.probe_conflicts, rows.evaluate_conflicts),
+    Check("streams", rows.probe_streams, rows.evaluate_streams),
+    Check("notices", rows.probe_notices, rows.evaluate_notices),
 )
 
 
@@ -90,8 +81,6 @@ async def diagnose(
 ) -> DoctorView:
     """Run the named checks, or all. An error in one check becomes a finding and does not stop the others."""
     wanted = select_checks(names)
-    if context.node is not None:
-        context = replace(context, node=CachedQueries(context.node))
     if not context.founded:  # the `home` check explains how to create a node
         wanted = [check for check in CHECKS if check.standalone and (check in wanted or check.name == "home")]
     findings: list[FindingView] = []

@@ -4,42 +4,18 @@ from __future__ import annotations
 
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar, cast
+from functools import partial
+from typing import Any, TypeVar, cast
 
+from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status, TableView
 from meshnode.api.views.discovery import DiscoverView
-from meshnode.api.views.members import MemberView
-from meshnode.api.views.replication import SyncStateView
 from meshnode.errors import ConfigError, StoreError
 from meshnode.home.config import Config
 from meshnode.home.database_file import DatabaseFile, database_of
 from meshnode.home.directory import Home
 
 T = TypeVar("T")
-
-
-class NodeQueries(Protocol):
-    """The queries that checks make of a running node, or of its store if the node is stopped."""
-
-    async def status(self) -> Status:
-        """Return the node's status."""
-        ...
-
-    async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
-        """Return the delivery state for each peer."""
-        ...
-
-    async def members(self) -> list[MemberView]:
-        """Return the members."""
-        ...
-
-    async def tables(self) -> list[TableView]:
-        """Return the registered tables."""
-        ...
-
-    async def discover(self, *, seconds: float) -> DiscoverView:
-        """Return discovered devices and their dial state."""
-        ...
 
 
 @dataclass(frozen=True, slots=True)
@@ -49,11 +25,12 @@ class DiagnosticContext:
     home: Home
     now_ms: int
     config: Config = field(default_factory=Config)
-    node: NodeQueries | None = None  # None if the store cannot be opened
+    node: Operations | None = None  # None if the store cannot be opened
     file: DatabaseFile | None = None  # the file that the node has open
     settings_readable: bool = True
     running: bool = False  # `node` has a network
     unanswered: str = ""  # why the node that locks the home does not respond
+    _answers: dict[str, Any] = field(default_factory=dict, init=False)
 
     @property
     def founded(self) -> bool:
@@ -64,7 +41,7 @@ class DiagnosticContext:
             return False
 
     @property
-    def require_node(self) -> NodeQueries:
+    def require_node(self) -> Operations:
         """The node to query. Raises CheckSkippedError if the store cannot be opened."""
         if self.node is None:
             raise CheckSkippedError("the database cannot be opened (see the `database` and `key` checks)")
@@ -74,45 +51,30 @@ class DiagnosticContext:
         """Return the database file. Raises IdentityError or StoreError if the key or file is unusable."""
         return database_of(self.home) if self.file is None else self.file
 
-
-class CheckSkippedError(StoreError):
-    """A check cannot run because of a problem that another check reports."""
-
-
-class CachedQueries:
-    """Runs each query once and shares its result or error among all checks."""
-
-    def __init__(self, node: NodeQueries) -> None:
-        self._node = node
-        self._answers: dict[str, Any] = {}
-
     async def status(self) -> Status:
         """Return the node's status."""
-        return await self._once("status", self._node.status)
-
-    async def sync_state(self, peer: str | None = None) -> list[SyncStateView]:
-        """Return the delivery state for each peer."""
-        return await self._once("sync-state", lambda: self._node.sync_state(peer))
-
-    async def members(self) -> list[MemberView]:
-        """Return the members."""
-        return await self._once("members", self._node.members)
+        return await self._once("status", self.require_node.status)
 
     async def tables(self) -> list[TableView]:
         """Return the registered tables."""
-        return await self._once("tables", self._node.tables)
+        return await self._once("tables", self.require_node.tables)
 
-    async def discover(self, *, seconds: float) -> DiscoverView:
-        """Return discovered devices and their dial state."""
-        return await self._once("discover", lambda: self._node.discover(seconds=seconds))
+    async def discovery(self) -> DiscoverView:
+        """Return the devices discovered so far and their dial state."""
+        return await self._once("discovery", partial(self.require_node.discover, seconds=0))
 
-    async def _once(self, name: str, ask: Callable[[], Awaitable[T]]) -> T:
+    async def _once(self, name: str, query: Callable[[], Awaitable[T]]) -> T:
+        """Run a query once, and share its result or error among all checks."""
         if name not in self._answers:
             try:
-                self._answers[name] = await ask()
+                self._answers[name] = await query()
             except Exception as error:
                 self._answers[name] = error
         answer = self._answers[name]
         if isinstance(answer, Exception):
             raise answer
         return cast(T, answer)
+
+
+class CheckSkippedError(StoreError):
+    """A check cannot run because of a problem that another check reports."""

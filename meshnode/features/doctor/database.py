@@ -2,19 +2,31 @@
 
 from __future__ import annotations
 
+import os
+import shutil
+import time
 from collections.abc import Iterator
+from contextlib import closing
 from dataclasses import dataclass
+from pathlib import Path
 
 from meshnode.api.views.doctor import FindingView
+from meshnode.errors import LockedError, MeshError, NoRoomError, NotAllowedError
+from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
 from meshnode.features.doctor.findings import bytes_text, failed, or_passed, passed, warned
-from meshnode.features.doctor.home import SEE_HOME
+from meshnode.features.doctor.home import SEE_HOME, is_unreadable
+from meshnode.home.database_file import is_encrypted
 from meshnode.limits import MIB
 from meshnode.model.formatting import pluralize
+from meshnode.store.log import event_counts
+from meshnode.store.sqlite import migrations
 from meshnode.store.sqlite.database import WAL_KEPT_BYTES
 
 DISK_FULL_BYTES = 64 * MIB  # free bytes below which the next writes may fail
 DISK_LOW_BYTES = 512 * MIB  # free bytes below which doctor warns
 WAL_LONG_BYTES = 4 * WAL_KEPT_BYTES  # a larger WAL suggests that checkpoints are blocked
+QUICK_CHECK_S = 5.0  # time limit of the integrity scan
+PROBLEMS = 5  # most integrity errors to report
 
 
 @dataclass(frozen=True, slots=True)
@@ -36,6 +48,49 @@ class DatabaseFacts:
     seconds: float = 0.0
     bytes: int = 0
     lost: int = 0  # log positions whose events are missing but were not deliberately removed
+
+
+def scan_database(context: DiagnosticContext, seconds: float = QUICK_CHECK_S) -> DatabaseFacts:
+    """Scan the database on a separate connection, for at most `seconds`."""
+    path = context.home.database_path
+    if not path.exists() and not context.settings_readable:
+        raise CheckSkippedError("the database's location is unknown while the settings are unreadable (see `config`)")
+    if not path.exists():
+        return DatabaseFacts(str(path), there=False)
+    size, encrypted = path.stat().st_size, False
+    started = time.monotonic()
+    try:
+        encrypted = is_encrypted(path)
+        file = context.database()
+        with closing(file.reader(immutable=not context.running and file.stands_alone)) as reader:
+            with reader.snapshot() as tx:
+                found = migrations.format_of(tx)
+                lost = event_counts.lost(tx) if found == migrations.FORMAT else 0
+            problems, finished = reader.quick_check(PROBLEMS, lambda: time.monotonic() - started > seconds)
+    except LockedError:
+        return DatabaseFacts(str(path), encrypted=True, locked=True, bytes=size)
+    except MeshError as error:
+        begins = "the file is encrypted or is not a SQLite database: " if encrypted else ""
+        return DatabaseFacts(
+            str(path),
+            encrypted=encrypted,
+            error=f"{begins}{error}",
+            closed=is_unreadable(path),
+            full=isinstance(error, NoRoomError),
+            denied=isinstance(error, NotAllowedError),
+            bytes=size,
+        )
+    return DatabaseFacts(
+        str(path),
+        encrypted=encrypted,
+        format=found,
+        known_format=migrations.FORMAT,
+        problems=tuple(problems),
+        finished=finished,
+        seconds=time.monotonic() - started,
+        bytes=size,
+        lost=lost,
+    )
 
 
 def evaluate_database(facts: DatabaseFacts) -> list[FindingView]:
@@ -114,6 +169,20 @@ class DiskFacts:
     database_bytes: int = 0
 
 
+def probe_disk(context: DiagnosticContext) -> DiskFacts:
+    """Measure free space and test write access."""
+    home, database = context.home.path, context.home.database_path
+    folders = [home] if database.parent == home else [home, database.parent]
+    return DiskFacts(tuple(_place(folder) for folder in folders), _bytes(database))
+
+
+def _place(folder: Path) -> PlaceFacts:
+    try:
+        return PlaceFacts(str(folder), shutil.disk_usage(folder).free, os.access(folder, os.W_OK))
+    except OSError as error:
+        return PlaceFacts(str(folder), error=str(error.strerror or error))
+
+
 def evaluate_disk(facts: DiskFacts) -> list[FindingView]:
     """Check free space and write access."""
     room = "; ".join(f"{bytes_text(place.free)} free at {place.path}" for place in facts.places)
@@ -142,6 +211,20 @@ class WalFacts:
     path: str
     bytes: int
     running: bool = False
+
+
+async def probe_wal(context: DiagnosticContext) -> WalFacts:
+    """Measure the WAL file."""
+    path = context.home.database_path
+    wal = path.with_name(path.name + "-wal")
+    return WalFacts(str(wal), _bytes(wal), context.running)
+
+
+def _bytes(path: Path) -> int:
+    try:
+        return path.stat().st_size
+    except OSError:
+        return 0
 
 
 def evaluate_wal(facts: WalFacts) -> list[FindingView]:

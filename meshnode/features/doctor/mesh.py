@@ -8,6 +8,7 @@ from dataclasses import dataclass
 from meshnode.api.views.common import PeerView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.members import MemberView, only_authority
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
@@ -22,6 +23,12 @@ class ClockFacts:
     now_ms: int
     hlc_ms: int
     peers: tuple[PeerView, ...] = ()
+
+
+async def probe_clock(context: DiagnosticContext) -> ClockFacts:
+    """Read the local clocks and the peers' offsets."""
+    status = await context.status()
+    return ClockFacts(context.now_ms, status.hlc[0], tuple(status.peers))
 
 
 def evaluate_clock(facts: ClockFacts) -> list[FindingView]:
@@ -92,6 +99,27 @@ class LinkFacts:
     retired: bool = False  # this device is retired
 
 
+async def probe_links(context: DiagnosticContext) -> LinkFacts:
+    """Read each peer's connection and dial state."""
+    status = await context.status()
+    if not context.running:
+        others = [Reachability(peer.name, False, "") for peer in status.peers if not peer.retired]
+        return LinkFacts(False, members=tuple(others))
+    found = await context.discovery()
+    relays = {peer.short: peer.via for peer in status.peers if not peer.behind and not peer.ahead}
+    return LinkFacts(
+        True,
+        status.online,
+        tuple(
+            Reachability(f"{m.name} ({m.short})", m.linked, m.dial.why, relays.get(m.short, ""))
+            for m in found.members
+            if not m.retired
+        ),
+        tuple(Reachability(peer.address, peer.dial.state == "linked", peer.dial.why) for peer in found.peers),
+        status.retired,
+    )
+
+
 def evaluate_links(facts: LinkFacts) -> list[FindingView]:
     """Report each unreachable peer with the dialer's reason."""
     if not facts.running:
@@ -124,6 +152,17 @@ class MembershipFacts:
     expired_invites: int = 0  # expired without being used
     open_invites: int = 0
     asking: tuple[str, ...] = ()  # short ids of devices awaiting approval
+
+
+async def probe_membership(context: DiagnosticContext) -> MembershipFacts:
+    """Read the members and invites."""
+    status = await context.status()
+    return MembershipFacts(
+        tuple(await context.require_node.members()),
+        status.expired_invites,
+        status.open_invites,
+        tuple(each.short for each in status.asking),
+    )
 
 
 def evaluate_membership(facts: MembershipFacts) -> list[FindingView]:

@@ -1,41 +1,23 @@
-"""Checks of the node process, network interfaces, ports and mDNS (profile §7, §11)."""
+"""Checks of network interfaces and mDNS (profile §11). The probes announce nothing."""
 
 from __future__ import annotations
 
+import asyncio
 from collections.abc import Iterator
 from dataclasses import dataclass
+from ipaddress import ip_address
 
 from meshnode.api.views.doctor import FindingView
-from meshnode.features.doctor.findings import MAX_LISTED, failed, format_list, passed, warned
+from meshnode.errors import MeshError
+from meshnode.features.doctor.context import DiagnosticContext
+from meshnode.features.doctor.findings import MAX_LISTED, format_list, passed, warned
+from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.limits import DATAGRAM_BYTES
-from meshnode.net.host.interfaces import ALLOW, DENY
+from meshnode.net.host.adapters import mtu_of
+from meshnode.net.host.interfaces import ALLOW, DENY, Selection
+from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 
 IPV6_MTU = 1280  # the minimum for IPv6, in bytes (RFC 8200 §5)
-
-
-@dataclass(frozen=True, slots=True)
-class NodeFacts:
-    """The running node, or the process that locks the home."""
-
-    running: bool
-    pid: int | None = None
-    software: str = ""
-    unanswered: str = ""  # why the node does not respond
-    holder_pid: int | None = None  # the live process that holds the home's lock
-    holder: str = ""  # a description of that process
-
-
-def evaluate_node(facts: NodeFacts) -> list[FindingView]:
-    """Check that a node is running and responding."""
-    if facts.running:
-        return passed("node", f"running as process {facts.pid}, {facts.software}")
-    if facts.unanswered:
-        todo = "the other checks read its files directly; if this persists, stop the process and run `meshnode up`"
-        return [failed("node", facts.unanswered, todo)]
-    if facts.holder_pid is not None:
-        found = f"process {facts.holder_pid} ({facts.holder}) is using the home without a control socket"
-        return passed("node", found)
-    return [warned("node", "the node is not running, so nothing is syncing", "start it with `meshnode up`")]
 
 
 @dataclass(frozen=True, slots=True)
@@ -58,11 +40,41 @@ class InterfacesFacts:
     private: bool = False  # the node is configured to listen on loopback only
 
 
+async def probe_interfaces(context: DiagnosticContext) -> InterfacesFacts:
+    """Inspect each network interface."""
+    every = await asyncio.to_thread(_interfaces, await _selection(context))
+    return InterfacesFacts(every, ip_address(context.config.listen).is_loopback)
+
+
+async def _selection(context: DiagnosticContext) -> Selection:
+    """Return the interfaces in use. A running node is asked, since it knows which Wi-Fi networks it avoids."""
+    selected = await asyncio.to_thread(select_interfaces, context.config)
+    if not context.running:
+        return selected.without((await make_wifi_guard(context.config).look(selected.used)).reasons)
+    reported = {view.name: view.reason for view in (await context.discovery()).interfaces}
+    return selected.without({each.name: reported[each.name] for each in selected.used if reported.get(each.name)})
+
+
+def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
+    used, skipped = {each.name for each in selected.used}, dict(selected.skipped)
+    return tuple(
+        InterfaceFacts(
+            each.name,
+            "" if each.name in used else skipped.get(each.name, "loopback; other interfaces are available"),
+            "; ".join(multicast_problems(each)) if each.name in used else "",
+            mtu_of(each.name),
+            each.loopback,
+            each.up,
+        )
+        for each in selected.every
+    )
+
+
 def evaluate_interfaces(facts: InterfacesFacts) -> list[FindingView]:
     """List used and unused interfaces, and warn about problems with the used ones."""
     used = [each for each in facts.every if not each.reason]
     skipped = [each for each in facts.every if each.reason]
-    findings = [finding for each in used for finding in _used(each) or passed("interfaces", _describe(each))]
+    findings = [finding for each in used for finding in [*_problems(each)] or passed("interfaces", _describe(each))]
     findings += [finding for each in skipped[:MAX_LISTED] for finding in passed("interfaces", _describe(each))]
     if skipped[MAX_LISTED:]:
         findings += passed("interfaces", f"also not used: {format_list([each.name for each in skipped[MAX_LISTED:]])}")
@@ -81,10 +93,6 @@ def _describe(each: InterfaceFacts) -> str:
     return f"{each.name}: {use}{multicast}{'' if each.mtu is None else f', MTU {each.mtu}'}"
 
 
-def _used(each: InterfaceFacts) -> list[FindingView]:
-    return list(_problems(each))
-
-
 def _problems(each: InterfaceFacts) -> Iterator[FindingView]:
     if each.refused:
         todo = "add the addresses of devices on that network to `peers`, or add the interface to `deny_interfaces`"
@@ -99,74 +107,27 @@ def _problems(each: InterfaceFacts) -> Iterator[FindingView]:
 
 
 @dataclass(frozen=True, slots=True)
-class PortFacts:
-    """The UDP port of this node."""
-
-    port: int  # the configured port, or 0 if none was chosen
-    listen: str = "::"
-    running: bool = False
-    bound: int | None = None  # the port that the running node uses
-    online: bool = True
-    error: str = ""  # why a test bind failed while the node is stopped
-    taken: bool = False
-    taken_by: str = ""  # the process that uses it, if known
-    by_holder: bool = False  # that process also holds the home's lock
-    foreign: tuple[tuple[str, int, str], ...] = ()  # (setting, TCP port, other process that uses it)
-
-
-def evaluate_port(facts: PortFacts) -> list[FindingView]:
-    """Check that the UDP port and the configured TCP ports are available to the node."""
-    served = {"metrics_port": "metrics are not served", "dashboard_port": "the dashboard cannot start"}
-    others = [
-        warned(
-            "port",
-            f"TCP port {port} (`{setting}`) is taken by {who}: {served[setting]}",
-            f"stop that program or run `meshnode config set {setting} N`, then restart the node",
-        )
-        for setting, port, who in facts.foreign
-    ]
-    return [*_udp_port(facts), *others]
-
-
-def _udp_port(facts: PortFacts) -> list[FindingView]:
-    if facts.running:
-        return [*_bound(facts)]
-    if not facts.port:
-        return [warned("port", "no port has been chosen yet", "the first `meshnode up` chooses one")]
-    if facts.by_holder:
-        return passed("port", f"UDP port {facts.port} is bound by the process that is using the home")
-    if facts.taken:
-        who = f" by {facts.taken_by}" if facts.taken_by else ""
-        found = f"UDP port {facts.port} is taken{who}; the node would start on a temporary port"
-        return [warned("port", found, _PORT_TAKEN)]
-    if facts.error:
-        todo = "set `listen` in config.toml to an address of this device, or leave it out"
-        return [failed("port", f"UDP port {facts.port} at {facts.listen} cannot be bound: {facts.error}", todo)]
-    return passed("port", f"UDP port {facts.port} is free; the node binds it when it runs")
-
-
-_PORT_TAKEN = (
-    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
-    "at its usual address"
-)
-
-
-def _bound(facts: PortFacts) -> list[FindingView]:
-    if not facts.online:
-        return passed("port", "not bound, because this node was set offline")
-    if facts.bound != facts.port and facts.port:
-        found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until it restarts"
-        return [warned("port", found, _PORT_TAKEN)]
-    return passed("port", f"UDP port {facts.bound} is bound by the node")
-
-
-@dataclass(frozen=True, slots=True)
 class MdnsFacts:
     """The state of mDNS discovery."""
 
     enabled: bool
     running: bool
     state: str = "on"  # reported by the node, or probed if it is stopped
+
+
+async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
+    """Read the node's discovery state, or test multicast if it is stopped."""
+    enabled = context.config.mdns_enabled
+    if context.running:
+        return MdnsFacts(enabled, True, (await context.status()).discovery)
+    if not enabled:
+        return MdnsFacts(False, False)
+    selected = await _selection(context)
+    try:
+        paths = await asyncio.to_thread(multicast_paths, selected)
+    except MeshError as error:
+        return MdnsFacts(True, False, str(error))
+    return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback works")))
 
 
 def evaluate_mdns(facts: MdnsFacts) -> list[FindingView]:

@@ -2,16 +2,17 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, field
 
 from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, TableView
 from meshnode.api.views.doctor import FindingView
 from meshnode.api.views.replication import SyncStateView
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, format_list, or_passed, passed, warned
 from meshnode.limits import SKEW_MS
 from meshnode.model.formatting import date_text, pluralize
-from meshnode.model.verdict import key_mismatch_message
+from meshnode.model.verdict import UNRESOLVED_KEY, key_mismatch_message
 from meshnode.store.log.event_log import RECOVERY_HINT
 from meshnode.store.log.stalled_groups import HELD, REJECTED
 
@@ -28,6 +29,19 @@ class TableFacts:
     waiting: Mapping[str, int] = field(default_factory=dict)  # held events per missing table
     lagging: tuple[LaggingView, ...] = ()
     now_ms: int = 0
+
+
+async def probe_tables(context: DiagnosticContext) -> TableFacts:
+    """Read the registered tables and the events held for missing ones."""
+    status = await context.status()
+    return TableFacts(
+        tuple(await context.tables()),
+        tuple(notice for notice in status.notices if notice.kind == DRIFT),
+        tuple(notice for notice in status.notices if notice.kind == UNRESOLVED_KEY),
+        status.waiting,
+        tuple(status.lagging),
+        context.now_ms,
+    )
 
 
 def evaluate_schema(facts: TableFacts) -> list[FindingView]:
@@ -101,6 +115,11 @@ def evaluate_withheld(facts: TableFacts) -> list[FindingView]:
     return or_passed("withheld", findings, "no rows are withheld")
 
 
+async def probe_conflicts(context: DiagnosticContext) -> ConflictCounts:
+    """Count unresolved conflicts."""
+    return (await context.status()).conflicts
+
+
 def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
     """Report unresolved conflicts (NEOTH, conflict records)."""
     open_ones = counts.certain + counts.possible
@@ -109,6 +128,13 @@ def evaluate_conflicts(counts: ConflictCounts) -> list[FindingView]:
     possible = f" ({counts.possible} possible)" if counts.possible else ""
     found = f"{pluralize(open_ones, 'unresolved conflict')}{possible}"
     return [warned("conflicts", found, "list them with `meshnode conflicts`, then use `resolve ID --prefer SITE`")]
+
+
+async def probe_streams(context: DiagnosticContext) -> Sequence[SyncStateView]:
+    """Read the delivery state for each active member."""
+    status = await context.status()
+    retired = {peer.site for peer in status.peers if peer.retired}
+    return [state for state in await context.require_node.sync_state() if state.site not in retired]
 
 
 def evaluate_streams(states: Iterable[SyncStateView]) -> list[FindingView]:
@@ -133,6 +159,11 @@ def _stream(state: SyncStateView) -> Iterator[FindingView]:
     elif state.last_error:
         todo = "the node retries automatically; if the error persists, see `meshnode sync-state`"
         yield warned("streams", f"sync with {who} failed: {state.last_error}", todo)
+
+
+async def probe_notices(context: DiagnosticContext) -> Sequence[NoticeView]:
+    """Read the unacknowledged notices."""
+    return (await context.status()).notices
 
 
 def evaluate_notices(notices: Iterable[NoticeView]) -> list[FindingView]:

@@ -2,16 +2,22 @@
 
 from __future__ import annotations
 
+import asyncio
+import platform
+import sqlite3
 from collections.abc import Iterator
 from dataclasses import dataclass
+from importlib import metadata
 
 from meshnode.api.views.doctor import FindingView
+from meshnode.features.doctor.context import DiagnosticContext
 from meshnode.features.doctor.findings import failed, or_passed, warned
 
 TESTED = ((3, 11), (3, 13))  # oldest and newest tested Python
 # The WAL-reset bug (sqlite.org/wal.html): a write concurrent with a checkpoint can corrupt the database.
 WAL_RESET_FIXED = ((3, 44, 6), (3, 50, 7))  # first fixed release of each older series
 WAL_RESET_FIXED_FROM = (3, 51, 3)
+PACKAGES = ("aioquic", "zeroconf", "PyNaCl", "cryptography", "cbor2", "blake3", "pycose", "starlette", "uvicorn")
 
 
 @dataclass(frozen=True, slots=True)
@@ -25,6 +31,26 @@ class VersionFacts:
     shared: bool = False  # an application may also write to the database
 
 
+async def probe_versions(context: DiagnosticContext) -> VersionFacts:
+    """Read the software versions of this process."""
+    sqlite = sqlite3 if context.file is None else context.file.sqlite
+    major, minor, patch = platform.python_version_tuple()
+    return VersionFacts(
+        (int(major), int(minor), int("".join(filter(str.isdigit, patch)) or 0)),
+        sqlite.sqlite_version_info,
+        metadata.version("meshnode"),
+        await asyncio.to_thread(lambda: tuple((name, _version(name)) for name in PACKAGES)),
+        bool(context.config.database),
+    )
+
+
+def _version(name: str) -> str:
+    try:
+        return metadata.version(name)
+    except metadata.PackageNotFoundError:
+        return ""
+
+
 def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
     """Check the versions of Python, SQLite and the dependencies."""
     of_packages = ", ".join(f"{name} {version}" for name, version in facts.packages if version)
@@ -34,8 +60,8 @@ def evaluate_versions(facts: VersionFacts) -> list[FindingView]:
 
 
 def _versions(facts: VersionFacts) -> Iterator[FindingView]:
-    for name, version in facts.packages:
-        if not version:
+    for name, installed in facts.packages:
+        if not installed:
             yield failed("versions", f"the package {name} is missing", "reinstall with `pip install meshnode`")
     if not TESTED[0] <= facts.python[:2] <= TESTED[1]:
         first, last = _text(TESTED[0]), _text(TESTED[1])

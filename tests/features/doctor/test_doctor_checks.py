@@ -13,7 +13,7 @@ from meshnode.api.views.common import ConflictCounts, LaggingView, NoticeView, P
 from meshnode.api.views.doctor import FindingView, worst
 from meshnode.api.views.members import MemberView
 from meshnode.api.views.replication import SyncStateView
-from meshnode.features.doctor import adopted, database, home, keys, mesh, network, rows, software
+from meshnode.features.doctor import adopted, database, home, keys, mesh, network, ports, rows, software
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS, SKEW_MS
 from meshnode.store.log.event_log import RECOVERY_HINT
 
@@ -31,12 +31,12 @@ DATABASE = database.DatabaseFacts("/h/meshnode.db", format=3, known_format=3)
 PLACE = database.PlaceFacts("/h", free=2**40)
 WAL = database.WalFacts("/h/meshnode.db-wal", 0, running=True)
 VERSIONS = software.VersionFacts((3, 13, 1), (3, 51, 3), "0.1.0", (("aioquic", "1.7.2"),))
-NODE = network.NodeFacts(True, 7, "meshnode/0.1.0")
+NODE = ports.NodeFacts(True, 7, "meshnode/0.1.0")
 ETH = network.InterfaceFacts("eth0", mtu=1500)
 DOCKER = network.InterfaceFacts("docker0", reason="of a container network")
 LOOPBACK = network.InterfaceFacts("lo", mtu=65536, loopback=True)
-PORT = network.PortFacts(4747, running=True, bound=4747)
-FREE = network.PortFacts(4747)
+PORT = ports.PortFacts(4747, running=True, bound=4747)
+FREE = ports.PortFacts(4747)
 MDNS = network.MdnsFacts(True, True)
 PEER = PeerView(site=A, short=A[:8], name="nas", role="member", clock_offset_ms=900, last_seen_ms=NOW - 1000)
 CLOCK = mesh.ClockFacts(NOW, NOW - 5, (PEER,))
@@ -74,14 +74,14 @@ GOOD: dict[str, tuple[Judge, Any]] = {
     "old SQLite of one program": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 40, 1))),
     "fixed SQLite 3.44": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 44, 6), shared=True)),
     "fixed SQLite 3.50": (software.evaluate_versions, replace(VERSIONS, sqlite=(3, 50, 7), shared=True)),
-    "node": (network.evaluate_node, NODE),
-    "embedded node": (network.evaluate_node, network.NodeFacts(False, holder_pid=7, holder="an embedded Node")),
+    "node": (ports.evaluate_node, NODE),
+    "embedded node": (ports.evaluate_node, ports.NodeFacts(False, holder_pid=7, holder="an embedded Node")),
     "interfaces": (network.evaluate_interfaces, network.InterfacesFacts((ETH,))),
     "loopback on purpose": (network.evaluate_interfaces, network.InterfacesFacts((LOOPBACK,), private=True)),
-    "port": (network.evaluate_port, PORT),
-    "port while cut off": (network.evaluate_port, replace(PORT, online=False, bound=None)),
-    "free port": (network.evaluate_port, FREE),
-    "port of the holder": (network.evaluate_port, replace(FREE, taken=True, by_holder=True)),
+    "port": (ports.evaluate_port, PORT),
+    "port while cut off": (ports.evaluate_port, replace(PORT, online=False, bound=None)),
+    "free port": (ports.evaluate_port, FREE),
+    "port of the holder": (ports.evaluate_port, replace(FREE, taken=True, by_holder=True)),
     "mdns": (network.evaluate_mdns, MDNS),
     "mdns at rest": (network.evaluate_mdns, replace(MDNS, running=False)),
     "mdns turned off": (network.evaluate_mdns, network.MdnsFacts(False, True, "off")),
@@ -246,8 +246,8 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "warn",
         "WAL-reset",
     ),
-    "no node": (network.evaluate_node, network.NodeFacts(False), "warn", "meshnode up"),
-    "a node that hangs": (network.evaluate_node, network.NodeFacts(False, unanswered="hangs"), "fail", "hangs"),
+    "no node": (ports.evaluate_node, ports.NodeFacts(False), "warn", "meshnode up"),
+    "a node that hangs": (ports.evaluate_node, ports.NodeFacts(False, unanswered="hangs"), "fail", "hangs"),
     "no multicast": (
         network.evaluate_interfaces,
         network.InterfacesFacts((replace(ETH, refused="eth0: no route"),)),
@@ -268,21 +268,21 @@ BAD: dict[str, tuple[Judge, Any, str, str]] = {  # facts, verdict and expected t
         "warn",
         "remove eth0 from `deny_interfaces`",
     ),
-    "another port": (network.evaluate_port, replace(PORT, bound=5000), "warn", "5000"),
+    "another port": (ports.evaluate_port, replace(PORT, bound=5000), "warn", "5000"),
     "a port taken": (
-        network.evaluate_port,
+        ports.evaluate_port,
         replace(FREE, taken=True, taken_by="process 9 (nc)"),
         "warn",
         "process 9 (nc)",
     ),
     "a port of metrics taken": (
-        network.evaluate_port,
+        ports.evaluate_port,
         replace(PORT, foreign=(("metrics_port", 9100, "process 9 (node_exporter)"),)),
         "warn",
         "meshnode config set metrics_port N",
     ),
-    "an address gone": (network.evaluate_port, replace(FREE, error="not here"), "fail", "`listen`"),
-    "no port": (network.evaluate_port, replace(FREE, port=0), "warn", "no port"),
+    "an address gone": (ports.evaluate_port, replace(FREE, error="not here"), "fail", "`listen`"),
+    "no port": (ports.evaluate_port, replace(FREE, port=0), "warn", "no port"),
     "mdns blocked": (network.evaluate_mdns, replace(MDNS, state="port 5353 is taken"), "warn", "5353"),
     "a clock off": (mesh.evaluate_clock, replace(CLOCK, peers=(off(CLOCK_OFFSET_NOTICE_MS),)), "warn", "+60 s"),
     "a clock far ahead": (

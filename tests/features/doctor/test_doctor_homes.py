@@ -23,11 +23,10 @@ from meshnode import Home, Node
 from meshnode.api.views.common import Status
 from meshnode.api.views.doctor import DoctorView, FindingView, worst
 from meshnode.errors import ConfigError, DamagedError, NotAllowedError, UsageError
-from meshnode.features.doctor import probe_database, probe_network
 from meshnode.features.doctor.checks import CHECKS, Check, diagnose
 from meshnode.features.doctor.context import DiagnosticContext
-from meshnode.features.doctor.database import evaluate_database
-from meshnode.features.doctor.probe_database import scan_database
+from meshnode.features.doctor.database import evaluate_database, scan_database
+from meshnode.features.doctor.ports import locks_file, process_at
 from meshnode.home.config import Config
 from meshnode.home.database_file import database_of
 from meshnode.home.move_marker import MoveMarker, mark_moved
@@ -329,7 +328,7 @@ async def test_moved_device_and_interrupted_renewal_are_reported(path: Path) -> 
 
 
 async def test_full_disk_fails(path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(probe_database.shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: shutil._ntuple_diskusage(2**40, 2**40, 0))
     view = await diagnose_offline(path, ["disk"])
     assert of(view, "disk")[0] == "fail"
 
@@ -459,12 +458,12 @@ def test_a_process_is_found_by_its_port() -> None:
         taking.bind(("::", 0))
         port = taking.getsockname()[1]
         expected = os.getpid() if Path("/proc/net/udp6").exists() else None
-        assert probe_network.process_at(port) == expected
-    assert probe_network.process_at(port) is None
+        assert process_at(port) == expected
+    assert process_at(port) is None
 
 
 def test_lock_holder_is_parsed_from_proc_locks() -> None:
     lines = ["1: FLOCK  ADVISORY  WRITE 3817 08:01:4711 0 EOF", "2: POSIX", ""]
-    assert probe_network.locks_file(lines, 3817, 4711)
-    assert not probe_network.locks_file(lines, 3817, 711)
-    assert not probe_network.locks_file(lines, 817, 4711)
+    assert locks_file(lines, 3817, 4711)
+    assert not locks_file(lines, 3817, 711)
+    assert not locks_file(lines, 817, 4711)

@@ -1,4 +1,4 @@
-"""Probes of interfaces, ports and mDNS. They announce nothing and release every port that they bind."""
+"""Checks of the node process and of the ports that it uses (profile §7). Every port bound here is released."""
 
 from __future__ import annotations
 
@@ -8,19 +8,14 @@ import os
 import socket
 from collections.abc import Sequence
 from contextlib import closing, suppress
-from dataclasses import replace
-from ipaddress import ip_address
+from dataclasses import dataclass, replace
 from pathlib import Path
 
-from meshnode.errors import MeshError
+from meshnode.api.views.doctor import FindingView
 from meshnode.features.doctor.context import CheckSkippedError, DiagnosticContext
-from meshnode.features.doctor.network import InterfaceFacts, InterfacesFacts, MdnsFacts, NodeFacts, PortFacts
+from meshnode.features.doctor.findings import failed, passed, warned
 from meshnode.home.config import Config
-from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import Holder, holder_of
-from meshnode.net.host.adapters import mtu_of
-from meshnode.net.host.interfaces import Selection
-from meshnode.net.mdns.multicast import multicast_paths, multicast_problems
 from meshnode.net.udp.datagram_socket import open_socket
 
 LOCKS = Path("/proc/locks")
@@ -29,16 +24,27 @@ _SOCKETS = 4096  # most file descriptors to search per process
 _PROCESSES = 8192  # most processes to search
 
 
+@dataclass(frozen=True, slots=True)
+class NodeFacts:
+    """The running node, or the process that locks the home."""
+
+    running: bool
+    pid: int | None = None
+    software: str = ""
+    unanswered: str = ""  # why the node does not respond
+    holder_pid: int | None = None  # the live process that holds the home's lock
+    holder: str = ""  # a description of that process
+
+
 async def probe_node(context: DiagnosticContext) -> NodeFacts:
     """Find the running node, or the process that locks the home."""
     if context.running:
-        status = await context.require_node.status()
+        status = await context.status()
         return NodeFacts(True, status.pid, status.software)
     holder = _live_holder(context)
     if holder is None:
         return NodeFacts(False, unanswered=context.unanswered)
-    named = holder.verb if holder.verb.startswith("an ") else f"`meshnode {holder.verb}`"
-    return NodeFacts(False, unanswered=context.unanswered, holder_pid=holder.pid, holder=named)
+    return NodeFacts(False, unanswered=context.unanswered, holder_pid=holder.pid, holder=holder.label)
 
 
 def _live_holder(context: DiagnosticContext) -> Holder | None:
@@ -70,56 +76,40 @@ def _is_alive(pid: int) -> bool:
     return True
 
 
-async def probe_interfaces(context: DiagnosticContext) -> InterfacesFacts:
-    """Inspect each network interface."""
-    every = await asyncio.to_thread(_interfaces, await _selection(context))
-    return InterfacesFacts(every, ip_address(context.config.listen).is_loopback)
+def evaluate_node(facts: NodeFacts) -> list[FindingView]:
+    """Check that a node is running and responding."""
+    if facts.running:
+        return passed("node", f"running as process {facts.pid}, {facts.software}")
+    if facts.unanswered:
+        todo = "the other checks read its files directly; if this persists, stop the process and run `meshnode up`"
+        return [failed("node", facts.unanswered, todo)]
+    if facts.holder_pid is not None:
+        found = f"process {facts.holder_pid} ({facts.holder}) is using the home without a control socket"
+        return passed("node", found)
+    return [warned("node", "the node is not running, so nothing is syncing", "start it with `meshnode up`")]
 
 
-async def _selection(context: DiagnosticContext) -> Selection:
-    """Return the interfaces in use. A running node is asked, since it knows which Wi-Fi networks it avoids."""
-    selected = await asyncio.to_thread(select_interfaces, context.config)
-    if not context.running:
-        return selected.without((await make_wifi_guard(context.config).look(selected.used)).reasons)
-    reported = {view.name: view.reason for view in (await context.require_node.discover(seconds=0)).interfaces}
-    return selected.without({each.name: reported[each.name] for each in selected.used if reported.get(each.name)})
+@dataclass(frozen=True, slots=True)
+class PortFacts:
+    """The UDP port of this node."""
 
-
-def _interfaces(selected: Selection) -> tuple[InterfaceFacts, ...]:
-    used, skipped = {each.name for each in selected.used}, dict(selected.skipped)
-    return tuple(
-        InterfaceFacts(
-            each.name,
-            "" if each.name in used else skipped.get(each.name, "loopback; other interfaces are available"),
-            "; ".join(multicast_problems(each)) if each.name in used else "",
-            mtu_of(each.name),
-            each.loopback,
-            each.up,
-        )
-        for each in selected.every
-    )
-
-
-async def probe_mdns(context: DiagnosticContext) -> MdnsFacts:
-    """Read the node's discovery state, or test multicast if it is stopped."""
-    enabled = context.config.mdns_enabled
-    if context.running:
-        return MdnsFacts(enabled, True, (await context.require_node.status()).discovery)
-    if not enabled:
-        return MdnsFacts(False, False)
-    selected = await _selection(context)
-    try:
-        paths = await asyncio.to_thread(multicast_paths, selected)
-    except MeshError as error:
-        return MdnsFacts(True, False, str(error))
-    return MdnsFacts(True, False, "on" if paths.beyond else "; ".join((*paths.refused, "only loopback works")))
+    port: int  # the configured port, or 0 if none was chosen
+    listen: str = "::"
+    running: bool = False
+    bound: int | None = None  # the port that the running node uses
+    online: bool = True
+    error: str = ""  # why a test bind failed while the node is stopped
+    taken: bool = False
+    taken_by: str = ""  # the process that uses it, if known
+    by_holder: bool = False  # that process also holds the home's lock
+    foreign: tuple[tuple[str, int, str], ...] = ()  # (setting, TCP port, other process that uses it)
 
 
 async def probe_port(context: DiagnosticContext) -> PortFacts:
     """Read the node's port, or try to bind it if the node is stopped."""
     port, listen = context.config.port or context.home.port, context.config.listen
     if context.running:
-        status = await context.require_node.status()
+        status = await context.status()
         foreign = await asyncio.to_thread(_foreign, context.config, status.pid)
         return PortFacts(port, listen, running=True, bound=status.port, online=status.online, foreign=foreign)
     if not context.settings_readable:
@@ -135,7 +125,7 @@ def _foreign(config: Config, own: int | None) -> tuple[tuple[str, int, str], ...
     named = [("metrics_port", config.metrics_port), ("dashboard_port", config.dashboard_port)]
     found = [(setting, port, process_at(port, TCP)) for setting, port in named if port and _listened_at(port)]
     return tuple(
-        (setting, port, _named(pid) or "another program")
+        (setting, port, _process_label(pid) or "another program")
         for setting, port, pid in found
         if (own is None or pid not in (None, own))
     )
@@ -163,12 +153,12 @@ def _free_port(context: DiagnosticContext, port: int, listen: str) -> PortFacts:
             return PortFacts(port, listen, error=os.strerror(error.errno) if error.errno else str(error))
     holder, pid = _live_holder(context), process_at(port)
     mine = holder is not None and pid in (None, holder.pid)
-    return PortFacts(port, listen, taken=True, taken_by=_named(pid), by_holder=mine)
+    return PortFacts(port, listen, taken=True, taken_by=_process_label(pid), by_holder=mine)
 
 
-def process_at(port: int, kind: tuple[str, str] = UDP, proc: Path = Path("/proc")) -> int | None:
+def process_at(port: int, kind: tuple[str, str] = UDP) -> int | None:
     """Return the id of the process bound to a port, or None if Linux's /proc does not show it to this user."""
-    name, state = kind
+    (name, state), proc = kind, Path("/proc")
     tables = (proc / "net" / name, proc / "net" / f"{name}6")
     sockets = {f"socket:[{inode}]" for table in tables for inode in _inodes(table, port, state)}
     if not sockets:
@@ -193,10 +183,56 @@ def _inodes(table: Path, port: int, state: str) -> list[str]:
     return [each[9] for each in fields if len(each) > 9 and each[1].endswith(f":{port:04X}") and each[3] == state]
 
 
-def _named(pid: int | None) -> str:
+def _process_label(pid: int | None) -> str:
     if pid is None:
         return ""
     try:
         return f"process {pid} ({Path(f'/proc/{pid}/comm').read_text(encoding='utf-8', errors='replace').strip()})"
     except OSError:
         return f"process {pid}"
+
+
+def evaluate_port(facts: PortFacts) -> list[FindingView]:
+    """Check that the UDP port and the configured TCP ports are available to the node."""
+    served = {"metrics_port": "metrics are not served", "dashboard_port": "the dashboard cannot start"}
+    others = [
+        warned(
+            "port",
+            f"TCP port {port} (`{setting}`) is taken by {who}: {served[setting]}",
+            f"stop that program or run `meshnode config set {setting} N`, then restart the node",
+        )
+        for setting, port, who in facts.foreign
+    ]
+    return [*_udp_port(facts), *others]
+
+
+def _udp_port(facts: PortFacts) -> list[FindingView]:
+    if facts.running:
+        return _bound(facts)
+    if not facts.port:
+        return [warned("port", "no port has been chosen yet", "the first `meshnode up` chooses one")]
+    if facts.by_holder:
+        return passed("port", f"UDP port {facts.port} is bound by the process that is using the home")
+    if facts.taken:
+        who = f" by {facts.taken_by}" if facts.taken_by else ""
+        found = f"UDP port {facts.port} is taken{who}; the node would start on a temporary port"
+        return [warned("port", found, _PORT_TAKEN)]
+    if facts.error:
+        todo = "set `listen` in config.toml to an address of this device, or leave it out"
+        return [failed("port", f"UDP port {facts.port} at {facts.listen} cannot be bound: {facts.error}", todo)]
+    return passed("port", f"UDP port {facts.port} is free; the node binds it when it runs")
+
+
+_PORT_TAKEN = (
+    "stop that program, or set another `port` in config.toml; until then, members can find this node by mDNS but not "
+    "at its usual address"
+)
+
+
+def _bound(facts: PortFacts) -> list[FindingView]:
+    if not facts.online:
+        return passed("port", "not bound, because this node was set offline")
+    if facts.bound != facts.port and facts.port:
+        found = f"UDP port {facts.port} was taken, so the node listens on {facts.bound} until it restarts"
+        return [warned("port", found, _PORT_TAKEN)]
+    return passed("port", f"UDP port {facts.bound} is bound by the node")
