@@ -16,7 +16,7 @@ if TYPE_CHECKING:
     from meshnode.features.adoption.operations import AdoptionService
     from meshnode.features.apps.service import AppService
     from meshnode.features.bundles.service import BundleService
-    from meshnode.features.clock.operations import ClockService
+    from meshnode.features.clock.service import ClockService
     from meshnode.features.conflicts.conflict_queries import ConflictQueries
     from meshnode.features.conflicts.service import ConflictService
     from meshnode.features.doctor.service import DoctorService
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from meshnode.features.members.queries import MemberQueries
     from meshnode.features.members.service import MemberService
     from meshnode.features.pairing.service import PairingService
-    from meshnode.features.reconcile.operations import ReconcileService
+    from meshnode.features.reconcile.service import ReconcileService
     from meshnode.features.replication.service import ReplicationService
     from meshnode.features.retention.service import RetentionService
     from meshnode.features.settings.reload import LiveConfig
@@ -94,7 +94,7 @@ class Services:
 
     @cached_property
     def reconcile(self) -> ReconcileService:
-        from meshnode.features.reconcile.operations import ReconcileService
+        from meshnode.features.reconcile.service import ReconcileService
 
         return ReconcileService(self._runtime, self.mesh)
 
@@ -138,7 +138,7 @@ class Services:
 
     @cached_property
     def clock(self) -> ClockService:
-        from meshnode.features.clock.operations import ClockService
+        from meshnode.features.clock.service import ClockService
         from meshnode.features.members.administration import recovery_signer
 
         return ClockService(self._runtime, recovery_signer)

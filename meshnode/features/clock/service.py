@@ -1,8 +1,8 @@
-"""Report on this device's clock, and repair it on request."""
+"""Operations that inspect and repair this device's clock (profile §16)."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from collections.abc import Awaitable, Callable
 
 from meshnode.api.views.clock import ClockRepair, ClockStatus
 from meshnode.engine.members.authority import HOW_TO_REPAIR
@@ -11,17 +11,40 @@ from meshnode.limits import EARLIEST_PLAUSIBLE_MS, SKEW_MS
 from meshnode.model.formatting import time_text
 from meshnode.model.membership import Membership
 from meshnode.model.site import SiteKey
+from meshnode.runtime.runtime import Runtime
+from meshnode.runtime.storage import wall_ms
 from meshnode.store.delivery import peers
 from meshnode.store.sqlite import meta
 from meshnode.store.sqlite.database import Tx
 
-if TYPE_CHECKING:
-    from meshnode.engine.core.context import Context
 
+class ClockService:
+    def __init__(
+        self, runtime: Runtime, recovery_signer: Callable[[str | None, str | None], Awaitable[SiteKey | None]]
+    ) -> None:
+        self._runtime = runtime
+        self._recovery_signer = recovery_signer
 
-def read_clock(tx: Tx, membership: Membership, now_ms: int) -> ClockStatus:
-    """Return the state of the clock."""
-    return ClockStatus(wall_ms=now_ms, hlc=meta.read_clock(tx)[:], warning=clock_warning(tx, membership, now_ms))
+    async def clock(self) -> ClockStatus:
+        def read(tx: Tx) -> ClockStatus:
+            membership, now_ms = self._runtime.membership(tx), wall_ms()
+            return ClockStatus(
+                wall_ms=now_ms, hlc=meta.read_clock(tx)[:], warning=clock_warning(tx, membership, now_ms)
+            )
+
+        return await self._runtime.storage.read(read)
+
+    async def repair_clock(self, *, recovery: str | None = None, passphrase: str | None = None) -> ClockRepair:
+        from meshnode.features.clock.recovery import recover  # read-only commands must not load the engine
+
+        key = await self._recovery_signer(recovery, passphrase)
+        events, records = await self._runtime.write_membership(
+            lambda engine: engine.context.transact(lambda tx: recover(engine.context, tx, key))
+        )
+        while await self._runtime.storage.write(lambda engine: engine.follow_schema()):
+            pass  # the originals beat new writes until they are purged
+        await self._runtime.peers.clock_changed()
+        return ClockRepair(events=events, records=records)
 
 
 def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
@@ -45,11 +68,3 @@ def clock_warning(tx: Tx, membership: Membership, now_ms: int) -> str:
             "this device's clock was ahead of every peer's at last contact; they reject its changes until clocks agree"
         )
     return ""
-
-
-def repair_clock(context: Context, recovery_key: SiteKey | None) -> ClockRepair:
-    """Trust the system clock and reissue everything that this device dated later. Runs on the writer thread."""
-    from meshnode.features.clock.recovery import recover  # read-only commands must not load the engine
-
-    events, records = context.transact(lambda tx: recover(context, tx, recovery_key))
-    return ClockRepair(events=events, records=records)

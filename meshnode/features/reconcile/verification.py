@@ -1,0 +1,281 @@
+"""`verify`: compare this node with a connected member, report the differences and repair them (profile §15)."""
+
+from __future__ import annotations
+
+import asyncio
+import time
+from collections import Counter
+from collections.abc import Callable, Sequence
+from typing import Final
+
+import msgspec
+
+from meshnode.api.views.common import Values, table_text
+from meshnode.api.views.reconcile import ComparedEvent, ComparedRowView, ComparedTableView, VerifyProgress, VerifyReport
+from meshnode.codec import cbor
+from meshnode.errors import CodecError, TransportError, UsageError
+from meshnode.features.reconcile.classification import (
+    Difference,
+    DifferenceKind,
+    Divergence,
+    classify_differences,
+    schema_note,
+)
+from meshnode.features.reconcile.coordinator import ComparisonCoordinator
+from meshnode.features.reconcile.initiator import ComparisonInitiator, Outcome
+from meshnode.features.replication.network import Network
+from meshnode.model.formatting import clock_text
+from meshnode.model.hlc import Hlc
+from meshnode.model.member import Member
+from meshnode.model.site import short_text, site_text
+from meshnode.runtime.storage import Storage
+from meshnode.store.delivery import peers
+from meshnode.store.delivery.outbound_stream import Stream
+from meshnode.store.delivery.resend_queue import count as reoffers_of
+from meshnode.store.log import event_log
+from meshnode.store.sqlite.database import Tx
+from meshnode.store.sqlite.id_maps import SiteNumbers
+from meshnode.util.notifier import ChangeNotifier
+from meshnode.wire import comparison
+from meshnode.wire.comparison import EventName, TableDescriptor, TableTotals
+from meshnode.wire.stream_state import PATH
+
+ROWS_NAMED: Final = 200  # rows listed in a report
+EVENTS_NAMED: Final = 8  # events listed per row
+TRIES: Final = 4  # connections tried; duplicate connections to a peer are resolved within seconds
+RELINK_S: Final = 5.0  # how long to wait for a replacement connection
+REPAIR_S: Final = 30.0  # how long to wait for resent events
+PROGRESS_S: Final = 0.2  # interval between progress reports
+LOOK_S: Final = 0.5  # polling interval in the absence of change notifications
+
+Tell = Callable[[VerifyProgress], None]
+
+
+class Verification:
+    """One run of `verify`."""
+
+    def __init__(
+        self, network: Network, storage: Storage, site: bytes, name: str, only: tuple[str, str] | None, tell: Tell
+    ) -> None:
+        assert isinstance(network.comparisons, ComparisonCoordinator)
+        self._comparisons = network.comparisons
+        self._network = network
+        self._storage = storage
+        self._site = site
+        self._name = name
+        self._only = only
+        self._tell = tell
+
+    async def run(self, *, repair: bool) -> VerifyReport:
+        """Compare. With `repair`, exchange the missing events and compare again."""
+        begun = time.monotonic()
+        report, repaired = await self._with_retries(repair=repair)
+        if any(repaired):
+            report, _ = await self._with_retries(repair=False)
+        return msgspec.structs.replace(
+            report, sent_again=repaired[0], asked_again=repaired[1], seconds=round(time.monotonic() - begun, 3)
+        )
+
+    async def _with_retries(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
+        """Retry if the connection was replaced, as happens when both sides dial at once."""
+        for left in reversed(range(TRIES)):
+            driver = self._network.driver_to(self._site)
+            try:
+                return await self._once(repair=repair)
+            except TransportError:
+                replaced = driver is not None and driver.link.closed and await self._linked_again()
+                if not left or not replaced:
+                    raise
+        raise AssertionError("the last try returns or raises")
+
+    async def _linked_again(self) -> bool:
+        loop = asyncio.get_running_loop()
+        end = loop.time() + RELINK_S
+        while self._network.driver_to(self._site) is None and loop.time() < end:
+            change = self._storage.changed.listen()
+            await ChangeNotifier.wait(change, LOOK_S)
+        return self._network.driver_to(self._site) is not None
+
+    async def _once(self, *, repair: bool) -> tuple[VerifyReport, tuple[int, int]]:
+        """Return the report, and the number of events resent by this side and by the peer."""
+        driver = self._network.driver_to(self._site)
+        if driver is None:
+            raise UsageError(
+                f"cannot compare with {self._name!r} ({short_text(self._site)}) because it is not connected: see "
+                "`meshnode peers`"
+            )
+        progress = _Progress(self._tell)
+        initiator = self._comparisons.open(driver, self._only, progress.read)
+        try:
+            self._tell(VerifyProgress(state="waiting"))
+            outcome = await initiator.run()
+            self._tell(VerifyProgress(state="comparing", items=progress.items))
+            found = classify_differences(outcome.narrowed, outcome.agreement)
+            report = _report(self._site, self._name, outcome, found)
+            ours, theirs = found.missing
+            if not repair or not (ours or theirs):
+                return report, (0, 0)
+            self._tell(VerifyProgress(state="repairing", items=len(ours) + len(theirs)))
+            await _repair(self._storage, initiator, outcome, found)
+            return report, (len(ours), len(theirs))
+        finally:
+            self._comparisons.close(initiator)
+
+
+def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
+    """Return the site and current name of the only member in `members`."""
+    (member,) = members
+    known = peers.read_all(tx)
+    return member.site, known[member.site].name if member.site in known else member.name
+
+
+class _Progress:
+    """Forwards throttled progress from the scanning thread to the event loop."""
+
+    def __init__(self, tell: Tell) -> None:
+        self.items = 0
+        self._tell = tell
+        self._loop = asyncio.get_running_loop()
+        self._next = 0.0
+
+    def read(self, items: int) -> None:
+        self.items += items
+        now = time.monotonic()
+        if now >= self._next:
+            self._next = now + PROGRESS_S
+            self._loop.call_soon_threadsafe(self._tell, VerifyProgress(state="reading", items=self.items))
+
+
+# --- repair
+
+
+async def _repair(storage: Storage, initiator: ComparisonInitiator, outcome: Outcome, found: Divergence) -> None:
+    """Resend missing events in both directions, and wait up to `REPAIR_S` for them to arrive."""
+    narrowed, peer = outcome.narrowed, initiator.driver.peer
+    narrowed.request_resend(*found.missing)
+    await initiator.narrow(narrowed, outcome.agreement)
+    wanted = [name for name in map(narrowed.theirs.names.get, found.missing[1]) if isinstance(name, EventName)]
+
+    def settled(tx: Tx) -> bool:
+        sites = SiteNumbers()
+        stream = Stream(peer, sites.find(tx, peer) or 0, PATH)
+        here = (
+            (number := sites.find(tx, each.site)) is not None and event_log.contains(tx, number, each.hlc, each.id)
+            for each in wanted
+        )
+        staged = tx.execute("SELECT 1 FROM meshnode_staged WHERE site_no = ? AND path = ? LIMIT 1", stream.key)
+        return reoffers_of(tx, stream)[0] == 0 and staged.fetchone() is None and all(here)
+
+    loop = asyncio.get_running_loop()
+    end = loop.time() + REPAIR_S
+    while True:
+        change = storage.changed.listen()
+        left = end - loop.time()
+        if await storage.read(settled) or left <= 0:
+            return
+        await ChangeNotifier.wait(change, min(left, LOOK_S))
+
+
+# --- the report
+
+
+def _report(site: bytes, name: str, outcome: Outcome, found: Divergence) -> VerifyReport:
+    narrowed, agreement = outcome.narrowed, outcome.agreement
+    counts = Counter(each.kind.text for each in found.differences)
+    if found.moved:
+        counts[DifferenceKind.PENDING.text] += found.moved
+    tables = [
+        _table(*pair, own, theirs)
+        for pair, own, theirs in zip(outcome.pairs, narrowed.own_totals, narrowed.their_totals, strict=True)
+    ]
+    texts = [table_text(each.schema, each.name) for each in agreement.tables]
+    refused = [
+        ComparedTableView(
+            table=table_text(schema, name),
+            compared=False,
+            kind=DifferenceKind.POLICY.text,
+            note=f"not fully replicated {'here' if here else 'there'}",
+        )
+        for schema, name, here in outcome.refused
+    ]
+    return VerifyReport(
+        site=site_text(site),
+        short=short_text(site),
+        name=name,
+        up_to=(agreement.bound.physical, agreement.bound.logical),
+        equal=not counts and not narrowed.left_out,
+        fault=bool(counts[DifferenceKind.FAULT.text] or narrowed.left_out),
+        counts={kind: number for kind, number in counts.items() if number},
+        rows=[_row(each, texts) for each in found.differences[:ROWS_NAMED]],
+        rows_more=max(len(found.differences) - ROWS_NAMED, 0),
+        unnamed=narrowed.left_out,
+        tables=[*tables, *refused],
+        tables_more=outcome.own.more,
+        exchanges=narrowed.steps,
+    )
+
+
+def _table(own: TableDescriptor, theirs: TableDescriptor, here: TableTotals, there: TableTotals) -> ComparedTableView:
+    note, kind = schema_note(own, theirs), ""
+    if note and (own.key or theirs.key):
+        kind = DifferenceKind.SCHEMA.text
+    if own.horizon != theirs.horizon:
+        kind = kind or DifferenceKind.HORIZON.text
+        note = "; ".join(filter(None, [note, _horizons(own.horizon, theirs.horizon)]))
+    rows_here, rows_there = (
+        sum(each.sets[at].size for at in (comparison.ROWS, comparison.FROZEN)) for each in (here, there)
+    )
+    return ComparedTableView(
+        table=table_text(own.schema, own.name),
+        compared=True,
+        equal=here.sets == there.sets,
+        events_here=here.sets[comparison.EVENTS].size,
+        events_there=there.sets[comparison.EVENTS].size,
+        rows_here=rows_here,
+        rows_there=rows_there,
+        above_here=here.above,
+        above_there=there.above,
+        below_here=here.below,
+        below_there=there.below,
+        kind=kind,
+        note=note,
+    )
+
+
+def _horizons(own: Hlc, theirs: Hlc) -> str:
+    here, there = (
+        f"horizon {where} {clock_text(each)}" if any(each) else f"no horizon {where}"
+        for each, where in ((own, "here"), (theirs, "there"))
+    )
+    return f"{here}, {there}"
+
+
+def _row(each: Difference, texts: Sequence[str]) -> ComparedRowView:
+    events = [("here", event) for event in each.ours] + [("there", event) for event in each.theirs]
+    return ComparedRowView(
+        table=texts[each.table],
+        key=_key(each.key),
+        kind=each.kind.text,
+        what=each.what,
+        events=[
+            ComparedEvent(
+                id=event.id.hex(),
+                site=site_text(event.site),
+                short=short_text(event.site),
+                hlc=(event.physical, event.logical),
+                where=where,
+                columns=None if event.columns is None else list(event.columns),
+            )
+            for where, event in events[:EVENTS_NAMED]
+        ],
+        events_more=max(len(events) - EVENTS_NAMED, 0),
+    )
+
+
+def _key(key_bytes: bytes) -> Values | None:
+    """Decode untrusted key bytes, or return None if they are invalid."""
+    try:
+        key = cbor.decode_untrusted(key_bytes)
+    except CodecError:
+        return None
+    return key if isinstance(key, dict) and all(isinstance(name, str) for name in key) else None
