@@ -5,6 +5,8 @@ Entries are named by site id, which is unique and not secret.
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+from contextlib import contextmanager
 from typing import Any
 
 from meshnode.errors import IdentityError, UsageError
@@ -14,42 +16,37 @@ SERVICE = "meshnode"
 
 def save_passphrase(entry: str, passphrase: str) -> None:
     """Store a passphrase. Raises UsageError if the package is missing, IdentityError if the keyring fails."""
-    keyring = _keyring()
-    try:
+    with _keyring() as keyring:
         keyring.set_password(SERVICE, entry, passphrase)
         stored = keyring.get_password(SERVICE, entry) == passphrase
-    except Exception as error:  # backends raise platform-specific errors
-        raise _unusable(error) from error
     if not stored:
         raise _unusable("the stored passphrase could not be read back")
 
 
 def load_passphrase(entry: str) -> str | None:
     """Return the stored passphrase, or None."""
-    keyring = _keyring()
-    try:
+    with _keyring() as keyring:
         stored: str | None = keyring.get_password(SERVICE, entry)
-    except Exception as error:
-        raise _unusable(error) from error
     return stored
 
 
 def delete_passphrase(entry: str) -> None:
     """Delete the stored passphrase, if any."""
-    keyring = _keyring()
-    try:
+    with _keyring() as keyring:
         if keyring.get_password(SERVICE, entry) is not None:
             keyring.delete_password(SERVICE, entry)
-    except Exception as error:
-        raise _unusable(error) from error
 
 
-def _keyring() -> Any:
+@contextmanager
+def _keyring() -> Iterator[Any]:
     try:
         import keyring
     except ImportError as error:
         raise UsageError("keyring support is not installed; run `pip install 'meshnode[keyring]'`") from error
-    return keyring
+    try:
+        yield keyring
+    except Exception as error:  # backends raise platform-specific errors
+        raise _unusable(error) from error
 
 
 def _unusable(why: object) -> IdentityError:

@@ -7,6 +7,7 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping, Sequence
+from itertools import accumulate
 from typing import Final, TypeAlias
 
 Labels: TypeAlias = tuple[str, ...]
@@ -53,11 +54,7 @@ class Histogram:
 
     def read(self) -> tuple[list[int], float]:
         """Return the cumulative bucket counts, ending with the total count, and the sum of all measurements."""
-        upto, total = [], 0
-        for count in list(self._counts):
-            total += count
-            upto.append(total)
-        return upto, self._sum
+        return list(accumulate(self._counts[:])), self._sum
 
 
 def merged(counts: Counts, found: Mapping[Labels, int]) -> None:

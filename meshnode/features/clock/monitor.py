@@ -8,11 +8,12 @@ import time
 from collections.abc import Awaitable, Callable
 from typing import Final
 
+from meshnode.engine.core.context import Context
 from meshnode.errors import StoreError
 from meshnode.features.clock.recovery import is_ahead, recover_if_confirmed
 from meshnode.limits import CLOCK_OFFSET_NOTICE_MS
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.storage import Storage
+from meshnode.store.sqlite.database import Tx
 from meshnode.sync.effects import PeerHello
 
 POLL_S: Final = 3.0
@@ -34,13 +35,11 @@ class ClockMonitor:
         context, peer = self._context, greeted.hello.site
         self._disagreed |= abs(greeted.clock_offset_ms) >= CLOCK_OFFSET_NOTICE_MS
 
-        def recover(_engine: Engine) -> bool:
-            return context.transact(
-                lambda tx: recover_if_confirmed(context, tx, peer, greeted.hello.wall, greeted.holds_of_ours)
-            )
+        def recover(context: Context, tx: Tx) -> bool:
+            return recover_if_confirmed(context, tx, peer, greeted.hello.wall, greeted.holds_of_ours)
 
         try:
-            if is_ahead(context) and await self._storage.write(recover, peer):
+            if is_ahead(context) and await self._storage.transact(recover, peer):
                 await self._reconnect(peer)
         except StoreError:
             self._retry_at = time.monotonic() + RETRY_S  # for example, the disk is full

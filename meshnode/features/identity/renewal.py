@@ -87,12 +87,9 @@ def _read(home: Home, name: str) -> bytes:
 
 def _change_over(home: Home, invite: Invite, joined: Joined, address: str) -> None:
     file = database_of(home)
-    database = file.writer()
-    try:
+    with closing(file.writer()) as database:
         context = Engine.open(database, environment(file), None).context
         key = home.renewed_key()
         switch_site(context, key, invite.site, joined.records, secrets.token_bytes(INCARNATION_BYTES))
         with database.transaction() as tx:
             peers.save_address(tx, invite.site, address, wall_ms())
-    finally:
-        database.close()

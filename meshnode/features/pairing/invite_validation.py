@@ -11,12 +11,12 @@ from meshnode.codec.digest import blake3_256
 from meshnode.engine.members.authority import HOW_TO_REPAIR, MAX_NAMED, issue_vouch, own_key
 from meshnode.engine.members.membership import all_records, load_introduction
 from meshnode.errors import CloseCode, MembershipError, NotFoundError, UsageError
+from meshnode.features.clock.recovery import is_ahead
 from meshnode.features.pairing import invite_store
 from meshnode.features.pairing.invite_format import SECRET_BYTES, Invite, invite_id
 from meshnode.features.pairing.invite_store import StoredInvite
 from meshnode.features.pairing.proofs import Proof, inviter_mac
 from meshnode.model.authorization import RETIRED_HERE, authorities, site_label
-from meshnode.model.hlc import future_limit
 from meshnode.model.site import short_text, site_id_of
 from meshnode.store.sqlite.database import Tx
 
@@ -53,7 +53,7 @@ def create_invite(
         raise UsageError(f"invite TTL must be positive, got {ttl_ms} ms")
     if not may_admit(context):
         raise MembershipError(no_authority_message(context))
-    if context.clock > future_limit(now_ms):
+    if is_ahead(context):
         raise MembershipError(f"this device dates its changes in the future, so no device could join. {HOW_TO_REPAIR}")
     invite_store.remove_expired(tx, now_ms)
     if invite_store.open_count(tx, now_ms) >= limits.OPEN_INVITES:

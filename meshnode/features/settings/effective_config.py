@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 from dataclasses import dataclass, replace
-from typing import Any
 
 import msgspec
 
@@ -82,9 +81,4 @@ class EffectiveConfig:
 
 def config_digest(config: Config) -> str:
     """Return the BLAKE3 digest of all settings in deterministic CBOR."""
-    return blake3_256(cbor.encode(settings_dict(config))).hex()
-
-
-def settings_dict(config: Config) -> dict[str, Any]:
-    """Return all settings by name."""
-    return {name: getattr(config, name) for name in SETTINGS}
+    return blake3_256(cbor.encode(msgspec.structs.asdict(config))).hex()

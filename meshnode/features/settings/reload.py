@@ -18,10 +18,8 @@ from meshnode.home.config import Config
 from meshnode.home.config_file import FileChange, load_parsed_config, read_text
 from meshnode.home.config_toml import ParsedConfig, parse_config_text
 from meshnode.model.site import site_text
-from meshnode.runtime.engine import Engine
 from meshnode.runtime.runtime import Runtime
 from meshnode.store.log import notices
-from meshnode.store.sqlite.database import Tx
 from meshnode.util.file_poll import watch_file
 from meshnode.util.log_events import LogEvent, log_event
 
@@ -121,16 +119,15 @@ class LiveConfig:
             self._last_error = str(error)
             return False
         self._last_error = ""
-        if self._effective == before:
-            return True
-        log_reload(result)
+        if self._effective != before:
+            log_reload(result)
         return True
 
     async def _record_notice(self, why: str) -> None:
         if self._refused == why:
             return
         text = f"{why}; the previous settings remain in effect"
-        await self._transact(lambda tx, engine: engine.context.record_notice(tx, REFUSED, None, text))
+        await self._runtime.storage.transact(lambda context, tx: context.record_notice(tx, REFUSED, None, text))
         self._refused = why
 
     async def _clear_notice(self) -> None:
@@ -139,11 +136,8 @@ class LiveConfig:
         if self._refused is None:
             active = await self._runtime.storage.read(lambda tx: notices.is_active(tx, REFUSED))
         if active:
-            await self._transact(lambda tx, _engine: notices.end(tx, REFUSED))
+            await self._runtime.storage.transact(lambda _context, tx: notices.end(tx, REFUSED))
         self._refused = ""
-
-    async def _transact(self, job: Callable[[Tx, Engine], None]) -> None:
-        await self._runtime.storage.write(lambda engine: engine.context.transact(lambda tx: job(tx, engine)))
 
 
 def log_reload(result: ReloadView) -> None:

@@ -15,7 +15,7 @@ from typing import Any
 
 from meshnode.errors import TransportError
 from meshnode.limits import ADDRESSES_PER_SITE
-from meshnode.net.host.addresses import parse_host
+from meshnode.net.host.addresses import Address, parse_host
 
 # A `socket.getaddrinfo` entry: family, type, protocol, canonical name, socket address.
 Found = tuple[int, int, int, str, tuple[Any, ...]]
@@ -36,9 +36,11 @@ class HostResolver:
             async with asyncio.timeout(seconds):
                 found = await asyncio.shield(self._shared_lookup(host, port))
         except TimeoutError:
-            raise TransportError(f"{named_host(host, port)}: the name was not resolved within {seconds:g} s") from None
+            raise TransportError(
+                f"{Address(host, port).text()}: the name was not resolved within {seconds:g} s"
+            ) from None
         except OSError as error:
-            raise TransportError(f"{named_host(host, port)}: {_describe_failure(error)}") from error
+            raise TransportError(f"{Address(host, port).text()}: {_describe_failure(error)}") from error
         return found[:ADDRESSES_PER_SITE]
 
     def _shared_lookup(self, host: str, port: int) -> asyncio.Future[list[Found]]:
@@ -78,11 +80,6 @@ def _answer(answer: asyncio.Future[list[Found]], found: list[Found] | OSError) -
         answer.set_exception(found)
     else:
         answer.set_result(found)
-
-
-def named_host(host: str, port: int) -> str:
-    """Format as `host:port` or `[v6]:port`."""
-    return f"[{host}]:{port}" if ":" in host else f"{host}:{port}"
 
 
 def _describe_failure(error: OSError) -> str:

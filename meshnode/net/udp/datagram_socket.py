@@ -16,7 +16,8 @@ from collections.abc import Callable, Sequence
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
-from meshnode.net.host.resolver import HostResolver, named_host
+from meshnode.net.host.addresses import Address as HostAddress
+from meshnode.net.host.resolver import HostResolver
 from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
 from meshnode.net.udp.source_address import Address, SourceAddresses
 
@@ -90,7 +91,7 @@ async def resolve(
         elif family == socket.AF_INET and dual:
             addresses.append((_MAPPED + ip, ip_port, 0, 0))
     if not addresses:
-        raise TransportError(f"{named_host(host, port)}: no address that this socket can reach")
+        raise TransportError(f"{HostAddress(host, port).text()}: no address that this socket can reach")
     return list(dict.fromkeys(addresses))
 
 

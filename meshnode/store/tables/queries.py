@@ -128,7 +128,7 @@ class Table:
     def digest(self) -> tuple[bytes, int]:
         """Return the BLAKE3-256 of the live rows, as a CBOR array of `[key, columns]`, and the row count."""
         encoded = [cbor.encode([row.key, row.columns]) for row in self.rows()]
-        return blake3_256(_array_head(len(encoded)) + b"".join(encoded)), len(encoded)
+        return blake3_256(cbor.head(0x80, len(encoded)) + b"".join(encoded)), len(encoded)
 
     def _stored(self, key_bytes: bytes, state: RowState, reason: str | None) -> StoredRow:
         return StoredRow(key_bytes, state, reason, self._row(key_bytes, state) if reason is None else None)
@@ -166,14 +166,6 @@ def presentable(value: Any) -> Any:
     if isinstance(value, float) and not math.isfinite(value):
         return "Infinity" if value > 0 else "-Infinity"
     return int(value) if isinstance(value, bool) else value
-
-
-def _array_head(length: int) -> bytes:
-    """Return a CBOR array head, so that items can be encoded one at a time."""
-    if length < 24:
-        return bytes((0x80 | length,))
-    size = 1 if length < 0x100 else 2 if length < 0x1_0000 else 4 if length < 0x1_0000_0000 else 8
-    return bytes((0x80 | 24 + size.bit_length() - 1,)) + length.to_bytes(size, "big")
 
 
 def registered_tables(tx: Tx) -> list[tuple[TableEntry, ReplicatedTable | str]]:
