@@ -159,7 +159,6 @@ async def _endpoint(who: str, port: int, on_link: OnLink) -> Endpoint:
         identity=EndpointIdentity.create(_MESH, _KEYS[who], wall_ms()),
         admit=lambda _site, _key, _alpn: Admission.MEMBER,
         on_link=on_link,
-        on_notice=lambda _kind, _site, _text: None,
     )
 
 

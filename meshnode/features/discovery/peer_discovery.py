@@ -199,7 +199,6 @@ class PeerDiscovery:
             on_notice=self._on_notice,
             on_network=self._network_changed,
             on_over=self._on_over,
-            random=random.random,
             scan=self._scan,
             guard=self._guard,
         )

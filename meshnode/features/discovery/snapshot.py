@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import random
 from collections.abc import Callable, Mapping
 from dataclasses import dataclass, field
 
@@ -78,17 +77,10 @@ async def browse_once(config: Config, seconds: float, mesh: MeshKeys = STRANGER)
     discovery = Discovery(
         None,
         open_attestation=attestation_opener(mesh.mesh_id, mesh.key_of),
-        on_sighting=lambda _sighting: None,
-        on_gone=lambda _site: None,
-        on_notice=lambda _kind, _site, _text: None,
-        random=random.random,
         scan=lambda: select_interfaces(config),
         guard=make_wifi_guard(config),
         own=None if mesh is STRANGER else (mesh.own_site, mesh_tag(mesh.mesh_id)),
     )
-    discovery.start()
-    try:
+    async with discovery.running():
         await asyncio.sleep(seconds)
         return snapshot_discovery(discovery, NO_TIME if seconds == 0 else "")
-    finally:
-        await discovery.stop()

@@ -5,7 +5,6 @@ from __future__ import annotations
 import asyncio
 import os
 import platform
-import random
 import secrets
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
@@ -28,7 +27,7 @@ from meshnode.net.host.addresses import Address, parse_address, parse_host
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.endpoint import ALPN_PAIRING, Admission, Endpoint, EndpointConfig, EndpointIdentity, Link
 from meshnode.runtime.bootstrap import SEED_BYTES, JoinedMesh, check_name, initialize_joined_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
@@ -41,9 +40,7 @@ DIAL_S = 4.0  # timeout per address
 ProgressCallback = Callable[[str], None]
 """Receives progress messages for the user during pairing."""
 
-# Refusals by the inviter itself, which a retry would not change.
 _NO_SUCH_INVITE = REFUSED[CloseCode.NOT_AUTHENTICATED]
-_FINAL = frozenset({CloseCode.NOT_AUTHENTICATED, CloseCode.RETIRED})
 
 
 async def join(
@@ -84,14 +81,19 @@ async def _join(home: Home, invite: Invite, name: str, timeout_s: float, tell: P
     joined, address = await pair(invite, key, home.config, name, timeout_s, tell)
     mesh = JoinedMesh(invite.mesh_id, invite.founder, invite.site, joined.records, address)
     await run_in_thread_shielded(lambda: initialize_joined_home(home, key, mesh, name))
+    return join_view(home, key, mesh, name, joined.inviter_name)
+
+
+def join_view(home: Home, key: SiteKey, mesh: JoinedMesh, name: str, inviter_name: str) -> JoinView:
+    """Describe a completed join."""
     return JoinView(
         site=site_text(key.site),
         short=short_text(key.site),
         name=name,
-        mesh_tag=mesh_tag(invite.mesh_id).hex(),
+        mesh_tag=mesh_tag(mesh.mesh_id).hex(),
         home=str(home.path),
-        inviter=site_text(invite.site),
-        inviter_name=joined.inviter_name,
+        inviter=site_text(mesh.inviter),
+        inviter_name=inviter_name,
     )
 
 
@@ -109,7 +111,7 @@ async def pair(
     asked = _Once(tell, f"waiting for the other device, which may require approval: {who}")
     clock = asyncio.get_running_loop().time
     deadline = clock() + timeout_s  # for finding the inviter; the handshake has its own timeout
-    async with _endpoint(EndpointIdentity.create(invite.mesh_id, key, wall_ms())) as endpoint, search.looking():
+    async with dialing_endpoint(invite.mesh_id, key) as endpoint, search.discovery.running(enabled=config.mdns_enabled):
         while True:
             try:
                 async with asyncio.timeout_at(deadline):
@@ -150,15 +152,17 @@ class _Once:
 
 
 @asynccontextmanager
-async def _endpoint(identity: EndpointIdentity) -> AsyncIterator[Endpoint]:
+async def dialing_endpoint(
+    mesh_id: bytes, key: SiteKey, config: EndpointConfig | None = None
+) -> AsyncIterator[Endpoint]:
     """Open an endpoint that refuses all incoming connections."""
     endpoint = await Endpoint.create(
         "",
         0,
-        identity=identity,
+        identity=EndpointIdentity.create(mesh_id, key, wall_ms()),
         admit=lambda _site, _key, _alpn: Admission.REFUSED,
         on_link=lambda _link: None,
-        on_notice=lambda _kind, _site, _text: None,
+        config=config,
     )
     try:
         yield endpoint
@@ -170,30 +174,17 @@ class _Search:
     """Finds the inviter by the invite's addresses and by mDNS (profile §10)."""
 
     def __init__(self, invite: Invite, config: Config) -> None:
-        self._invite, self._browses = invite, config.mdns_enabled
+        self._invite = invite
         self._addresses = dict.fromkeys(parse_address(text) for text in invite.addrs)
         self._failures: dict[Address, str] = {}
         self._found = ChangeNotifier()
-        self._discovery = Discovery(
+        self.discovery = Discovery(
             None,
             open_attestation=attestation_opener(invite.mesh_id, lambda _site: None),
             on_sighting=self._seen,
-            on_gone=lambda _site: None,
-            on_notice=lambda _kind, _site, _text: None,
-            random=random.random,
             scan=loopback_selection if self._on_this_machine() else lambda: select_interfaces(config),
             guard=make_wifi_guard(config),
         )
-
-    @asynccontextmanager
-    async def looking(self) -> AsyncIterator[None]:
-        """Browse mDNS within the context, if it is enabled."""
-        if self._browses:
-            self._discovery.start()
-        try:
-            yield
-        finally:
-            await self._discovery.stop()
 
     async def reach(self, endpoint: Endpoint) -> Link:
         """Dial every address repeatedly, and return the first connection to the inviter."""
@@ -221,8 +212,8 @@ class _Search:
                 address.host, address.port, alpn=ALPN_PAIRING, expect_site=self._invite.site, timeout=DIAL_S
             )
         except TransportError as error:
-            if error.code in _FINAL and "another site" not in str(error):
-                raise PairingError(_refused(error)) from error
+            if error.code in REFUSED and "another site" not in str(error):
+                raise PairingError(REFUSED[error.code]) from error  # a retry would not change the inviter's refusal
             self._failures[address] = str(error)
             return None
 
@@ -244,7 +235,3 @@ class _Search:
             f"the inviter {short_text(self._invite.site)} cannot be reached (tried {tried or 'nothing'}): is "
             "`meshnode up` running there, on the same network?"
         )
-
-
-def _refused(error: TransportError) -> str:
-    return REFUSED[error.code] if error.code in REFUSED else str(error)

@@ -5,26 +5,26 @@ from __future__ import annotations
 import asyncio
 import os
 import platform
-import random
 import secrets
 from collections.abc import AsyncIterator, Sequence
 from contextlib import asynccontextmanager
 from pathlib import Path
 
 from meshnode.api.views.pairing import JoinView, NearbyDeviceView
-from meshnode.errors import CloseCode, PairingError, TransportError, UsageError
+from meshnode.errors import PairingError, TransportError, UsageError
+from meshnode.features.pairing.invite_join import dialing_endpoint, join_view
 from meshnode.features.pairing.nearby_handshake import BUSY, Confirm, endpoint_config, run_guest
 from meshnode.home.config import Config
 from meshnode.home.directory import JOINING, Home
 from meshnode.home.interfaces import make_wifi_guard, select_interfaces
 from meshnode.home.lock import acquire_lock
 from meshnode.model.formatting import quoted
-from meshnode.model.site import SiteKey, mesh_tag, short_text, site_text
+from meshnode.model.site import SiteKey, short_text, site_text
 from meshnode.net.host.addresses import Address, parse_address
 from meshnode.net.mdns.announcement import attestation_opener
 from meshnode.net.mdns.announcement_cache import DiscoveredSite
 from meshnode.net.mdns.discovery import Discovery
-from meshnode.net.quic.endpoint import ALPN_NEARBY, Admission, Endpoint, EndpointIdentity, Link
+from meshnode.net.quic.endpoint import ALPN_NEARBY, Endpoint, Link
 from meshnode.runtime.bootstrap import SEED_BYTES, check_name, initialize_joined_home
 from meshnode.runtime.storage import wall_ms
 from meshnode.util.notifier import ChangeNotifier
@@ -47,8 +47,6 @@ class Nearby:
             open_attestation=attestation_opener(NO_MESH, lambda _site: None),
             on_sighting=self._saw,
             on_gone=self._gone,
-            on_notice=lambda _kind, _site, _text: None,
-            random=random.random,
             scan=lambda: select_interfaces(settings),
             guard=make_wifi_guard(settings),
         )
@@ -58,12 +56,8 @@ class Nearby:
     async def looking(cls, config: Config) -> AsyncIterator[Nearby]:
         """Browse mDNS within the context, if it is enabled."""
         nearby = cls(config)
-        if config.mdns_enabled:
-            nearby._discovery.start()
-        try:
+        async with nearby._discovery.running(enabled=config.mdns_enabled):
             yield nearby
-        finally:
-            await nearby._discovery.stop()
 
     def _saw(self, sighting: DiscoveredSite) -> None:
         if sighting.nearby:
@@ -144,33 +138,15 @@ async def pair_nearby(
 
 async def _pair(home: Home, key: SiteKey, name: str, where: str, ask: Confirm, timeout_s: float) -> JoinView:
     addresses, expected = await _resolve(home.config, where, timeout_s)
-    endpoint = await Endpoint.create(
-        "",
-        0,
-        identity=EndpointIdentity.create(NO_MESH, key, wall_ms()),
-        admit=lambda _site, _key, _alpn: Admission.REFUSED,
-        on_link=lambda _link: None,
-        on_notice=lambda _kind, _site, _text: None,
-        config=endpoint_config(),
-    )
-    try:
+    async with dialing_endpoint(NO_MESH, key, endpoint_config()) as endpoint:
         link = await _reach(endpoint, addresses, expected, min(DIAL_S, timeout_s))
         host, at = link.site, parse_address(link.remote_address)
         ends = NearbyParties(Party(link.public_key, link.spki), Party(key.public_key, link.own_spki))
         nonce = secrets.token_bytes(NONCE_BYTES)
         welcome, host_name = await run_guest(link, ends, ask, name=name, nonce=nonce, now_ms=wall_ms)
-    finally:
-        await endpoint.close(CloseCode.DONE, "")
-    initialize_joined_home(home, key, welcome.at(host, Address(at.host, welcome.port).text()), name)
-    return JoinView(
-        site=site_text(key.site),
-        short=short_text(key.site),
-        name=name,
-        mesh_tag=mesh_tag(welcome.mesh_id).hex(),
-        home=str(home.path),
-        inviter=site_text(host),
-        inviter_name=host_name,
-    )
+    mesh = welcome.at(host, Address(at.host, welcome.port).text())
+    initialize_joined_home(home, key, mesh, name)
+    return join_view(home, key, mesh, name, host_name)
 
 
 async def _resolve(config: Config, where: str, timeout_s: float) -> tuple[list[Address], bytes | None]:

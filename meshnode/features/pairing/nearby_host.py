@@ -77,7 +77,6 @@ class PairingMode:
             identity=EndpointIdentity.create(NO_MESH, self._settings.key, wall_ms()),
             admit=lambda _site, _key, _alpn: Admission.UNKNOWN,
             on_link=self._on_link,
-            on_notice=lambda _kind, _site, _text: None,
             config=endpoint_config(),
         )
         port = self._endpoint.port

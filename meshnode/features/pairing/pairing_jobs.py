@@ -11,7 +11,7 @@ from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.store.sqlite.database import Tx
 from meshnode.util.notifier import ChangeNotifier
 
-JOINERS = b""  # all joiners share one writer lane, so they rejection crowd out members
+JOINERS = b""  # all joiners share one writer lane, so they cannot crowd out members
 
 
 class PairingJobs:

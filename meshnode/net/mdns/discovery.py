@@ -7,7 +7,9 @@ its state and retried with jittered exponential backoff.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 from meshnode.errors import MalformedError, TransportError
 from meshnode.limits import RESOLVES_AT_ONCE
@@ -50,12 +52,12 @@ class Discovery:
         service: Service | None,
         *,
         open_attestation: OpenAttestation,
-        on_sighting: Callable[[DiscoveredSite], None],
-        on_gone: Callable[[bytes], None],
-        on_notice: Callable[[str, bytes | None, str], None],
-        random: Callable[[], float],
-        on_network: Callable[[], None] | None = None,
-        on_over: Callable[[str], None] | None = None,
+        on_sighting: Callable[[DiscoveredSite], None] = lambda _sighting: None,
+        on_gone: Callable[[bytes], None] = lambda _site: None,
+        on_notice: Callable[[str, bytes | None, str], None] = lambda _kind, _site, _text: None,
+        random: Callable[[], float] = random.random,
+        on_network: Callable[[], None] = lambda: None,
+        on_over: Callable[[str], None] = lambda _kind: None,
         scan: Callable[[], Selection] = selection,
         guard: WifiGuard | None = None,
         responder: Callable[[Paths, Callable[[str, bool], None], int], Responder] = Responder,
@@ -101,6 +103,16 @@ class Discovery:
         if task is not None:
             task.cancel()
             await asyncio.wait({task})
+
+    @asynccontextmanager
+    async def running(self, *, enabled: bool = True) -> AsyncIterator[None]:
+        """Run within the context, if `enabled`."""
+        if enabled:
+            self.start()
+        try:
+            yield
+        finally:
+            await self.stop()
 
     def update(self, service: Service) -> None:
         """Replace the announced service."""
@@ -244,7 +256,7 @@ class Discovery:
         quiet = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
         self.selection = found.without(quiet.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
-        if self._scanned and not same and self._on_network is not None:
+        if self._scanned and not same:
             self._on_network()
         self._scanned = True
         return quiet
@@ -270,7 +282,7 @@ class Discovery:
         previous, self._working, self._problem = self._problem, working, reason
         if reason and reason != previous:
             self._on_notice(DISCOVERY_NOTICE, None, reason)
-        elif previous and not reason and self._on_over is not None:
+        elif previous and not reason:
             self._on_over(DISCOVERY_NOTICE)
 
     # --- incoming announcements

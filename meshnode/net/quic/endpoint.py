@@ -91,7 +91,7 @@ class Endpoint:
         identity: EndpointIdentity,
         admit: Admit,
         on_link: Callable[[Link], None],
-        on_notice: OnNotice,
+        on_notice: OnNotice = lambda _kind, _site, _text: None,
         config: EndpointConfig | None = None,
         counts: EndpointCounts | None = None,
     ) -> Endpoint:
