@@ -34,9 +34,9 @@ def linux_device(name: str, index: int, root: Path = SYSFS) -> Device:
     return replace(_device(root / name, DEPTH), up=_text(root / name / "operstate") not in _NOT_UP)
 
 
-def mtu_of(name: str, root: Path = SYSFS) -> int | None:
+def mtu_of(name: str) -> int | None:
     """Return an interface's MTU in bytes, or None if it is unavailable."""
-    text = _text(root / name / "mtu")
+    text = _text(SYSFS / name / "mtu")
     return int(text) if text.isascii() and text.isdigit() else None
 
 

@@ -6,9 +6,9 @@ from collections.abc import Iterable
 from dataclasses import dataclass
 
 from meshnode.errors import BadSignatureError, EnvelopeError, UnknownSignerError
-from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, SEEN_SITES
+from meshnode.limits import ADDRESSES_PER_SITE, ANNOUNCEMENTS_PER_SITE, REFUSED_ANNOUNCEMENTS, SEEN_SITES
 from meshnode.net.mdns.announcement import Announcement, OpenAttestation
-from meshnode.net.mdns.announcement_status import AnnouncementStatus, RejectedAnnouncements, SeenAnnouncement
+from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnouncement
 
 FORGED = "its attestation is forged or damaged: the device that it names did not sign it for this mesh"
 _UNVERIFIABLE = {
@@ -84,7 +84,7 @@ class AnnouncementCache:
         self._instances: dict[str, _Entry] = {}
         self._sites: dict[bytes, dict[str, None]] = {}  # site -> its instances, in the order they were first seen
         self._reported: dict[bytes, DiscoveredSite] = {}
-        self._refused = RejectedAnnouncements()
+        self._rejected: dict[str, SeenAnnouncement] = {}  # kept for display
 
     def sightings(self) -> list[DiscoveredSite]:
         return list(self._reported.values())
@@ -94,11 +94,11 @@ class AnnouncementCache:
 
     def seen(self) -> list[SeenAnnouncement]:
         """Return every announcement with its status, including rejected ones."""
-        return [*(entry.seen() for entry in self._instances.values()), *self._refused.all()]
+        return [*(entry.seen() for entry in self._instances.values()), *self._rejected.values()]
 
     def keeps(self, instance: str) -> bool:
         """Return whether the instance is cached, as accepted or rejected."""
-        return instance in self._instances or self._refused.keeps(instance)
+        return instance in self._instances or instance in self._rejected
 
     def would_keep(self, announcement: Announcement) -> bool:
         """Return whether `saw` would cache it, so that the caller can skip the expensive address lookup."""
@@ -109,12 +109,12 @@ class AnnouncementCache:
 
     def has_room(self, instance: str) -> bool:
         """Return whether there is room to list the instance as rejected."""
-        return self._refused.has_room(instance)
+        return instance in self._rejected or len(self._rejected) < REFUSED_ANNOUNCEMENTS
 
     def malformed(self, instance: str, port: int, addresses: tuple[str, ...], reason: str) -> list[DiscoveryEvent]:
         """Record an instance that could not be parsed."""
         changes = self.lost(instance)
-        self._refused.put(
+        self._list_rejected(
             SeenAnnouncement(instance, AnnouncementStatus.MALFORMED, reason, port=port, addresses=addresses)
         )
         return [*changes, IgnoredAnnouncement(None, reason)]
@@ -129,7 +129,7 @@ class AnnouncementCache:
             touched |= self._refuse(entry)
             ignored = [] if entry.standing is AnnouncementStatus.OWN else [IgnoredAnnouncement(site, entry.reason)]
             return [*ignored, *self._changes(touched)]
-        self._refused.drop(instance)
+        self._rejected.pop(instance, None)
         if known is not None and known.announcement.site != site:
             touched |= self._forget(instance)
         if instance not in self._instances:
@@ -144,7 +144,7 @@ class AnnouncementCache:
 
     def lost(self, instance: str) -> list[DiscoveryEvent]:
         """Remove an instance that was withdrawn or stopped answering."""
-        self._refused.drop(instance)
+        self._rejected.pop(instance, None)
         return self._changes(self._forget(instance))
 
     def recheck(self) -> list[DiscoveryEvent]:
@@ -181,8 +181,12 @@ class AnnouncementCache:
 
     def _refuse(self, entry: _Entry) -> set[bytes]:
         """Move an instance to the rejected list. Return the site that it belonged to, if any."""
-        self._refused.put(entry.seen())
+        self._list_rejected(entry.seen())
         return self._forget(entry.announcement.instance)
+
+    def _list_rejected(self, seen: SeenAnnouncement) -> None:
+        if self.has_room(seen.instance):  # when full, ignore new ones, so that a flood cannot displace any
+            self._rejected[seen.instance] = seen
 
     def _evictions_for(self, entry: _Entry) -> list[str] | None:
         """Return the instances to evict for a new one, or None if it cannot be cached (profile §12).

@@ -5,8 +5,6 @@ from __future__ import annotations
 from dataclasses import dataclass
 from enum import StrEnum
 
-from meshnode.limits import REFUSED_ANNOUNCEMENTS
-
 
 class AnnouncementStatus(StrEnum):
     """The result of verifying an announcement."""
@@ -32,31 +30,3 @@ class SeenAnnouncement:
     tag: bytes | None = None
     port: int = 0
     addresses: tuple[str, ...] = ()
-
-
-class RejectedAnnouncements:
-    """Rejected announcements, kept for display. When full it ignores new ones, so a flood cannot displace any."""
-
-    def __init__(self) -> None:
-        self._kept: dict[str, SeenAnnouncement] = {}
-
-    def keeps(self, instance: str) -> bool:
-        """Return whether the instance is listed."""
-        return instance in self._kept
-
-    def has_room(self, instance: str) -> bool:
-        """Return whether the instance is listed or could be added."""
-        return instance in self._kept or len(self._kept) < REFUSED_ANNOUNCEMENTS
-
-    def put(self, seen: SeenAnnouncement) -> None:
-        """Add or update an announcement if there is room."""
-        if self.has_room(seen.instance):
-            self._kept[seen.instance] = seen
-
-    def drop(self, instance: str) -> None:
-        """Remove an instance if it is listed."""
-        self._kept.pop(instance, None)
-
-    def all(self) -> list[SeenAnnouncement]:
-        """Return the listed announcements."""
-        return list(self._kept.values())

@@ -34,7 +34,7 @@ class Connection:
     ) -> None:
         self.quic = quic
         self.opened_by_us = opened_by_us
-        self._address = address
+        self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
         self.connection_ids: set[bytes] = set()
@@ -57,11 +57,6 @@ class Connection:
         self._refusal: tuple[CloseCode, str] | None = None
         self._chunks: dict[int, list[bytes]] = {}
         self._control_backlog = bytearray()  # outgoing bytes, held until the client opens the control stream
-
-    @property
-    def address(self) -> Address:
-        """The peer's address, which can change through migration (RFC 9000 §9)."""
-        return self._address
 
     # --- Called by the endpoint.
 
@@ -230,8 +225,8 @@ class Connection:
     def _check_migration(self) -> None:
         """Report a validated change of peer address, at most once per LINK_MOVE_S."""
         address = self.quic.proven_address
-        if address is not None and address != self._address and self._loop.time() >= self._moves_from:
-            self._address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
+        if address is not None and address != self.address and self._loop.time() >= self._moves_from:
+            self.address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
             if self.ending is None and self.sink is not None:
                 self.sink.moved()
 

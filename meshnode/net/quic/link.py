@@ -64,7 +64,7 @@ class Link:
         self.live = False
         self.bytes_sent = 0  # queued on both streams
         self.bytes_received = 0
-        self._connection = connection
+        self.connection = connection
         self._on_admitted = on_admitted
         self._on_boot = on_boot
         self._boot: bytes | None = None
@@ -83,12 +83,12 @@ class Link:
     @property
     def opened_by_us(self) -> bool:
         """Whether this node dialed."""
-        return self._connection.opened_by_us
+        return self.connection.opened_by_us
 
     @property
     def remote_address(self) -> str:
         """The peer's address as `host:port`."""
-        return address_text(self._connection.address)
+        return address_text(self.connection.address)
 
     @property
     def closed(self) -> bool:
@@ -98,12 +98,12 @@ class Link:
     @property
     def buffered(self) -> int:
         """Bytes sent on either stream that the peer has not acknowledged."""
-        return self._connection.control_unacknowledged + self._connection.events_unacknowledged
+        return self.connection.control_unacknowledged + self.connection.events_unacknowledged
 
     @property
     def control_backlog(self) -> int:
         """Unacknowledged bytes on the control stream."""
-        return self._connection.control_unacknowledged
+        return self.connection.control_unacknowledged
 
     @property
     def boot(self) -> bytes | None:
@@ -126,13 +126,13 @@ class Link:
         """Queue bytes on the control stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
-            self._connection.send_control(data)
+            self.connection.send_control(data)
 
     def send_events(self, data: bytes) -> None:
         """Queue bytes on the outgoing event stream. Does nothing if the link is closed."""
         if self.ending is None:
             self.bytes_sent += len(data)
-            self._connection.send_events(data)
+            self.connection.send_events(data)
 
     async def drained(self, below: int = LOW_WATER_BYTES) -> None:
         """Wait until at most `below` bytes are unacknowledged. Raises TransportError if the link ends first."""
@@ -148,12 +148,12 @@ class Link:
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer acknowledges a QUIC PING within `seconds`."""
-        return self.ending is None and await self._connection.pulse.ping(seconds)
+        return self.ending is None and await self.connection.pulse.ping(seconds)
 
     @property
     def unanswered_s(self) -> float:
         """Seconds without an acknowledgement while one was outstanding."""
-        return self._connection.pulse.unanswered_s
+        return self.connection.pulse.unanswered_s
 
     def pause(self) -> None:
         """Stop granting flow-control credit to the peer."""
@@ -164,7 +164,7 @@ class Link:
         self._paused = False
         size, self._withheld = self._withheld, 0
         if size and self.ending is None:
-            self._connection.consumed(size)
+            self.connection.consumed(size)
 
     def admit(self) -> None:
         """Admit the peer after its introduction (profile §7.2). `on_live` follows unless another link is preferred."""
@@ -174,14 +174,9 @@ class Link:
 
     def close(self, code: CloseCode = CloseCode.DONE, reason: str = "") -> None:
         """Try to transmit queued data, then close. `on_closed` follows with `local` set."""
-        self._connection.close(code, reason)
+        self.connection.close(code, reason)
 
     # --- Called by the endpoint.
-
-    @property
-    def connection(self) -> Connection:
-        """The underlying connection."""
-        return self._connection
 
     @property
     def handed_over(self) -> bool:
@@ -212,7 +207,7 @@ class Link:
         if self._paused:
             self._withheld += len(control) + len(events)
         else:
-            self._connection.consumed(len(control) + len(events))
+            self.connection.consumed(len(control) + len(events))
 
     def progressed(self) -> None:
         """Wake the `drained` callers whose threshold is reached."""
@@ -258,7 +253,7 @@ class Link:
         return True
 
     def _call(self, callback: Callable[[bytes], None], data: bytes) -> None:
-        if self._connection.closing:
+        if self.connection.closing:
             return
         try:
             callback(data)

@@ -28,20 +28,14 @@ def link_to_evict(own: bytes, linked: Collection[bytes], new: bytes, most: int) 
     others = [site for site in linked if site not in kept]
     if new not in kept or not others:
         return new
-    ring = sorted({own, *linked, new})
-    return max(others, key=lambda site: (distance(ring, own, site), site))
+    steps = distances(own, (*linked, new))
+    return max(others, key=lambda site: (steps[site], site))
 
 
 def excess_links(own: bytes, linked: Collection[bytes], most: int) -> list[bytes]:
     """Return the sites to disconnect so that `most` remain, keeping ring neighbours and then the nearest."""
-    near, ring = ring_neighbours(own, linked), sorted({own, *linked})
-    return sorted(linked, key=lambda site: (site not in near, distance(ring, own, site), site))[most:]
-
-
-def distance(ring: list[bytes], one: bytes, other: bytes) -> int:
-    """Return the number of steps between two sites on a ring."""
-    steps = abs(ring.index(one) - ring.index(other))
-    return min(steps, len(ring) - steps)
+    near, steps = ring_neighbours(own, linked), distances(own, linked)
+    return sorted(linked, key=lambda site: (site not in near, steps[site], site))[most:]
 
 
 def distances(own: bytes, sites: Iterable[bytes]) -> dict[bytes, int]:

@@ -123,7 +123,7 @@ class DatagramSocket:
         self._fallback: asyncio.DatagramTransport | None = None
         self._sources: SourceAddresses | None = None
         self._segmentation = Segmentation(sock)
-        self._unfragmented = forbid_fragments(sock)
+        self.unfragmented = forbid_fragments(sock)  # oversized datagrams are dropped rather than fragmented
         self._closed = False
 
     async def start(self, *, readiness: bool = True) -> None:
@@ -147,11 +147,6 @@ class DatagramSocket:
     def raw(self) -> socket.socket:
         """The underlying socket."""
         return self._sock
-
-    @property
-    def unfragmented(self) -> bool:
-        """Whether oversized datagrams are dropped rather than fragmented."""
-        return self._unfragmented
 
     def send(self, data: bytes, address: Address) -> bool:
         """Send one datagram. Return False only if it is too large for the interface.
