@@ -9,7 +9,7 @@ To add or extend a page:
    second. Its `context(web, query)` always receives the page's query, so keep filters and page numbers in the URL.
    Use paged `web.operations` or the cached `web.reads`. Static variables come from `Page.context`. An undefined
    variable is an error, and a variable must not share its name with an imported macro.
-3. Give each action a POST route that calls `read_form`, one operation and `action_response`. A MeshError is displayed
+3. List each action in `Page.actions`. It calls one operation and `action_response`. A MeshError is displayed
    automatically. Use the macro `form`, or `confirmed` for irreversible actions; both work without JavaScript.
 4. Pass untrusted text through the filter `shown` inside `<bdi>`, or the macros `long` and `site`. Pass the node's
    messages through `message`. Never use `| safe`. The Content Security Policy in `guard.py` blocks `style=`, `on…=`

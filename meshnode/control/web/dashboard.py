@@ -8,6 +8,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
+from functools import partial
 from urllib.parse import urlencode
 
 from starlette.applications import Starlette
@@ -26,7 +27,17 @@ from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.guard import ALIVE, ENTER, Guard, login_response, new_secret
 from meshnode.control.web.live import Hub, LiveFragment, LiveResponse, RefreshTrigger
 from meshnode.control.web.navigation import shell_context
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, SharedReads, Web, action_response
+from meshnode.control.web.page_context import (
+    Action,
+    Context,
+    Fragment,
+    Page,
+    Query,
+    SharedReads,
+    Web,
+    action_response,
+    read_form,
+)
 from meshnode.control.web.pages import EVERY, PAGES
 from meshnode.control.web.rendering import Renderer, named_home
 from meshnode.control.web.sessions import TICKET_S, SessionStore
@@ -98,11 +109,12 @@ def dashboard_app(
         Route("/static/{digest}/{name:path}", assets.serve),
         Route("/live/{page}", live, methods=["GET"]),
         *(Route(page.url, _page(web, page)) for page in EVERY),
-        *(route for page in PAGES for route in page.routes(web)),
+        *(_action_route(web, page, name, action) for page in PAGES for name, action in page.actions.items()),
+        *(Route(path, partial(handle, web)) for page in PAGES for path, handle in page.resources.items()),
     ]
     app = Starlette(
         routes=routes,
-        exception_handlers={MeshError: _failed(web), HTTPException: _refused(web), Exception: _broken(web)},
+        exception_handlers=dict.fromkeys((MeshError, HTTPException, Exception), partial(_error_page, web)),
     )
     return Guard(ErrorLogging(app), sessions, port, style)
 
@@ -161,6 +173,13 @@ def _page(web: Web, page: Page) -> Callable[[Request], Awaitable[Response]]:
     return show
 
 
+def _action_route(web: Web, page: Page, name: str, action: Action) -> Route:
+    async def act(request: Request) -> Response:
+        return await action(web, request, await read_form(request))
+
+    return Route(f"/{page.name}/{name}", act, methods=["POST"])
+
+
 def _query(request: Request) -> Query:
     if len(request.url.query) > QUERY_CHARACTERS:
         raise HTTPException(414)
@@ -172,28 +191,10 @@ def _theme(request: Request) -> str:
     return theme if theme in ("light", "dark") else ""
 
 
-Handler = Callable[[Request, Exception], Awaitable[Response]]
-
-
-def _failed(web: Web) -> Handler:
-    async def handle(request: Request, error: Exception) -> Response:
-        assert isinstance(error, MeshError)
-        return action_response(web, request, str(error), kind="bad", status=http_status(type(error)))
-
-    return handle
-
-
-def _refused(web: Web) -> Handler:
-    async def handle(request: Request, error: Exception) -> Response:
-        assert isinstance(error, HTTPException)
-        text = "Page not found." if error.status_code == 404 else error.detail
-        return action_response(web, request, text, kind="bad", status=error.status_code)
-
-    return handle
-
-
-def _broken(web: Web) -> Handler:
-    async def handle(request: Request, _error: Exception) -> Response:
-        return action_response(web, request, INTERNAL, kind="bad", status=500)
-
-    return handle
+async def _error_page(web: Web, request: Request, error: Exception) -> Response:
+    text, status = INTERNAL, 500
+    if isinstance(error, MeshError):
+        text, status = str(error), http_status(type(error))
+    elif isinstance(error, HTTPException):
+        text, status = "Page not found." if error.status_code == 404 else error.detail, error.status_code
+    return action_response(web, request, text, kind="bad", status=status)

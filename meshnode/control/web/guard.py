@@ -129,15 +129,7 @@ class Guard:
             await page(scope, receive, _with_headers(send))
 
 
-def plain_page(
-    text: str,
-    status: int,
-    style: str,
-    *,
-    head: str = "",
-    title: str = "Access denied",
-    headers: Mapping[str, str] | None = None,
-) -> HTMLResponse:
+def plain_page(text: str, status: int, style: str, *, head: str = "", title: str = "Access denied") -> HTMLResponse:
     """Return a minimal page without node data. The arguments are not escaped and must be trusted."""
     page = (
         '<!doctype html><html lang="en"><head><meta charset="utf-8">'
@@ -146,7 +138,7 @@ def plain_page(
         f'<link rel="stylesheet" href="{style}">{head}</head>'
         f'<body><main class="alone"><h1>{title}</h1><p class="card">{text}</p></main></body></html>'
     )
-    return HTMLResponse(page, status, headers=dict(headers or {}))
+    return HTMLResponse(page, status)
 
 
 def ended_line() -> HTMLResponse:

@@ -148,12 +148,8 @@ class Hub:
             except Exception:
                 return log_event(LOG, logging.ERROR, LogEvent.FAULT, trace=True, work="updating the dashboard")
             await asyncio.sleep(RESUBSCRIBE_S)
-            for source in (
-                RefreshTrigger.CHANGES,
-                RefreshTrigger.NOTICES,
-                RefreshTrigger.CONFLICTS,
-            ):  # changes may have been missed
-                self.wake(source)
+            for source in (RefreshTrigger.CHANGES, RefreshTrigger.NOTICES, RefreshTrigger.CONFLICTS):
+                self.wake(source)  # changes may have been missed
 
     async def _tick(self) -> None:
         for tick in itertools.count(1):

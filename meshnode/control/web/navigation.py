@@ -6,16 +6,8 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 
 from meshnode.api.views.common import Status
-from meshnode.control.web.display.mesh_diagram import peer_state
+from meshnode.control.web.display.mesh_diagram import State, peer_state
 from meshnode.control.web.page_context import Context, Page
-
-
-@dataclass(frozen=True, slots=True)
-class State:
-    """A badge's colour class and label."""
-
-    kind: str  # good, warn, bad, idle
-    text: str
 
 
 @dataclass(frozen=True, slots=True)

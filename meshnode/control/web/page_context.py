@@ -10,7 +10,6 @@ from urllib.parse import parse_qsl
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
-from starlette.routing import BaseRoute
 
 from meshnode.api.interface import Operations
 from meshnode.api.views.common import Status, TableView
@@ -32,6 +31,9 @@ SHARE: Final = 10  # a read is cached for this multiple of its duration
 T = TypeVar("T")
 Query = Mapping[str, str]
 Context = Mapping[str, Any]
+Form = Mapping[str, str]
+Action = Callable[["Web", Request, Form], Awaitable[Response]]
+Resource = Callable[["Web", Request], Awaitable[Response]]
 
 
 class CachedQuery(Generic[T]):
@@ -136,7 +138,8 @@ class Page:
     path: str = ""
     fragments: Sequence[Fragment] = ()
     context: Callable[[Web, Query], Awaitable[Context]] | None = None  # variables rendered only on page load
-    routes: Callable[[Web], Sequence[BaseRoute]] = field(default=lambda _web: ())
+    actions: Mapping[str, Action] = field(default_factory=dict)  # each is a POST to `/NAME/KEY`
+    resources: Mapping[str, Resource] = field(default_factory=dict)  # further GET handlers, by path
     count: Callable[[Status], int] = field(default=lambda _status: 0)  # navigation badge; hidden if 0
     urgent: bool = False  # highlight the badge
     under: str = ""  # the parent navigation entry of a detail page

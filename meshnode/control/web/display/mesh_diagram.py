@@ -38,8 +38,8 @@ NARROW: Final = Canvas("narrow", 340, 340, few=6, label=11, ring_label=8)
 
 
 @dataclass(frozen=True, slots=True)
-class SyncState:
-    """A peer's state as a colour class and a label."""
+class State:
+    """The state of a device as a colour class and a label."""
 
     kind: str  # good, warn, bad, idle
     text: str
@@ -94,17 +94,17 @@ class Picture:
     left_out: int
 
 
-def peer_state(peer: PeerView) -> SyncState:
+def peer_state(peer: PeerView) -> State:
     """Return a peer's sync state."""
     if peer.stuck:
-        return SyncState("bad", "stalled")
+        return State("bad", "stalled")
     if not peer.linked:
-        return SyncState("idle", "relayed" if peer.via else "disconnected")
+        return State("idle", "relayed" if peer.via else "disconnected")
     if peer.behind or peer.ahead:
-        return SyncState("warn", "syncing")
+        return State("warn", "syncing")
     if peer.groups_behind or peer.groups_ahead:
-        return SyncState("warn", "partly applied")
-    return SyncState("good", "up to date")
+        return State("warn", "partly applied")
+    return State("good", "up to date")
 
 
 def lag_of(peer: PeerView) -> str:

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from typing import Final
 
 from meshnode.api.views.members import MemberView, only_authority
+from meshnode.control.web.display.mesh_diagram import State
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.navigation import State
 
 NAMED: Final = 3  # most devices named in one sentence
 ROLE_DESCRIPTIONS: Final = {

@@ -134,11 +134,8 @@ def asked(what: str, members: int, linked: int) -> str:
         return f"There are no other members to ask for {what}."
     later = members - linked
     whom = "it" if later == members == 1 else f"{later} of them"
-    return (
-        f"Asked {count(members, 'member')} for {what}."
-        if not later
-        else (f"Asked {count(members, 'member')} for {what}; {whom} will get the request after reconnecting.")
-    )
+    delayed = f"; {whom} will get the request after reconnecting" if later else ""
+    return f"Asked {count(members, 'member')} for {what}{delayed}."
 
 
 def _escape(found: re.Match[str]) -> str:

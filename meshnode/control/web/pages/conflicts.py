@@ -9,7 +9,6 @@ from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.interface import CONFLICTS_PER_PAGE
 from meshnode.api.views.common import Status
@@ -18,7 +17,7 @@ from meshnode.control.web.display.conflict_values import ConflictValue, key_of, 
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.display.texts import shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.errors import NotFoundError
 
 CARDS: Final = 10  # conflicts on a page
@@ -154,32 +153,28 @@ def _name_of(status: Status, site: str) -> str:
     return shown(known.get(site, ""), NAME) or shown(site, 8)
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def resolve(request: Request) -> Response:
-        form = await read_form(request)
-        site = form.get("site", "")
-        receipt = await web.operations.resolve_conflict(form.get("id", ""), prefer=site)
-        return _respond(request, outcome(receipt, _name_of(await web.reads.status(), site)))
+async def _resolve(web: Web, request: Request, form: Form) -> Response:
+    site = form.get("site", "")
+    receipt = await web.operations.resolve_conflict(form.get("id", ""), prefer=site)
+    return _respond(web, request, outcome(receipt, _name_of(await web.reads.status(), site)))
 
-    async def leave(request: Request) -> Response:
-        form = await read_form(request)
-        return _respond(request, outcome(await web.operations.acknowledge_conflict(form.get("id", "")), ""))
 
-    def _respond(request: Request, text: str) -> Response:
-        web.reads.invalidate()
-        web.hub.wake(RefreshTrigger.CONFLICTS)
-        return action_response(web, request, text, back=PATH)
+async def _leave(web: Web, request: Request, form: Form) -> Response:
+    return _respond(web, request, outcome(await web.operations.acknowledge_conflict(form.get("id", "")), ""))
 
-    return [Route(f"{PATH}/resolve", resolve, methods=["POST"]), Route(f"{PATH}/leave", leave, methods=["POST"])]
+
+def _respond(web: Web, request: Request, text: str) -> Response:
+    web.reads.invalidate()
+    web.hub.wake(RefreshTrigger.CONFLICTS)
+    return action_response(web, request, text, back=PATH)
 
 
 PAGE: Final = Page(
     "conflicts",
     "Conflicts",
     "c",
-    path=PATH,
     fragments=(Fragment("conflicts", frozenset({RefreshTrigger.CONFLICTS, RefreshTrigger.COARSE}), _cards),),
-    routes=_routes,
+    actions={"resolve": _resolve, "leave": _leave},
     count=lambda status: status.conflicts.certain + status.conflicts.possible,
     urgent=True,
 )

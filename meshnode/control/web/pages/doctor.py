@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
 from meshnode.control.web.display.texts import count
 from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
     "node": ("Mesh", "/"),
@@ -30,7 +29,6 @@ _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each chec
 }
 _SYNC: Final = frozenset({"links", "streams", "held"})  # checks that offer a "Request sync" button
 _BADGES: Final = {PASS: "good", WARN: "warn", FAIL: "bad"}
-_ONES: Final = {PASS: "pass", WARN: "warn", FAIL: "fail"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -90,20 +88,16 @@ def summary_of(doctor: DoctorRunner) -> str:
     if doctor.running:
         return f"Running {count(len(doctor.wanted), 'check')}."
     verdicts = [each.verdict for each in doctor.looked.values()]
-    counts = [f"{verdicts.count(verdict)} {_ONES[verdict]}" for verdict in reversed(VERDICTS)]
+    counts = [f"{verdicts.count(verdict)} {verdict}" for verdict in reversed(VERDICTS)]
     return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def run(request: Request) -> Response:
-        form = await read_form(request)
-        name = form.get("check", "")
-        if not web.doctor.begin([name] if name else []):
-            return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
-        text = f"Running the {name} check again." if name else "Running all checks again."
-        return action_response(web, request, f"{text} Results appear here.", back="/doctor")
-
-    return [Route("/doctor/run", run, methods=["POST"])]
+async def _run(web: Web, request: Request, form: Form) -> Response:
+    name = form.get("check", "")
+    if not web.doctor.begin([name] if name else []):
+        return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
+    text = f"Running the {name} check again." if name else "Running all checks again."
+    return action_response(web, request, f"{text} Results appear here.", back="/doctor")
 
 
 PAGE: Final = Page(
@@ -111,5 +105,5 @@ PAGE: Final = Page(
     "Doctor",
     "r",
     fragments=(Fragment("doctor", frozenset({RefreshTrigger.CHECKS, RefreshTrigger.COARSE}), _checks),),
-    routes=_routes,
+    actions={"run": _run},
 )

@@ -2,12 +2,10 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import RedirectResponse, Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.events import VERDICTS, EventPage, EventQuery, EventView
 from meshnode.control.web.display.site_labels import SiteLabels
@@ -153,17 +151,15 @@ def written(data: bytes) -> list[tuple[str, DisplayValue]]:
     return [(shown(name, 60), display_value(value, room)) for name, value in columns.items()]
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def exact(request: Request) -> Response:
-        event = await event_at(web, dict(request.query_params))
-        return download(bytes.fromhex(str(event.bytes)), f"event-{event.position}.cose")
+async def _event_bytes(web: Web, request: Request) -> Response:
+    event = await event_at(web, dict(request.query_params))
+    return download(bytes.fromhex(str(event.bytes)), f"event-{event.position}.cose")
 
-    async def named(request: Request) -> Response:
-        query = request.query_params
-        position = await position_of(web, query.get("id", ""), _position({"ms": query.get("ms", "")}, "ms") or 0)
-        return RedirectResponse(address("/events/one", position=str(position)), 303)
 
-    return [Route("/events/bytes", exact), Route("/events/named", named)]
+async def _event_by_id(web: Web, request: Request) -> Response:
+    query = request.query_params
+    position = await position_of(web, query.get("id", ""), _position({"ms": query.get("ms", "")}, "ms") or 0)
+    return RedirectResponse(address("/events/one", position=str(position)), 303)
 
 
 PAGE: Final = Page(
@@ -175,6 +171,6 @@ PAGE: Final = Page(
         Fragment("events", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _events),
     ),
     context=_choices,
-    routes=_routes,
+    resources={"/events/bytes": _event_bytes, "/events/named": _event_by_id},
 )
 PARTS: Final = (Page("event", "Event", "", path="/events/one", context=_one, under="events"),)

@@ -80,7 +80,7 @@ PAGE: Final = Page(
         Fragment("device", _TICK, _device),
         Fragment("members", _TICK, _members),
     ),
-    routes=members_actions.routes,
+    actions=members_actions.ACTIONS,
     count=lambda status: len(status.asking),
     urgent=True,
 )

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable, Sequence
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.members import RecordView
 from meshnode.control.web.display.qr import qr_of
 from meshnode.control.web.display.texts import shown
-from meshnode.control.web.page_context import Web, action_response, is_htmx_request, read_form
+from meshnode.control.web.page_context import Action, Form, Web, action_response, is_htmx_request
 from meshnode.errors import MembershipError, UsageError
 from meshnode.limits import INVITE_TTL_MS
 from meshnode.model.authorization import CASCADE_HINT
@@ -20,8 +18,6 @@ from meshnode.model.authorization import CASCADE_HINT
 TTLS: Final = (("15", "15 minutes"), ("60", "1 hour"), ("1440", "1 day"))  # minutes; the first is the default
 _MINUTE_MS: Final = 60_000
 _HOME: Final = "/members"
-Form = dict[str, str]
-Action = Callable[[Web, Request, Form], Awaitable[Response]]
 
 assert int(TTLS[0][0]) * _MINUTE_MS == INVITE_TTL_MS
 
@@ -112,7 +108,7 @@ def _back(form: Form) -> str:
     return f"{_HOME}?device={site}" if site.isalnum() and site.isascii() else _HOME
 
 
-_ACTIONS: Final[dict[str, Action]] = {
+ACTIONS: Final[dict[str, Action]] = {
     "invite": _invite,
     "invite-withdraw": _withdraw,
     "decide": _decide,
@@ -123,15 +119,3 @@ _ACTIONS: Final[dict[str, Action]] = {
     "vouch": _vouch,
     "retire": _retire,
 }
-
-
-def routes(web: Web) -> Sequence[BaseRoute]:
-    """Return one POST route per action."""
-    return [Route(f"{_HOME}/{name}", _route(web, action), methods=["POST"]) for name, action in _ACTIONS.items()]
-
-
-def _route(web: Web, action: Action) -> Callable[[Request], Awaitable[Response]]:
-    async def act(request: Request) -> Response:
-        return await action(web, request, await read_form(request))
-
-    return act

@@ -2,20 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Final
 
 import msgspec
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.common import LaggingView, Status
 from meshnode.control.web.display.mesh_diagram import build_diagrams, lag_of, members_of, peer_state, summary_of
 from meshnode.control.web.display.texts import asked, count, shown, span
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 
 ROWS: Final = 256  # the maximum mesh size
 LINES: Final = 12  # most warnings shown; `meshnode status` lists all
@@ -96,15 +95,11 @@ def _lagging_text(group: LaggingView) -> str:
     return f"Table {shown(group.table)} is behind {name}{far}: {_WHY.get(group.reason, group.reason)}{reporter}."
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def request_sync(request: Request) -> Response:
-        form = await read_form(request)
-        receipt = await web.operations.request_sync(form.get("peer") or None)
-        text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
-        back = "/doctor" if form.get("back") == "/doctor" else None
-        return action_response(web, request, text, back=back)
-
-    return [Route("/mesh/request-sync", request_sync, methods=["POST"])]
+async def _request_sync(web: Web, request: Request, form: Form) -> Response:
+    receipt = await web.operations.request_sync(form.get("peer") or None)
+    text = asked("everything", len(receipt.asked), sum(each.linked for each in receipt.asked))
+    back = "/doctor" if form.get("back") == "/doctor" else None
+    return action_response(web, request, text, back=back)
 
 
 PAGE: Final = Page(
@@ -113,5 +108,5 @@ PAGE: Final = Page(
     "m",
     path="/",
     fragments=(Fragment("mesh", frozenset({RefreshTrigger.TICK}), _mesh),),
-    routes=_routes,
+    actions={"request-sync": _request_sync},
 )

@@ -3,14 +3,13 @@
 from __future__ import annotations
 
 from collections import Counter
-from collections.abc import Container, Sequence
+from collections.abc import Container
 from dataclasses import dataclass
 from typing import Final
 from urllib.parse import urlencode
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.common import NoticeView, Status
 from meshnode.control.web.display import values
@@ -18,7 +17,7 @@ from meshnode.control.web.display.notice_help import NoticeHelp, help_for_notice
 from meshnode.control.web.display.pagination import paginate
 from meshnode.control.web.display.texts import count, shown
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.errors import UsageError
 
 LINES: Final = 20  # notices on a page
@@ -85,44 +84,37 @@ def _choices(kinds: Counter[str], chosen: str | None, *, everything: bool) -> li
     return [every, *((help_for_notice(name).title, address(name), name == chosen, kinds[name]) for name in common)]
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def acknowledge(request: Request) -> Response:
-        form = await read_form(request)
-        number = form.get("id", "")
-        if not (number.isascii() and number.isdigit() and len(number) < 19):
-            raise UsageError("the notice id must be a number")
-        await web.operations.acknowledge([int(number)])
-        return _respond(request, f"Notice {number} acknowledged. It will reappear if it recurs.")
+async def _acknowledge(web: Web, request: Request, form: Form) -> Response:
+    number = form.get("id", "")
+    if not (number.isascii() and number.isdigit() and len(number) < 19):
+        raise UsageError("the notice id must be a number")
+    await web.operations.acknowledge([int(number)])
+    return _respond(web, request, f"Notice {number} acknowledged. It will reappear if it recurs.")
 
-    async def acknowledge_all(request: Request) -> Response:
-        """Acknowledge the notices on all pages, except those raised since the page was rendered."""
-        form = await read_form(request)
-        until = form.get("until_ms", "")
-        until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
-        found = await web.operations.notices(kind=form.get("kind") or None)
-        seen = [each.id for each in found if each.last_ms <= until_ms]
-        done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
-        newer = len(found) - len(seen)
-        rest = f" Kept {count(newer, 'newer notice')}." if newer else ""
-        return _respond(request, f"{count(done, 'notice')} acknowledged.{rest}")
 
-    def _respond(request: Request, text: str) -> Response:
-        web.reads.invalidate()
-        web.hub.wake(RefreshTrigger.NOTICES)
-        return action_response(web, request, text, back=PATH)
+async def _acknowledge_all(web: Web, request: Request, form: Form) -> Response:
+    """Acknowledge the notices on all pages, except those raised since the page was rendered."""
+    until = form.get("until_ms", "")
+    until_ms = int(until) if until.isascii() and until.isdigit() and len(until) < 19 else 0
+    found = await web.operations.notices(kind=form.get("kind") or None)
+    seen = [each.id for each in found if each.last_ms <= until_ms]
+    done = (await web.operations.acknowledge(seen)).acknowledged if seen else 0
+    newer = len(found) - len(seen)
+    rest = f" Kept {count(newer, 'newer notice')}." if newer else ""
+    return _respond(web, request, f"{count(done, 'notice')} acknowledged.{rest}")
 
-    return [
-        Route(f"{PATH}/acknowledge", acknowledge, methods=["POST"]),
-        Route(f"{PATH}/acknowledge-all", acknowledge_all, methods=["POST"]),
-    ]
+
+def _respond(web: Web, request: Request, text: str) -> Response:
+    web.reads.invalidate()
+    web.hub.wake(RefreshTrigger.NOTICES)
+    return action_response(web, request, text, back=PATH)
 
 
 PAGE: Final = Page(
     "notices",
     "Notices",
     "n",
-    path=PATH,
     fragments=(Fragment("notices", frozenset({RefreshTrigger.NOTICES, RefreshTrigger.COARSE}), _lines),),
-    routes=_routes,
+    actions={"acknowledge": _acknowledge, "acknowledge-all": _acknowledge_all},
     count=lambda status: len(status.notices),
 )

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from typing import Any, Final
 
@@ -101,21 +100,17 @@ def _write(clock: ClockView | None, labels: SiteLabels) -> Write | None:
     return None if clock is None else Write(labels.of(clock.site), *clock.hlc, clock.event)
 
 
-def value_of(web: Web) -> Callable[[Request], Awaitable[Response]]:
-    """Return a handler that serves a full value as text or a download. `nosniff` keeps it from rendering as HTML."""
-
-    async def answer(request: Request) -> Response:
-        query = request.query_params
-        found = await web.operations.explain(query.get("table", ""), key_of(query.get("key", "")))
-        cells = {} if found is None else {each.name: each.value for each in found.columns}
-        value: Any = cells.get(query.get("column", ""), msgspec.UNSET)
-        if value is msgspec.UNSET:
-            raise NotFoundError("there is no such value")
-        if isinstance(value, bytes):
-            return download(value, "value.bin")
-        return Response(str(value).encode("utf-8", "backslashreplace"), media_type="text/plain; charset=utf-8")
-
-    return answer
+async def full_value(web: Web, request: Request) -> Response:
+    """Serve a full value as text or a download. `nosniff` keeps it from rendering as HTML."""
+    query = request.query_params
+    found = await web.operations.explain(query.get("table", ""), key_of(query.get("key", "")))
+    cells = {} if found is None else {each.name: each.value for each in found.columns}
+    value: Any = cells.get(query.get("column", ""), msgspec.UNSET)
+    if value is msgspec.UNSET:
+        raise NotFoundError("there is no such value")
+    if isinstance(value, bytes):
+        return download(value, "value.bin")
+    return Response(str(value).encode("utf-8", "backslashreplace"), media_type="text/plain; charset=utf-8")
 
 
 def download(data: bytes, name: str) -> Response:

@@ -2,17 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.control.web.display.texts import asked, count, shown
 from meshnode.control.web.display.values import address, element_id
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 from meshnode.control.web.pages import row, rows
 from meshnode.model.policy import TableClass
 
@@ -36,33 +34,26 @@ async def _tables(web: Web, _query: Query) -> Context:
     }
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def digest(request: Request) -> Response:
-        table = (await read_form(request)).get("table", "")
-        (found,) = await web.operations.digest(table)
-        text = f"Digest of {shown(table)} over {count(found.rows, 'row')}: `{found.digest}`"
-        return action_response(web, request, text, kind="info", back="/tables")
+async def _digest(web: Web, request: Request, form: Form) -> Response:
+    table = form.get("table", "")
+    (found,) = await web.operations.digest(table)
+    text = f"Digest of {shown(table)} over {count(found.rows, 'row')}: `{found.digest}`"
+    return action_response(web, request, text, kind="info", back="/tables")
 
-    async def request_sync(request: Request) -> Response:
-        table = (await read_form(request)).get("table", "")
-        receipt = await web.operations.request_sync(table=table)
-        text = asked(shown(table), len(receipt.asked), sum(each.linked for each in receipt.asked))
-        return action_response(web, request, text, back="/tables")
 
-    async def classify(request: Request) -> Response:
-        form = await read_form(request)
-        table, kind = form.get("table", ""), form.get("class", "")
-        await web.operations.classify(table, kind)
-        web.reads.invalidate()
-        text = f"{shown(table)} is now {shown(kind)}: {CLASS_DESCRIPTIONS.get(kind, '')}."
-        return action_response(web, request, text, back=address("/tables/rows", table=table))
+async def _request_sync(web: Web, request: Request, form: Form) -> Response:
+    table = form.get("table", "")
+    receipt = await web.operations.request_sync(table=table)
+    text = asked(shown(table), len(receipt.asked), sum(each.linked for each in receipt.asked))
+    return action_response(web, request, text, back="/tables")
 
-    return [
-        Route("/tables/digest", digest, methods=["POST"]),
-        Route("/tables/request-sync", request_sync, methods=["POST"]),
-        Route("/tables/classify", classify, methods=["POST"]),
-        Route("/tables/value", row.value_of(web)),
-    ]
+
+async def _classify(web: Web, request: Request, form: Form) -> Response:
+    table, kind = form.get("table", ""), form.get("class", "")
+    await web.operations.classify(table, kind)
+    web.reads.invalidate()
+    text = f"{shown(table)} is now {shown(kind)}: {CLASS_DESCRIPTIONS.get(kind, '')}."
+    return action_response(web, request, text, back=address("/tables/rows", table=table))
 
 
 PAGE: Final = Page(
@@ -70,6 +61,7 @@ PAGE: Final = Page(
     "Tables",
     "t",
     fragments=(Fragment("tables", frozenset({RefreshTrigger.CHANGES, RefreshTrigger.TICK}), _tables),),
-    routes=_routes,
+    actions={"digest": _digest, "request-sync": _request_sync, "classify": _classify},
+    resources={"/tables/value": row.full_value},
 )
 PARTS: Final = (rows.page([(each.value, CLASS_DESCRIPTIONS[each.value]) for each in TableClass]), row.PAGE)
