@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 
 import h11
 
@@ -64,10 +65,8 @@ class Exchange:
     async def close(self) -> None:
         """Close the connection."""
         self._writer.close()
-        try:
+        with suppress(OSError):  # the server closed first
             await self._writer.wait_closed()
-        except OSError:
-            return  # the server closed first
 
     def _send(self, event: h11.Request | h11.Data | h11.EndOfMessage) -> None:
         self._writer.write(self._http.send(event) or b"")

@@ -6,7 +6,7 @@ Each object has one writing thread. Readers on other threads see valid numbers, 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from itertools import accumulate
 from typing import Final, TypeAlias
 
@@ -55,9 +55,3 @@ class Histogram:
     def read(self) -> tuple[list[int], float]:
         """Return the cumulative bucket counts, ending with the total count, and the sum of all measurements."""
         return list(accumulate(self._counts[:])), self._sum
-
-
-def merged(counts: Counts, found: Mapping[Labels, int]) -> None:
-    """Add the counters in `found` to `counts`."""
-    for labels, number in found.items():
-        counts.add(*labels, number=number)

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping
 
-from meshnode.codec.cose import Envelope, check_signature
+from meshnode.codec.cose import Envelope, check_envelope
 from meshnode.errors import EnvelopeError
 from meshnode.model.membership import Membership, evaluate_membership
 from meshnode.model.record import AUTHORITY, Record, Retirement, parse_record_untrusted, split_record_untrusted
@@ -71,11 +71,8 @@ def _read_untrusted(data: bytes) -> tuple[Envelope, Record] | None:
 
 
 def _has_valid_signature(envelope: Envelope, mesh_id: bytes, membership: Membership) -> bool:
-    public_key = membership.key_of(envelope.kid)
-    if public_key is None:
-        return False
     try:
-        check_signature(envelope, mesh_id, public_key)
+        check_envelope(envelope, external_aad=mesh_id, key_of=membership.key_of)
     except EnvelopeError:
         return False
     return True

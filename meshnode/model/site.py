@@ -9,7 +9,6 @@ from meshnode.codec.digest import blake3_256, derive_key
 from meshnode.errors import IdentityError
 
 SITE_BYTES = 16
-MESH_ID_BYTES = 16
 MESH_TAG_BYTES = 8
 _DATABASE_CONTEXT = "meshnode 2026 database key v1"
 _TAG_CONTEXT = "meshnode 2026 mesh tag v1"

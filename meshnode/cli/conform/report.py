@@ -12,25 +12,16 @@ FAILURES_SHOWN = 100  # per file; the rest are only counted
 _SHOWN_CHARACTERS = 120  # per value in a failure message
 
 
-class FileResult(msgspec.Struct, frozen=True):
-    """The result of one vector file."""
-
-    passed: int
-    failed: int
-    failures: list[str]
-
-
 class CaseFailedError(Exception):
     """A result differs from its vector."""
 
 
-class Report:
-    """Collects the cases of one file. An exception fails its case, and the run continues."""
+class Report(msgspec.Struct):
+    """The result of one vector file. An exception fails its case, and the run continues."""
 
-    def __init__(self) -> None:
-        self._passed = 0
-        self._failed = 0
-        self._failures: list[str] = []
+    passed: int = 0
+    failed: int = 0
+    failures: list[str] = []
 
     @contextmanager
     def case(self, name: str) -> Iterator[None]:
@@ -42,17 +33,13 @@ class Report:
         except Exception as error:  # unexpected exceptions are what vectors exist to find
             self.fail(f"{name}: {type(error).__name__}: {error}")
         else:
-            self._passed += 1
+            self.passed += 1
 
     def fail(self, text: str) -> None:
         """Count one failure."""
-        self._failed += 1
-        if len(self._failures) < FAILURES_SHOWN:
-            self._failures.append(text)
-
-    def result(self) -> FileResult:
-        """Return the result so far."""
-        return FileResult(self._passed, self._failed, list(self._failures))
+        self.failed += 1
+        if len(self.failures) < FAILURES_SHOWN:
+            self.failures.append(text)
 
 
 def expect(what: str, found: Any, wanted: Any) -> None:

@@ -53,9 +53,9 @@ class DemoDevice:
             raise StoreError(f"`meshnode {arguments[0]}` failed on {self.name}: {err.decode(errors='replace').strip()}")
         return out.decode()
 
-    async def command_json(self, *arguments: str, stdin: str = "") -> object:
+    async def command_json(self, *arguments: str) -> object:
         """Run a command with `--output json` and return the parsed result."""
-        return json.loads(await self.run_command(*arguments, "--output", "json", stdin=stdin))
+        return json.loads(await self.run_command(*arguments, "--output", "json"))
 
     async def start(self) -> None:
         """Run `meshnode up` and return once it answers."""

@@ -12,8 +12,7 @@ from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.common import Status, TableView
-from meshnode.api.views.members import MemberView
+from meshnode.api.views.common import Status
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.invites import Invites
@@ -48,7 +47,7 @@ class CachedQuery(Generic[T]):
         self._lock = asyncio.Lock()
         self._kept: tuple[float, T] | None = None  # (expiry time, result)
 
-    async def now(self) -> T:
+    async def __call__(self) -> T:
         """Return the cached result, refreshing it if it has expired."""
         async with self._lock:
             began_s = self._now_s()
@@ -70,19 +69,11 @@ class SharedReads:
         self._operations = operations
         self._now_s = now_s
         self._lock = asyncio.Lock()
-        self._status = CachedQuery(operations.status, now_s)
-        self._tables = CachedQuery(operations.tables, now_s)
-        self._members = CachedQuery(operations.members, now_s)
+        self.status = CachedQuery(operations.status, now_s)
+        self.tables = CachedQuery(operations.tables, now_s)
+        self.members = CachedQuery(operations.members, now_s)
         self._throughput = Throughput()
         self._arrivals = EventCounter()
-
-    async def status(self) -> Status:
-        """Return the node's status."""
-        return await self._status.now()
-
-    async def tables(self) -> list[TableView]:
-        """Return the registered tables."""
-        return await self._tables.now()
 
     def came(self, newest: int) -> int:
         """Return how many events arrived recently, given the newest log position."""
@@ -90,13 +81,9 @@ class SharedReads:
 
     def invalidate(self) -> None:
         """Discard the cached results after an action."""
-        self._status.invalidate()
-        self._tables.invalidate()
-        self._members.invalidate()
-
-    async def members(self) -> list[MemberView]:
-        """Return current and retired members."""
-        return await self._members.now()
+        self.status.invalidate()
+        self.tables.invalidate()
+        self.members.invalidate()
 
     async def throughput(self) -> Throughput:
         """Return each connection's traffic rate between the last two samples."""

@@ -252,13 +252,10 @@ class DialPlan:
         # A duplicate is not a failure, because the other link is or was alive (profile §7.5).
         target.failures += code is not CloseCode.DUPLICATE
         lasting = code in PERSISTENT_FAILURES
-        base, cap = self._bounds(lasting)
+        policy = self._policy
+        base, cap = (policy.lasting_s, policy.lasting_cap_s) if lasting else (policy.base_s, policy.cap_s)
         bound = min(cap, base * 2.0 ** min(max(target.failures - 1, 0), 16))
         target.due = now + bound * (0.5 + self._random() / 2 if lasting else self._random())
-
-    def _bounds(self, lasting: bool) -> tuple[float, float]:
-        policy = self._policy
-        return (policy.lasting_s, policy.lasting_cap_s) if lasting else (policy.base_s, policy.cap_s)
 
     # --- scheduling
 

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Coroutine
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -25,6 +25,7 @@ from meshnode.features.pairing.nearby_handshake import (
 )
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.features.pairing.pairing_jobs import PairingJobs
+from meshnode.features.replication.network import Network
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import short_text, site_text
@@ -37,24 +38,10 @@ from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Part
 logger = logging.getLogger("meshnode.nearby")
 
 
-class Around(Protocol):
-    """The part of the node's network that nearby pairing uses."""
-
-    @property
-    def port(self) -> int:
-        """The node's `ssp/1` port."""
-
-    def announce_nearby(self, port: int) -> str:
-        """Announce the pairing port over mDNS, or stop if it is 0. Return `on`, or why announcing is impossible."""
-
-    async def joined(self) -> None:
-        """Handle a newly stored vouch."""
-
-
 class PairingMode:
     """One period of being open to pairing. `changed` is called whenever `view` changes."""
 
-    def __init__(self, settings: NetworkSettings, founder: bytes, network: Around, storage: Storage) -> None:
+    def __init__(self, settings: NetworkSettings, founder: bytes, network: Network, storage: Storage) -> None:
         self.view = NearbyView(state="closed")
         self._settings = settings
         self._founder = founder

@@ -10,13 +10,16 @@ from __future__ import annotations
 from collections import deque
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Final, NamedTuple
+from itertools import islice
+from typing import Any, Final, NamedTuple, TypeVar
 
 from meshnode.errors import ProtocolError
 from meshnode.limits import COMPARE_NAMED, COMPARE_NAMES_BYTES, COMPARED_BYTES, COMPARED_ITEMS, COMPARED_RANGES
 from meshnode.wire import comparison
 from meshnode.wire.comparison import ITEM_BYTES, Name, Range, TableTotals, name_bytes
 from meshnode.wire.range_tree import DEPTH, subranges, unpack_totals
+
+T = TypeVar("T")
 
 LISTED: Final = 32  # a range with up to this many items on both sides together is listed, not subdivided
 
@@ -76,17 +79,17 @@ class RangeSearch:
         if self._tables is not None:
             return _both(comparison.TABLES, self._tables)
         if self._ranges:
-            return _both(comparison.RANGES, [self._ranges[at] for at in range(min(len(self._ranges), COMPARED_RANGES))])
+            return _both(comparison.RANGES, islice(self._ranges, COMPARED_RANGES))
         if self._lists:
-            return _both(comparison.ITEMS, self._fitting())
+            return _both(comparison.ITEMS, _fitting(self._lists))
         if any(self._unnamed):
-            return Step(*(Query(comparison.NAMES, _first(each)) for each in self._unnamed))
+            return Step(*(Query(comparison.NAMES, tuple(islice(each, COMPARED_RANGES))) for each in self._unnamed))
         if any(self._unexplained):
             # Each is asked why it does not have what the other named.
             ours, theirs = self._unexplained
             return Step(
-                Query(comparison.WHY, self._named(self.theirs, theirs)),
-                Query(comparison.WHY, self._named(self.ours, ours)),
+                Query(comparison.WHY, _fitting_names(self.theirs, theirs)),
+                Query(comparison.WHY, _fitting_names(self.ours, ours)),
             )
         if any(self._again):
             return Step(*(Query(comparison.AGAIN, tuple(each[:COMPARED_RANGES])) for each in self._again))
@@ -100,30 +103,6 @@ class RangeSearch:
     @property
     def _sides(self) -> tuple[OneSidedItems, OneSidedItems]:
         return self.ours, self.theirs
-
-    def _fitting(self) -> list[Range]:
-        """Return as many ranges as can be listed in one response, and at least one."""
-        chosen: list[Range] = []
-        size = 0
-        for wanted, listed in self._lists:
-            size += listed
-            if chosen and (size > COMPARED_BYTES or len(chosen) == COMPARED_RANGES):
-                break
-            chosen.append(wanted)
-        return chosen
-
-    def _named(self, side: OneSidedItems, waiting: deque[bytes]) -> tuple[Name, ...]:
-        """Return as many names as fit in one request, and at least one."""
-        chosen: list[Name] = []
-        size = 0
-        for item in waiting:
-            name = side.names[item]
-            assert name is not None
-            size += name_bytes(name)
-            if chosen and (size > COMPARED_BYTES or len(chosen) == COMPARED_RANGES):
-                break
-            chosen.append(name)
-        return tuple(chosen)
 
     # --- Answers.
 
@@ -156,7 +135,10 @@ class RangeSearch:
     def _take_tables(self, own: tuple[TableTotals, ...], theirs: tuple[TableTotals, ...]) -> None:
         self._tables, self.own_totals, self.their_totals = None, own, theirs
         differing = {
-            at for one, other in zip(own, theirs, strict=True) for at in comparison.SETS if _differ(one, other, at)
+            at
+            for one, other in zip(own, theirs, strict=True)
+            for at in comparison.SETS
+            if one.sets[at] != other.sets[at]
         }
         self._ranges.extend(Range(each, 0, 0) for each in sorted(differing))
 
@@ -202,12 +184,21 @@ def _both(what: str, of: Iterable[Any]) -> Step:
     return Step(asked, asked)
 
 
-def _first(waiting: deque[bytes]) -> tuple[bytes, ...]:
-    return tuple(waiting[at] for at in range(min(len(waiting), COMPARED_RANGES)))
+def _fitting(sized: Iterable[tuple[T, int]]) -> tuple[T, ...]:
+    """Return as many entries as fit in one frame, and at least one. Each comes with its size in bytes."""
+    chosen: list[T] = []
+    total = 0
+    for entry, size in islice(sized, COMPARED_RANGES):
+        total += size
+        if chosen and total > COMPARED_BYTES:
+            break
+        chosen.append(entry)
+    return tuple(chosen)
 
 
-def _differ(one: TableTotals, other: TableTotals, at: int) -> bool:
-    return one.sets[at] != other.sets[at]
+def _fitting_names(side: OneSidedItems, items: Iterable[bytes]) -> tuple[Name, ...]:
+    names = (side.names[item] for item in items)
+    return _fitting((name, name_bytes(name)) for name in names if name is not None)
 
 
 def _unpacked(packed: bytes) -> dict[bytes, None]:

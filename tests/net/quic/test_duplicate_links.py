@@ -13,8 +13,8 @@ from meshnode.codec.framing import frame
 from meshnode.errors import CloseCode, TransportError
 from meshnode.model.hlc import ZERO
 from meshnode.model.site import SiteKey
-from meshnode.net.quic.duplicate_links import Keep, decide
 from meshnode.net.quic.endpoint import Link
+from meshnode.net.quic.link_registry import Keep, decide
 from meshnode.wire.frames import Hello, encode_frame
 
 HELLO = Hello(bytes(16), "", "", bytes(16), bytes(8), 0, ZERO, (), (), None, {})

@@ -12,7 +12,7 @@ from importlib import import_module
 from pathlib import Path
 from typing import Any
 
-from meshnode.cli.conform.report import FileResult, Report
+from meshnode.cli.conform.report import Report
 from meshnode.cli.output import json_line, print_table, printable
 from meshnode.errors import UsageError, unreadable_file
 
@@ -51,7 +51,7 @@ def run(options: argparse.Namespace) -> int:
     return 1 if any(each.failed for each in results.values()) else 0
 
 
-def run_folder(folder: Path) -> dict[str, FileResult]:
+def run_folder(folder: Path) -> dict[str, Report]:
     """Run every .json file in a folder and return the results by name. Raises UsageError if there are none."""
     try:
         files = sorted(file for file in folder.iterdir() if file.suffix == ".json")
@@ -62,12 +62,12 @@ def run_folder(folder: Path) -> dict[str, FileResult]:
     return {file.name: run_file(file) for file in files}
 
 
-def run_file(file: Path) -> FileResult:
+def run_file(file: Path) -> Report:
     """Run one vector file."""
     report = Report()
     if file.name not in _RUNNERS:
         report.fail(f"no runner for this file; supported files: {', '.join(_RUNNERS)}")
-        return report.result()
+        return report
     module, name = _RUNNERS[file.name]
     runner: Runner = getattr(import_module(f"meshnode.cli.conform.{module}"), name)
     try:
@@ -75,4 +75,4 @@ def run_file(file: Path) -> FileResult:
         runner(vectors, report)
     except (OSError, ValueError, LookupError, TypeError, AttributeError, RecursionError) as error:
         report.fail(f"invalid vector file: {type(error).__name__}: {error}")
-    return report.result()
+    return report
