@@ -45,7 +45,7 @@ SCENARIOS: Final = (
 )
 _OF_A_PAIR: Final = frozenset({"start", "catch-up", "live", "growth"})
 
-Say = Callable[[str], None]
+ProgressCallback = Callable[[str], None]
 """Receives a progress message."""
 
 
@@ -68,9 +68,9 @@ def select_scenarios(only: Collection[str]) -> frozenset[str]:
     return frozenset(only or SCENARIOS)
 
 
-async def measure(plan: Plan, only: Collection[str], folder: Path, say: Say) -> Figures:
+async def measure(plan: Plan, only: Collection[str], folder: Path, on_progress: ProgressCallback) -> Figures:
     """Run the scenarios, with temporary files in the existing `folder`. Raises MeshError if one fails."""
-    return await _Run(plan, select_scenarios(only), folder, say).all()
+    return await _Run(plan, select_scenarios(only), folder, on_progress).all()
 
 
 @dataclass(slots=True)
@@ -88,7 +88,7 @@ class _Run:
     plan: Plan
     wanted: frozenset[str]
     folder: Path
-    say: Say
+    on_progress: ProgressCallback
     begun: float = field(default_factory=time.perf_counter)
 
     async def all(self) -> Figures:
@@ -157,6 +157,6 @@ class _Run:
         """Announce a round and yield its temporary folder."""
         await asyncio.sleep(0)  # allow cancellation between rounds
         which = f", round {number + 1} of {self.plan.rounds}" if self.plan.rounds > 1 else ""
-        self.say(f"{time.perf_counter() - self.begun:6.1f} s  {name}{which}")
+        self.on_progress(f"{time.perf_counter() - self.begun:6.1f} s  {name}{which}")
         with tempfile.TemporaryDirectory(dir=self.folder, ignore_cleanup_errors=True) as folder:
             yield Path(folder)

@@ -235,8 +235,8 @@ class Home:
         """Remove temporary files left by a killed process, which may contain keys. The caller must hold the lock."""
         whole = (self.site_key_path, self.recovery_key_path, self.renewed_key_path, self.config_path, self.moved_path)
         for path in (*whole, self.unfinished_path, self.incarnation_path, self.port_path, self.manifest_path):
-            for draft in leftover_temp_files(path):
-                draft.unlink(missing_ok=True)
+            for temporary in leftover_temp_files(path):
+                temporary.unlink(missing_ok=True)
 
     def finish(self) -> None:
         """Mark the initialization as complete."""

@@ -27,7 +27,7 @@ class Holder(msgspec.Struct, frozen=True):
     """The process that holds the lock, as recorded in the lock file."""
 
     pid: int
-    verb: str
+    verb: str  # the command; this name is stored in the lock file
     since_ms: int
 
     @property
@@ -58,7 +58,7 @@ class HomeLock:
         self.release()
 
 
-def try_lock(path: Path, verb: str) -> HomeLock | None:
+def try_lock(path: Path, command: str) -> HomeLock | None:
     """Take the lock, or return None if it is held."""
     try:
         descriptor = os.open(path, os.O_RDWR | os.O_CREAT, 0o600)
@@ -69,7 +69,7 @@ def try_lock(path: Path, verb: str) -> HomeLock | None:
     except OSError:
         os.close(descriptor)
         return None
-    holder = Holder(pid=os.getpid(), verb=verb, since_ms=time.time_ns() // 1_000_000)
+    holder = Holder(pid=os.getpid(), verb=command, since_ms=time.time_ns() // 1_000_000)
     with suppress(OSError):  # on a full disk the lock still works, without naming its holder
         os.ftruncate(descriptor, 0)
         os.write(descriptor, msgspec.json.encode(holder))
@@ -86,7 +86,7 @@ def holder_of(path: Path) -> Holder | None:
 
 
 async def acquire_lock_or(
-    path: Path, verb: str, instead: Callable[[], Awaitable[T | None]], *, wait_s: float = LOCK_WAIT_S
+    path: Path, command: str, instead: Callable[[], Awaitable[T | None]], *, wait_s: float = LOCK_WAIT_S
 ) -> HomeLock | T:
     """Wait for the lock or a result from `instead`, such as a running node. Raises BusyError after `wait_s`."""
     loop = asyncio.get_running_loop()
@@ -95,7 +95,7 @@ async def acquire_lock_or(
         found = await instead()
         if found is not None:
             return found
-        lock = try_lock(path, verb)
+        lock = try_lock(path, command)
         if lock is not None:
             return lock
         if loop.time() >= end:
@@ -103,13 +103,13 @@ async def acquire_lock_or(
         await asyncio.sleep(LOCK_POLL_S)
 
 
-async def acquire_lock(path: Path, verb: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
+async def acquire_lock(path: Path, command: str, *, wait_s: float = LOCK_WAIT_S) -> HomeLock:
     """Wait for the lock. Raises BusyError naming its holder after `wait_s`."""
 
     async def nothing() -> None:
         return None
 
-    lock: HomeLock | None = await acquire_lock_or(path, verb, nothing, wait_s=wait_s)
+    lock: HomeLock | None = await acquire_lock_or(path, command, nothing, wait_s=wait_s)
     assert lock is not None
     return lock
 

@@ -27,27 +27,27 @@ class OutputFile:
         if os.path.exists(path) and not os.path.isfile(path):  # the file would take its place
             raise UsageError(f"{path} is a pipe or a device: name a file")
         try:
-            self._draft = TempFile(path.parent)
+            self._temporary = TempFile(path.parent)
         except OSError as error:
             raise self._failed(error) from error
 
     def write(self, data: bytes) -> None:
         """Append bytes."""
         try:
-            self._draft.file.write(data)
+            self._temporary.file.write(data)
         except OSError as error:
             raise self._failed(error) from error
         self.size += len(data)
 
-    def commit(self, verify: Callable[[Path], None] = lambda _draft: None) -> None:
+    def commit(self, verify: Callable[[Path], None] = lambda _temporary: None) -> None:
         """Sync the file, let `verify` read it, and give it its final name."""
-        file = self._draft.file
+        file = self._temporary.file
         try:
             file.flush()
             os.fsync(file.fileno())
             if os.name != "posix":
                 file.close()  # on POSIX its lock keeps it from being removed as abandoned
-            verify(self._draft.path)
+            verify(self._temporary.path)
             self._rename()
             sync_folder(self.path.parent)
         except OSError as error:
@@ -55,19 +55,19 @@ class OutputFile:
 
     def close(self) -> None:
         """Remove the temporary file."""
-        self._draft.discard()
+        self._temporary.discard()
 
     def _rename(self) -> None:
-        draft = self._draft.path
+        temporary = self._temporary.path
         if self._force:
-            draft.replace(self.path)
+            temporary.replace(self.path)
             return
         try:
-            os.link(draft, self.path)  # unlike a rename, this never overwrites
+            os.link(temporary, self.path)  # unlike a rename, this never overwrites
         except OSError:  # FAT has no hard links
             if os.path.lexists(self.path):
                 raise _exists(self.path) from None
-            draft.replace(self.path)
+            temporary.replace(self.path)
 
     def _failed(self, error: OSError) -> UsageError:
         return UsageError(f"cannot write {self.path}: {reason_of(error)}")

@@ -70,14 +70,14 @@ class Passphrase:
             found = unseal(said)
             if found is not None or self._say is not None:
                 return self._opened(path, found, said)
-        stored, trouble = _from_keyring(entry) if entry is not None else (None, "")
+        stored, problem = _from_keyring(entry) if entry is not None else (None, "")
         found = None if stored is None else unseal(stored)
         if stored is not None and found is not None:
             return self._opened(path, found, stored)
         answer = self._ask(f"Passphrase of {path}: ")
         if answer is None:
             raise passphrase_required_error(
-                path, trouble, "--passphrase-fd", " (in Python, `Home(folder, passphrase=…)`)"
+                path, problem, "--passphrase-fd", " (in Python, `Home(folder, passphrase=…)`)"
             )
         passphrase = normalize_passphrase(answer)
         return self._opened(path, unseal(passphrase), passphrase)
@@ -89,10 +89,10 @@ class Passphrase:
         return found
 
 
-def passphrase_required_error(path: Path, trouble: str, flag: str, otherwise: str = "") -> LockedError:
+def passphrase_required_error(path: Path, problem: str, flag: str, otherwise: str = "") -> LockedError:
     """Build the error for a protected file when prompting is not possible."""
     return LockedError(
-        f"{path} needs a passphrase{trouble}; run this in a terminal, or pass `{flag} N` to read it from an open file "
+        f"{path} needs a passphrase{problem}; run this in a terminal, or pass `{flag} N` to read it from an open file "
         f"descriptor{otherwise}"
     )
 

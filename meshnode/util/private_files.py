@@ -20,20 +20,20 @@ def write_private(path: Path, data: bytes, *, ready: Callable[[], None] = lambda
 
     `ready` is called just before the rename. If it raises, nothing is changed.
     """
-    draft = path.with_name(f".{path.name}.{os.getpid()}")
+    temporary = path.with_name(f".{path.name}.{os.getpid()}")
     try:
-        draft.unlink(missing_ok=True)
-        descriptor = os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
+        temporary.unlink(missing_ok=True)
+        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600)
         with os.fdopen(descriptor, "wb") as file:
             file.write(data)
             file.flush()
             os.fsync(file.fileno())
         ready()
-        draft.replace(path)
+        temporary.replace(path)
         sync_folder(path.parent)
     except BaseException as error:
         with suppress(OSError):
-            draft.unlink(missing_ok=True)
+            temporary.unlink(missing_ok=True)
         if isinstance(error, OSError):
             raise ConfigError(f"cannot write {path}: {reason_of(error)}") from error
         raise

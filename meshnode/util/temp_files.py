@@ -13,7 +13,7 @@ from pathlib import Path
 from typing import Final
 
 _PREFIX: Final = ".meshnode-draft."
-_DRAFT: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
+_TEMP_NAME: Final = re.compile(r"\.meshnode-draft\.[0-9a-f]{16}")
 _TRIES: Final = 8  # another process may remove a new file before it is locked
 
 
@@ -43,7 +43,7 @@ def _sweep(folder: Path) -> None:
     """Remove abandoned temporary files."""
     with suppress(OSError):
         for entry in os.scandir(folder):
-            if _DRAFT.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
+            if _TEMP_NAME.fullmatch(entry.name) and entry.is_file(follow_symlinks=False):
                 _remove_if_abandoned(Path(entry.path))
 
 

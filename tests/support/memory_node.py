@@ -202,16 +202,18 @@ class MemoryNode:
         return config_view("config.toml", self.force, SITE)
 
     async def set_config(self, values: Mapping[str, Any]) -> ConfigReceipt:
-        return await self._say(with_settings(self.force.said.config, values))
+        return await self._say(with_settings(self.force.loaded.config, values))
 
     async def apply_config(self, text: str) -> ConfigReceipt:
         return await self._say(parse_config(text))
 
     async def reload(self) -> ReloadView:
-        return ReloadView(site=SITE, digest=config_digest(self.force.said.config), restart_required=self.force.pending)
+        return ReloadView(
+            site=SITE, digest=config_digest(self.force.loaded.config), restart_required=self.force.pending
+        )
 
     async def _say(self, config: Config) -> ConfigReceipt:
-        done = FileChange(self.force.said.config, ParsedConfig(config))
+        done = FileChange(self.force.loaded.config, ParsedConfig(config))
         self.force, _ = self.force.with_file_config(done.after)
         return receipt_of(done, await self.reload())
 

@@ -45,7 +45,7 @@ class DoctorRunner:
         self._hub = hub
         self._now_ms = now_ms
         self._run: asyncio.Task[None] | None = None
-        self.looked: dict[str, CheckResult] = {}
+        self.results: dict[str, CheckResult] = {}
         self.wanted: tuple[str, ...] = ()  # the checks of the current or last run
         self.done = 0  # how many of them have finished
 
@@ -73,15 +73,15 @@ class DoctorRunner:
         if self.running:
             return False
         self.wanted, self.done = wanted, 0
-        self._run = asyncio.create_task(self._look(wanted), name="meshnode-dashboard-doctor")
+        self._run = asyncio.create_task(self._run_checks(wanted), name="meshnode-dashboard-doctor")
         self._hub.wake(RefreshTrigger.CHECKS)
         return True
 
-    async def _look(self, names: Sequence[str]) -> None:
+    async def _run_checks(self, names: Sequence[str]) -> None:
         for name in names:
             if self._hub.stopping.is_set():
                 return
-            self.looked[name] = CheckResult(name, await self._findings(name), self._now_ms())
+            self.results[name] = CheckResult(name, await self._findings(name), self._now_ms())
             self.done += 1
             self._hub.wake(RefreshTrigger.CHECKS)
             await asyncio.sleep(0)

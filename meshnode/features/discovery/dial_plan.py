@@ -294,17 +294,17 @@ class DialPlan:
         """Summarize links and attempts once for all targets, since up to 256 are checked on every change."""
         taken = set(self._linked)
         fixed, others = set[Address](), set[Address]()
-        unheard = 0
+        unannounced = 0
         for name, target in self._targets.items():
             if target.active_attempts and not self._likely_online(name, target):
-                unheard += target.active_attempts
+                unannounced += target.active_attempts
             if target.dialing:
                 site = self._site_at(name)
                 taken |= set() if site is None else {site}
                 (fixed if target.fixed else others).update(target.addresses())
         scarce = self._max_links < sum(isinstance(name, bytes) for name in self._targets)
         nearest = ring_neighbours(self._own_site, taken)
-        full = unheard >= self._policy.unheard_at_once
+        full = unannounced >= self._policy.unannounced_at_once
         return _Occupancy(frozenset(taken), nearest, frozenset(fixed), frozenset(others), scarce, full)
 
     def _in_order(self, now: float, usage: _Occupancy) -> list[bytes | Address]:

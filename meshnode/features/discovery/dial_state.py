@@ -61,7 +61,7 @@ class DialPolicy:
     settled_s: float = 10.0  # a link that ends sooner than this counts as a failure
     news_s: float = 1.0  # minimum interval between attempts, against floods of announcements
     at_once: int = 16  # concurrent attempts; stays within peers' handshake limits
-    unheard_at_once: int = 8  # the share for unannounced members, so that offline members do not delay others
+    unannounced_at_once: int = 8  # the share for unannounced members, so that offline members do not delay others
 
 
 @dataclass(frozen=True, slots=True)

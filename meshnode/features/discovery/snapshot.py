@@ -47,7 +47,7 @@ class MeshKeys:
     key_of: Callable[[bytes], bytes | None]
 
 
-STRANGER = MeshKeys(NO_MESH, b"", lambda _site: None)
+NO_MESH_KEYS = MeshKeys(NO_MESH, b"", lambda _site: None)
 
 
 def state_of(discovery: Discovery | None) -> str:
@@ -70,7 +70,7 @@ def snapshot_discovery(discovery: Discovery, deaf: str = "") -> DiscoverySnapsho
     )
 
 
-async def browse_once(config: Config, seconds: float, mesh: MeshKeys = STRANGER) -> DiscoverySnapshot:
+async def browse_once(config: Config, seconds: float, mesh: MeshKeys = NO_MESH_KEYS) -> DiscoverySnapshot:
     """Browse for `seconds` without announcing. Sends nothing if mDNS is disabled."""
     if not config.mdns_enabled:
         return DiscoverySnapshot(OFF, select_interfaces(config), deaf=MDNS_OFF)
@@ -79,7 +79,7 @@ async def browse_once(config: Config, seconds: float, mesh: MeshKeys = STRANGER)
         open_attestation=attestation_opener(mesh.mesh_id, mesh.key_of),
         scan=lambda: select_interfaces(config),
         guard=make_wifi_guard(config),
-        own=None if mesh is STRANGER else (mesh.own_site, mesh_tag(mesh.mesh_id)),
+        own=None if mesh is NO_MESH_KEYS else (mesh.own_site, mesh_tag(mesh.mesh_id)),
     )
     async with discovery.running():
         await asyncio.sleep(seconds)

@@ -44,7 +44,7 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
     secret = home.passphrase.said() if protected else normalize_passphrase(passphrase or "")
     assert secret is not None
     copy = home.path / f"{COPY}{os.getpid()}"
-    draft = file.with_name(f".{file.name}.{os.getpid()}")
+    temporary = file.with_name(f".{file.name}.{os.getpid()}")
     try:
         _copy_database(home, key, copy)
         files = {archive.SITE_KEY: private_to_cose(key.seed)}
@@ -56,12 +56,12 @@ def export_device(home: Home, file: Path, passphrase: str | None) -> MovedView:
         manifest = archive.Manifest(site=site_text(key.site), protected=protected, parts=parts)
         with copy.open("rb") as stream:
             content = chain(files.values(), archive.chunks_of(stream))
-            _write(draft, archive.encode_archive(archive.EXPORT, manifest, content, secret))
-        _rename(home, draft, file)
+            _write(temporary, archive.encode_archive(archive.EXPORT, manifest, content, secret))
+        _rename(home, temporary, file)
     except OSError as error:
         raise UsageError(f"cannot write {file}, so the device was not moved: {reason_of(error)}") from error
     finally:
-        draft.unlink(missing_ok=True)
+        temporary.unlink(missing_ok=True)
         copy.unlink(missing_ok=True)
     return _view(home, key, file)
 
@@ -96,18 +96,19 @@ def _view(home: Home, key: SiteKey, file: Path) -> MovedView:
     )
 
 
-def _rename(home: Home, draft: Path, file: Path) -> None:
+def _rename(home: Home, temporary: Path, file: Path) -> None:
     """Commit the move. The home is marked first, so that the device is never active in both places."""
     try:
         mark_moved(
-            home, MoveMarker(file=str(file), draft=str(draft), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}")
+            home,
+            MoveMarker(file=str(file), draft=str(temporary), day=f"{datetime.now(UTC).astimezone():%Y-%m-%d %H:%M}"),
         )
-        draft.rename(file)
+        temporary.rename(file)
     except BaseException:
         if not file.exists():
             clear_move_marker(home)
         raise
-    with suppress(OSError):  # if a power cut undoes the rename, the draft shows that the device did not move
+    with suppress(OSError):  # if a power cut undoes the rename, the temporary file shows that the device did not move
         sync_folder(file.parent)
 
 
@@ -119,9 +120,9 @@ def _copy_database(home: Home, key: SiteKey, copy: Path) -> None:
     take_snapshot(file, copy)
 
 
-def _write(draft: Path, chunks: Iterator[bytes]) -> None:
-    with open(os.open(draft, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+def _write(temporary: Path, chunks: Iterator[bytes]) -> None:
+    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
         file.writelines(chunks)
         file.flush()
         os.fsync(file.fileno())
-    sync_folder(draft.parent)  # after a crash, the draft's presence shows that the device did not move
+    sync_folder(temporary.parent)  # after a crash, the temporary file's presence shows that the device did not move

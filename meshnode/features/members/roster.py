@@ -18,8 +18,8 @@ from meshnode.store.sqlite.database import Tx
 
 def member_views(mesh: MeshSnapshot) -> list[MemberView]:
     """List all members: authorities by seniority, then others by join time, then retired devices."""
-    standing = authorities(mesh.membership)
-    ranks = {each.site: number for number, each in enumerate(standing, 1)}
+    active = authorities(mesh.membership)
+    ranks = {each.site: number for number, each in enumerate(active, 1)}
     retirements, kept = _retirements(mesh.tx, mesh.membership), peers.addresses(mesh.tx)
     views = [
         _view(mesh, each, ranks.get(each.site), retirements.get(each.site), kept.get(each.site, []))
@@ -37,14 +37,14 @@ def membership_warnings(home: Home, membership: Membership, own: bytes) -> list[
         warnings.append(
             f"the recovery key is still on this device: move {home.recovery_key_path} to a safe place elsewhere"
         )
-    standing = authorities(membership)
-    if not standing:
+    active = authorities(membership)
+    if not active:
         warnings.append(
             "no device can add or retire members: appoint one with `meshnode role SITE authority --recovery FILE`"
         )
-    elif len(standing) == 1:
+    elif len(active) == 1:
         warnings.append(
-            f"{site_label(membership, standing[0].site)} is the only device that can add or retire members: run "
+            f"{site_label(membership, active[0].site)} is the only device that can add or retire members: run "
             "`meshnode role SITE authority` there to appoint another"
         )
     return warnings

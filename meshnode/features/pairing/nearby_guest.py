@@ -70,7 +70,7 @@ class Nearby:
         self._seen.pop(site, None)
 
     @property
-    def trouble(self) -> str:
+    def problem(self) -> str:
         """The reason why discovery may miss devices, if any."""
         return self._off or self._discovery.state.reason
 
@@ -101,7 +101,7 @@ class Nearby:
 
     def _not_found_message(self, named: str) -> str:
         open_now = ", ".join(repr(each.name) for each in self.devices())
-        seen = f" (open: {open_now})" if open_now else f" ({self.trouble})" if self.trouble else ""
+        seen = f" (open: {open_now})" if open_now else f" ({self.problem})" if self.problem else ""
         return (
             f"no device named {quoted(named)} is open to pairing on this network{seen}: run `meshnode nearby --open` "
             "on it"
@@ -112,7 +112,7 @@ async def nearby_devices(config: Config, seconds: float) -> tuple[list[NearbyDev
     """Browse for `seconds`. Return the open devices, and any reason why some may be missing."""
     async with Nearby.looking(config) as nearby:
         await asyncio.sleep(seconds)
-        return nearby.devices(), nearby.trouble
+        return nearby.devices(), nearby.problem
 
 
 async def pair_nearby(

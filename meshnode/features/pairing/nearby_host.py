@@ -49,7 +49,7 @@ class PairingMode:
         self._jobs = PairingJobs(storage)
         self._changed = storage.changed.ring
         self._endpoint: Endpoint | None = None
-        self._visits: set[asyncio.Task[None]] = set()  # bounded by the endpoint's handshake limit, plus the expiry task
+        self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
         self._compared = False  # a guest has claimed the comparison
         self._closing: asyncio.Task[None] | None = None
         self._answer: asyncio.Future[bool] | None = None
@@ -82,9 +82,9 @@ class PairingMode:
 
     async def close(self, reason: str) -> None:
         """Stop accepting guests. Idempotent."""
-        await self._end_visits()
+        await self._cancel_handshakes()
         agreed = self.view.state == "agreed"
-        await self._shut("closed", reason)
+        await self._close_endpoint("closed", reason)
         if self._closing is not None:
             await self._closing
         if agreed:
@@ -108,8 +108,8 @@ class PairingMode:
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
-        self._visits.add(task)
-        task.add_done_callback(self._visits.discard)
+        self._handshakes.add(task)
+        task.add_done_callback(self._handshakes.discard)
         return task
 
     def _claim_comparison(self, link: Link) -> bool:
@@ -122,16 +122,16 @@ class PairingMode:
 
     async def _host(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
         try:
-            visit = await handshake
+            result = await handshake
         except MeshError as error:
-            visit = HostResult("", True, reason=str(error))
+            result = HostResult("", True, reason=str(error))
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="nearby pairing")
-            visit = HostResult("", True, reason="internal error: see the node's log")
-        if visit.joined:
+            result = HostResult("", True, reason="internal error: see the node's log")
+        if result.joined:
             await self._network.joined()
-        if visit.compared:
-            await self._shut("joined" if visit.joined else "closed", visit.reason)
+        if result.compared:
+            await self._close_endpoint("joined" if result.joined else "closed", result.reason)
 
     async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
         who = CandidateView(
@@ -148,13 +148,13 @@ class PairingMode:
             self._begin(self._end())
 
     async def _end(self) -> None:
-        await self._end_visits()
-        await self._shut("closed", "no device connected in time")
+        await self._cancel_handshakes()
+        await self._close_endpoint("closed", "no device connected in time")
 
-    async def _end_visits(self) -> None:
-        await cancel_and_wait(*(self._visits - {asyncio.current_task()}))
+    async def _cancel_handshakes(self) -> None:
+        await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
-    async def _shut(self, state: str, reason: str) -> None:
+    async def _close_endpoint(self, state: str, reason: str) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
         endpoint, self._endpoint = self._endpoint, None

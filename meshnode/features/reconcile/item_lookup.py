@@ -42,7 +42,7 @@ class ItemLookup:
         numbers = TableNumbers()
         self._entries = [numbers.entry(tx, each.schema, each.name) for each in agreement.tables]
         self._tables: dict[int, ComparedTable | None] = {}
-        self._destinations: dict[int, ReplicatedTable | None] = {}
+        self._replicated_tables: dict[int, ReplicatedTable | None] = {}
         self._requests = [read_request(body) for _, _, body in history_requests.requests(tx)]
 
     def name(self, place: ItemLocation) -> Name | None:
@@ -146,16 +146,16 @@ class ItemLookup:
 
     def _resolves(self, name: EventName) -> bool:
         """Return whether the event's key fits the local table. Without a table, the event would be held."""
-        if name.table not in self._destinations:
+        if name.table not in self._replicated_tables:
             entry = self._entries[name.table]
             found = open_replicated_table(self._tx, entry) if entry.registered else ""
-            self._destinations[name.table] = None if isinstance(found, str) else found
-        destination = self._destinations[name.table]
-        if destination is None:
+            self._replicated_tables[name.table] = None if isinstance(found, str) else found
+        replicated_table = self._replicated_tables[name.table]
+        if replicated_table is None:
             return True
         try:
             key = cbor.decode_untrusted(name.key)
-            return isinstance(key, dict) and destination.resolves(key)
+            return isinstance(key, dict) and replicated_table.resolves(key)
         except (CodecError, TypeError):
             return False
 

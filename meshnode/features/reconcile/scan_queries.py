@@ -70,22 +70,22 @@ class ComparedRow(NamedTuple):
 class ComparedTable:
     """Reads the rows of one table, restricted to the given columns."""
 
-    def __init__(self, tx: Tx, destination: ReplicatedTable, columns: Sequence[str]) -> None:
+    def __init__(self, tx: Tx, replicated_table: ReplicatedTable, columns: Sequence[str]) -> None:
         self._tx = tx
-        self.destination = destination
+        self.replicated_table = replicated_table
         self._columns = columns
-        names = [column.name for column in destination.key]
+        names = [column.name for column in replicated_table.key]
         self._size = len(names)
-        self._kept = None if len(columns) == len(destination.columns) else frozenset(columns)
-        self._defaults = [at for at, name in enumerate(columns) if name in destination.shows_defaults]
+        self._kept = None if len(columns) == len(replicated_table.columns) else frozenset(columns)
+        self._defaults = [at for at, name in enumerate(columns) if name in replicated_table.shows_defaults]
         selected, key = ", ".join(map(quote, [*names, *columns])), ", ".join(map(quote, names))
-        rows = f"SELECT {selected} FROM {destination.quoted} WHERE"  # noqa: S608
+        rows = f"SELECT {selected} FROM {replicated_table.quoted} WHERE"  # noqa: S608
         self._one = "?" if len(names) == 1 else "(" + ", ".join("?" * len(names)) + ")"
         self._select = f"{rows} {key} IN (" if len(names) == 1 else f"{rows} ({key}) IN (VALUES "
         # Numeric and fixed-length keys sort alike in SQL and as key bytes, which allows a range scan.
         self._in_order = len(names) == 1
         self._following = f"{rows} {key} >= ? ORDER BY {key} LIMIT ?"
-        self._key_of = _key_reader(destination)
+        self._key_of = _key_reader(replicated_table)
 
     def page(self, after: bytes) -> list[ComparedRow]:
         """Return the page of rows after a key, in key-bytes order."""
@@ -104,7 +104,7 @@ class ComparedTable:
 
     def _read(self, where: str, *bounds: object) -> list[ComparedRow]:
         sql = f"SELECT key, state, reason FROM meshnode_rows WHERE table_no = ? AND {where}"  # noqa: S608
-        found = self._tx.execute(sql, (self.destination.no, *bounds)).fetchall()
+        found = self._tx.execute(sql, (self.replicated_table.no, *bounds)).fetchall()
         shown = self._values([self._key_of(key) for key, _, _ in found])
         rows = []
         for (key, _, reason), (tombstone, groups), values in zip(found, self._clocks(found), shown, strict=True):
@@ -192,9 +192,9 @@ def _presentable(row: ComparedRow) -> ComparedRow:
     return row if isinstance(row.shown, int) else row._replace(shown=tuple(map(presentable, row.shown)))
 
 
-def _key_reader(destination: ReplicatedTable) -> Callable[[bytes], Any]:
+def _key_reader(replicated_table: ReplicatedTable) -> Callable[[bytes], Any]:
     """Return a decoder from key bytes to a value, a tuple for a composite key, or None for an outdated key."""
-    names = [column.name for column in destination.key]
+    names = [column.name for column in replicated_table.key]
 
     def read(key_bytes: bytes) -> Any:
         try:
@@ -206,7 +206,7 @@ def _key_reader(destination: ReplicatedTable) -> Callable[[bytes], Any]:
             return None
         return values if len(values) > 1 else values[0]
 
-    if len(names) > 1 or destination.key[0].affinity is not Affinity.TEXT:
+    if len(names) > 1 or replicated_table.key[0].affinity is not Affinity.TEXT:
         return read
     prefix = cbor.encode({names[0]: ""})[:-1]
     start = len(prefix)

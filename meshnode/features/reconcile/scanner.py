@@ -305,7 +305,7 @@ def open_table(tx: Tx, agreement: Agreement, table: int) -> ComparedTable | None
     agreed = agreement.tables[table]
     if not agreed.rows:
         return None
-    destination = open_replicated_table(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
-    if isinstance(destination, str) or any(name not in destination.columns for name in agreed.columns):
+    replicated_table = open_replicated_table(tx, TableNumbers().entry(tx, agreed.schema, agreed.name))
+    if isinstance(replicated_table, str) or any(name not in replicated_table.columns for name in agreed.columns):
         return None
-    return ComparedTable(tx, destination, agreed.columns)
+    return ComparedTable(tx, replicated_table, agreed.columns)

@@ -83,20 +83,20 @@ def accepted_tables(tx: Tx, offered: Scope, theirs: Sequence[TableDescriptor]) -
 
 
 def _describe(tx: Tx, entry: TableEntry) -> TableDescriptor:
-    destination = open_replicated_table(tx, entry) if entry.registered else ""
-    if isinstance(destination, str):
+    replicated_table = open_replicated_table(tx, entry) if entry.registered else ""
+    if isinstance(replicated_table, str):
         return TableDescriptor(entry.schema, entry.name, *entry.horizon)
-    columns = tuple(ColumnDescriptor(each.name, _shape(each)) for each in destination.columns.values())
-    return TableDescriptor(entry.schema, entry.name, *entry.horizon, _key_shape(destination), columns)
+    columns = tuple(ColumnDescriptor(each.name, _shape(each)) for each in replicated_table.columns.values())
+    return TableDescriptor(entry.schema, entry.name, *entry.horizon, _key_shape(replicated_table), columns)
 
 
 def _shape(column: Column) -> bytes:
     return shape_digest([column.affinity.value, column.strict])
 
 
-def _key_shape(destination: ReplicatedTable) -> bytes:
-    columns = sorted([column.name, column.affinity.value, column.strict] for column in destination.key)
-    return shape_digest([destination.rowid_key, *columns])
+def _key_shape(replicated_table: ReplicatedTable) -> bytes:
+    columns = sorted([column.name, column.affinity.value, column.strict] for column in replicated_table.key)
+    return shape_digest([replicated_table.rowid_key, *columns])
 
 
 def _fitting(descriptors: Sequence[TableDescriptor]) -> tuple[TableDescriptor, ...]:

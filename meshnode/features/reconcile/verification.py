@@ -48,14 +48,20 @@ REPAIR_S: Final = 30.0  # how long to wait for resent events
 PROGRESS_S: Final = 0.2  # interval between progress reports
 LOOK_S: Final = 0.5  # polling interval in the absence of change notifications
 
-Tell = Callable[[VerifyProgress], None]
+ProgressCallback = Callable[[VerifyProgress], None]
 
 
 class Verification:
     """One run of `verify`."""
 
     def __init__(
-        self, network: Network, storage: Storage, site: bytes, name: str, only: tuple[str, str] | None, tell: Tell
+        self,
+        network: Network,
+        storage: Storage,
+        site: bytes,
+        name: str,
+        only: tuple[str, str] | None,
+        tell: ProgressCallback,
     ) -> None:
         assert isinstance(network.comparisons, ComparisonCoordinator)
         self._comparisons = network.comparisons
@@ -64,7 +70,7 @@ class Verification:
         self._site = site
         self._name = name
         self._only = only
-        self._tell = tell
+        self._on_progress = tell
 
     async def run(self, *, repair: bool) -> VerifyReport:
         """Compare. With `repair`, exchange the missing events and compare again."""
@@ -104,18 +110,18 @@ class Verification:
                 f"cannot compare with {self._name!r} ({short_text(self._site)}) because it is not connected: see "
                 "`meshnode peers`"
             )
-        progress = _Progress(self._tell)
+        progress = _Progress(self._on_progress)
         initiator = self._comparisons.open(driver, self._only, progress.read)
         try:
-            self._tell(VerifyProgress(state="waiting"))
+            self._on_progress(VerifyProgress(state="waiting"))
             outcome = await initiator.run()
-            self._tell(VerifyProgress(state="comparing", items=progress.items))
+            self._on_progress(VerifyProgress(state="comparing", items=progress.items))
             found = classify_differences(outcome.narrowed, outcome.agreement)
             report = _report(self._site, self._name, outcome, found)
             ours, theirs = found.missing
             if not repair or not (ours or theirs):
                 return report, (0, 0)
-            self._tell(VerifyProgress(state="repairing", items=len(ours) + len(theirs)))
+            self._on_progress(VerifyProgress(state="repairing", items=len(ours) + len(theirs)))
             await _repair(self._storage, initiator, outcome, found)
             return report, (len(ours), len(theirs))
         finally:
@@ -132,9 +138,9 @@ def named_peer(tx: Tx, members: Sequence[Member]) -> tuple[bytes, str]:
 class _Progress:
     """Forwards throttled progress from the scanning thread to the event loop."""
 
-    def __init__(self, tell: Tell) -> None:
+    def __init__(self, tell: ProgressCallback) -> None:
         self.items = 0
-        self._tell = tell
+        self._on_progress = tell
         self._loop = asyncio.get_running_loop()
         self._next = 0.0
 
@@ -143,7 +149,7 @@ class _Progress:
         now = time.monotonic()
         if now >= self._next:
             self._next = now + PROGRESS_S
-            self._loop.call_soon_threadsafe(self._tell, VerifyProgress(state="reading", items=self.items))
+            self._loop.call_soon_threadsafe(self._on_progress, VerifyProgress(state="reading", items=self.items))
 
 
 # --- repair

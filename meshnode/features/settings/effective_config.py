@@ -21,15 +21,15 @@ class EffectiveConfig:
     """An immutable snapshot of a running node's configuration."""
 
     config: Config  # in effect
-    said: ParsedConfig  # `config.toml` as last read
+    loaded: ParsedConfig  # `config.toml` as last read
     started: ParsedConfig  # `config.toml` at startup
 
     @classmethod
-    def begin(cls, said: ParsedConfig, given: Config | None = None) -> EffectiveConfig:
+    def begin(cls, loaded: ParsedConfig, given: Config | None = None) -> EffectiveConfig:
         """Return the initial snapshot. `given`, if set, overrides the file."""
-        return cls(given or said.config, said, said)
+        return cls(given or loaded.config, loaded, loaded)
 
-    def with_file_config(self, said: ParsedConfig, named: Iterable[str] = ()) -> tuple[EffectiveConfig, list[str]]:
+    def with_file_config(self, loaded: ParsedConfig, named: Iterable[str] = ()) -> tuple[EffectiveConfig, list[str]]:
         """Apply a reloaded file, returning the new snapshot and the names of the settings that changed.
 
         A live setting follows the file if it changed there or is in `named`. All others keep their current values.
@@ -38,11 +38,11 @@ class EffectiveConfig:
         follow = [
             name
             for name, setting in SETTINGS.items()
-            if setting.live and (name in asked or getattr(said.config, name) != getattr(self.said.config, name))
+            if setting.live and (name in asked or getattr(loaded.config, name) != getattr(self.loaded.config, name))
         ]
-        changed = [name for name in follow if getattr(said.config, name) != getattr(self.config, name)]
-        config = msgspec.structs.replace(self.config, **{name: getattr(said.config, name) for name in changed})
-        return replace(self, config=config, said=said), changed
+        changed = [name for name in follow if getattr(loaded.config, name) != getattr(self.config, name)]
+        config = msgspec.structs.replace(self.config, **{name: getattr(loaded.config, name) for name in changed})
+        return replace(self, config=config, loaded=loaded), changed
 
     @property
     def pending(self) -> tuple[str, ...]:
@@ -50,7 +50,7 @@ class EffectiveConfig:
         return tuple(
             name
             for name, setting in SETTINGS.items()
-            if not setting.live and getattr(self.said.config, name) != getattr(self.started.config, name)
+            if not setting.live and getattr(self.loaded.config, name) != getattr(self.started.config, name)
         )
 
     @property
@@ -60,10 +60,10 @@ class EffectiveConfig:
 
     def source(self, name: str) -> str:
         """Return the origin of a setting's effective value."""
-        said = self.said if SETTINGS[name].live else self.started
-        if getattr(self.config, name) != getattr(said.config, name):
+        loaded = self.loaded if SETTINGS[name].live else self.started
+        if getattr(self.config, name) != getattr(loaded.config, name):
             return COMMAND_LINE
-        return FILE if name in said.named else DEFAULT
+        return FILE if name in loaded.named else DEFAULT
 
     def view(self, name: str) -> SettingView:
         """Describe one setting for display."""
@@ -74,7 +74,7 @@ class EffectiveConfig:
             default=setting.default,
             source=self.source(name),
             applies="live" if setting.live else "restart",
-            pending=getattr(self.said.config, name) if name in self.pending else msgspec.UNSET,
+            pending=getattr(self.loaded.config, name) if name in self.pending else msgspec.UNSET,
             about=setting.about,
         )
 

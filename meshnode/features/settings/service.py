@@ -112,7 +112,7 @@ def config_view(file: str, effective: EffectiveConfig, site: str = "") -> Config
         file=file,
         running=bool(site),
         site=site,
-        digest=config_digest(effective.said.config),
+        digest=config_digest(effective.loaded.config),
         restart_required=effective.pending,
         settings=tuple(effective.view(name) for name in SETTINGS),
     )

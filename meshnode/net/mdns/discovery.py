@@ -141,8 +141,8 @@ class Discovery:
         )
         for name, why in self._blocked.reasons.items():
             problem = problem.replace(f"{name}: {why}", name)  # avoid repeating the reason
-        quiet = (f"disabled on {name}: {why}" for name, why in self._blocked.reasons.items())
-        return DiscoveryState(self._working, "; ".join(filter(None, (*quiet, problem))))
+        blocked = (f"disabled on {name}: {why}" for name, why in self._blocked.reasons.items())
+        return DiscoveryState(self._working, "; ".join(filter(None, (*blocked, problem))))
 
     @property
     def listening(self) -> frozenset[str]:
@@ -223,13 +223,13 @@ class Discovery:
         while True:
             await self._wait(self._timing.rescan_s)
             used = self.selection.used
-            quiet = await self._scan_network()
-            self._goodbye = not quiet.moved
+            blocked = await self._scan_network()
+            self._goodbye = not blocked.moved
             other = self.selection.used != used
             # Retry interfaces that failed, since a new IPv6 address is tentative at first.
             if (other or paths.refused) and multicast_paths(self.selection).hosts != paths.hosts:
                 return
-            self._blocked = quiet
+            self._blocked = blocked
             self._stale = self._stale or other
             if other:  # a cable may have been unplugged or plugged in
                 self._set_state(True, _reach_problem(paths, self.selection))
@@ -253,13 +253,13 @@ class Discovery:
     async def _scan_network(self) -> BlockedInterfaces:
         """Update the selection, report a network change, and return the interfaces that the policy blocks."""
         before, found = self.selection, self._scan()
-        quiet = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
-        self.selection = found.without(quiet.reasons)
+        blocked = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
+        self.selection = found.without(blocked.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
         if self._scanned and not same:
             self._on_network()
         self._scanned = True
-        return quiet
+        return blocked
 
     async def _check_policy(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
         self._awaited_tool = guard.tool

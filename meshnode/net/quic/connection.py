@@ -47,7 +47,7 @@ class Connection:
         self._config = config
         self._loop = asyncio.get_running_loop()
         self.begun = self._loop.time()
-        self.pulse = Keepalive(quic, self._wake, config.keep_alive_s)
+        self.keepalive = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
         self._deadline: asyncio.TimerHandle | None = None
         self._moves_from = 0.0  # earliest time to report another address change
@@ -62,7 +62,7 @@ class Connection:
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
         """Receive one datagram. The caller must call `settle` afterwards."""
-        self.pulse.heard()
+        self.keepalive.record_received()
         if not self._handshaken:
             self._early_bytes += len(data)
             if self._early_bytes > self._config.handshake_bytes:
@@ -113,7 +113,7 @@ class Connection:
         self.sink = sink
         self.usable = True
         self.cancel_deadline()
-        self.pulse.start()
+        self.keepalive.start()
 
     def close_now(self, code: CloseCode, reason: str) -> None:
         """Close and transmit immediately, for when the socket is about to close."""
@@ -203,7 +203,7 @@ class Connection:
                 else:
                     self._owner.on_handshake_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
             case events.PingAcknowledged():
-                self.pulse.answered(event.uid)
+                self.keepalive.answered(event.uid)
             case events.ConnectionIdIssued():
                 self._owner.learn(self, event.connection_id)
             case events.ConnectionIdRetired():
@@ -242,7 +242,7 @@ class Connection:
             self._asked_for_ack = False
         elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
             self._asked_for_ack = True
-            self.pulse.send_keepalive()
+            self.keepalive.send_keepalive()
 
     def _write(self, stream_id: int, data: bytes) -> None:
         if self.ending is not None or self.quic.ending is not None:
@@ -279,7 +279,7 @@ class Connection:
             return
         self.ending = ending
         self.cancel_deadline()
-        self.pulse.stop()
+        self.keepalive.stop()
         self._chunks.clear()
         self._control_backlog.clear()
         if self.sink is not None:

@@ -25,13 +25,13 @@ class Keepalive:
         self._numbers = count(_KEEPALIVE_ID + 1)
         self._stopped = False
 
-    def heard(self) -> None:
+    def record_received(self) -> None:
         """Record that a datagram arrived."""
         self._received_at = self._loop.time()
 
     def start(self) -> None:
         """Start sending keep-alives."""
-        self._timer = self._loop.call_later(self._interval_s, self._beat)
+        self._timer = self._loop.call_later(self._interval_s, self._on_timer)
 
     def stop(self) -> None:
         """Stop sending keep-alives and fail all pending PINGs."""
@@ -77,9 +77,9 @@ class Keepalive:
         finally:
             self._waiting.pop(number, None)
 
-    def _beat(self) -> None:
+    def _on_timer(self) -> None:
         wait = self._interval_s - (self._loop.time() - self._received_at)
         if wait <= 0:
             self.send_keepalive()
             wait = self._interval_s
-        self._timer = self._loop.call_later(wait, self._beat)
+        self._timer = self._loop.call_later(wait, self._on_timer)

@@ -148,12 +148,12 @@ class Link:
 
     async def ping(self, seconds: float) -> bool:
         """Return whether the peer acknowledges a QUIC PING within `seconds`."""
-        return self.ending is None and await self.connection.pulse.ping(seconds)
+        return self.ending is None and await self.connection.keepalive.ping(seconds)
 
     @property
     def unanswered_s(self) -> float:
         """Seconds without an acknowledgement while one was outstanding."""
-        return self.connection.pulse.unanswered_s
+        return self.connection.keepalive.unanswered_s
 
     def pause(self) -> None:
         """Stop granting flow-control credit to the peer."""

@@ -230,7 +230,7 @@ class LinkRegistry:
             self._boots.pop(newer, None)
         if newer.boot is not None and newer.boot != boot:
             await asyncio.sleep(due - loop.time())
-            if await connection.pulse.ping(self._config.duplicate_ping_s):
+            if await connection.keepalive.ping(self._config.duplicate_ping_s):
                 code = CloseCode.TWIN
                 self._notices.post("twin", newer.site, "two running processes use this site's identity")
                 newer.close(code, "another process uses this device's identity")

@@ -43,8 +43,8 @@ class PathSize:
 
     # --- scheduling
 
-    def probe(self, now: float, patience_s: float) -> Probe | None:
-        """Return the probe to send now, if any. It counts as lost after `patience_s`."""
+    def probe(self, now: float, timeout_s: float) -> Probe | None:
+        """Return the probe to send now, if any. It counts as lost after `timeout_s`."""
         if self._probe is not None and now >= self._deadline:
             self.probe_lost(self._probe)
         if self._tries >= TRIES:
@@ -58,7 +58,7 @@ class PathSize:
             self._due = now + RAISE_S
             return None
         self._number += 1
-        self._probe, self._deadline = Probe(self._number, size), now + patience_s
+        self._probe, self._deadline = Probe(self._number, size), now + timeout_s
         return self._probe
 
     def next_at(self) -> float | None:

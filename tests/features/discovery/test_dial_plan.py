@@ -420,7 +420,7 @@ def test_offline_members_do_not_delay_announced_ones(sign: str) -> None:
         plan.remembered(LARGE, [HERE], 0.0)
         plan.linked(LARGE, 0.0)
     plan.network_changed(0.0)
-    assert len(plan.due(1.0)) == POLICY.unheard_at_once
+    assert len(plan.due(1.0)) == POLICY.unannounced_at_once
     assert plan.next_due() is None
     if sign == "announced":
         plan.seen(LARGE, b"boot", [HERE], 2.0)

@@ -38,7 +38,7 @@ def test_startup_override_lasts_until_the_setting_is_changed() -> None:
         parse_config_text("name = 'desk'\nport = 1\nscope = ['main.a']\nlisten = '::1'\n")
     )
     assert (same.config, changed, same.pending) == (given, [], ("listen",))
-    named, changed = same.with_file_config(same.said, ["scope", "port"])
+    named, changed = same.with_file_config(same.loaded, ["scope", "port"])
     assert (named.config.scope, named.config.port, changed) == (["main.a"], 9, ["scope"])
     moved, changed = same.with_file_config(parse_config_text("scope = ['main.c']\nmdns_enabled = true\n"))
     assert (moved.config.scope, moved.config.mdns_enabled, changed) == (["main.c"], False, ["scope"])

@@ -58,7 +58,7 @@ class SimLink:
         self.begun = now()
         self.live = self.closed = False
         self.asked_at: float | None = None
-        self.connection: Any = SimpleNamespace(begun=dialed_at, sink=self, close=self.close, pulse=self)
+        self.connection: Any = SimpleNamespace(begun=dialed_at, sink=self, close=self.close, keepalive=self)
         path.ends.append(self)
 
     @property

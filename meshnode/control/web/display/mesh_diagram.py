@@ -172,14 +172,14 @@ def _ellipse(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     angle = math.radians(begin + 360.0 * at / of)
     x = canvas.width / 2 + (canvas.width / 2 - (110 if canvas is WIDE else 52)) * math.cos(angle)
     y = canvas.height / 2 + (canvas.height / 2 - 76) * math.sin(angle)
-    standing = peer_state(peer)
+    state = peer_state(peer)
     detail = lag_of(peer).partition(":")[0] if canvas is WIDE else ""  # no room for the likely cause
     return Spot(
         _round(x),
         _round(y),
         label(peer.name or peer.short, canvas.label),
-        detail or standing.text,
-        standing.kind,
+        detail or state.text,
+        state.kind,
         hue(peer.site),
         above=math.sin(angle) < -0.3,
     )
@@ -190,13 +190,13 @@ def _ring(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     radius = min(canvas.width, canvas.height) / 2 - (120 if canvas is WIDE_RING else 58)
     angle = math.radians(degrees)
     left = math.cos(angle) < -1e-9
-    standing = peer_state(peer)
+    state = peer_state(peer)
     return Spot(
         _round(canvas.width / 2 + radius * math.cos(angle)),
         _round(canvas.height / 2 + radius * math.sin(angle)),
         label(peer.name or peer.short, canvas.ring_label),
         "",
-        standing.kind,
+        state.kind,
         hue(peer.site),
         turn=_round(degrees + 180.0 if left else degrees),
         anchor="end" if left else "start",
@@ -204,15 +204,14 @@ def _ring(canvas: Canvas, peer: PeerView, at: int, of: int) -> Spot:
     )
 
 
-def _line(x: float, y: float, spot: Spot, peer: PeerView, passing: Rate, ring: bool) -> Line:
+def _line(x: float, y: float, spot: Spot, peer: PeerView, traffic: Rate, ring: bool) -> Line:
     length = math.hypot(spot.x - x, spot.y - y) or 1.0
     dx, dy = (spot.x - x) / length, (spot.y - y) / length
     near, far = (30.0, 7.0) if ring else (40.0, 27.0)
-    passes = peer.linked and passing.any
-    ways = [way for way, number in (("out", passing.sent), ("in", passing.received)) if number >= 1.0]
-    rates = [f"↑ {rate(passing.sent)}"] * (passing.sent >= 1.0) + [f"↓ {rate(passing.received)}"] * (
-        passing.received >= 1.0
-    )
+    passes = peer.linked and traffic.any
+    directions = (("out", "↑", traffic.sent), ("in", "↓", traffic.received))
+    ways = [way for way, _, number in directions if number >= 1.0]
+    rates = [f"{arrow} {rate(number)}" for _, arrow, number in directions if number >= 1.0]
     middle = near + (length - near - far) * 0.55
     side = 1.0 if dx >= 0 else -1.0  # put the rate above the line, or to the right of a steep one
     away = 12.0 + 34.0 * abs(dy)
@@ -222,7 +221,7 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, passing: Rate, ring: b
         _round(spot.x - dx * far),
         _round(spot.y - dy * far),
         spot.kind,
-        _thickness(passing, ring) if passes else THIN,
+        _thickness(traffic, ring) if passes else THIN,
         ("both" if len(ways) == 2 else ways[0]) if passes else "",
         "" if not peer.linked or peer.opened_by_us is None or ring else _arrow(x, y, dx, dy, length - 40.0, peer),
         tuple(rates) if passes and not ring else (),
@@ -231,9 +230,9 @@ def _line(x: float, y: float, spot: Spot, peer: PeerView, passing: Rate, ring: b
     )
 
 
-def _thickness(passing: Rate, ring: bool) -> float:
+def _thickness(traffic: Rate, ring: bool) -> float:
     """Return a line width that grows logarithmically with traffic, up to 1 MB/s."""
-    return _round(THIN + min(math.log10(1 + passing.sent + passing.received), 6.0) * (0.25 if ring else 0.5))
+    return _round(THIN + min(math.log10(1 + traffic.sent + traffic.received), 6.0) * (0.25 if ring else 0.5))
 
 
 def _arrow(x: float, y: float, dx: float, dy: float, at: float, peer: PeerView) -> str:

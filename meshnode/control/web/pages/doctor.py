@@ -36,7 +36,7 @@ class CheckRow:
     """One check in the list."""
 
     name: str
-    looked: CheckResult | None  # None until it has run
+    result: CheckResult | None  # None until it has run
     current: bool  # running now
 
     @property
@@ -44,7 +44,7 @@ class CheckRow:
         """The badge's colour class and label."""
         if self.current:
             return "idle", "running"
-        return ("idle", "pending") if self.looked is None else (_BADGES[self.looked.verdict], self.looked.verdict)
+        return ("idle", "pending") if self.result is None else (_BADGES[self.result.verdict], self.result.verdict)
 
     @property
     def see(self) -> tuple[str, str] | None:
@@ -58,7 +58,7 @@ class CheckRow:
 
     @property
     def _fine(self) -> bool:
-        return self.looked is None or self.looked.verdict == PASS
+        return self.result is None or self.result.verdict == PASS
 
 
 async def _checks(web: Web, _query: Query) -> Context:
@@ -73,21 +73,21 @@ async def _checks(web: Web, _query: Query) -> Context:
         "done": doctor.done,
         "of": len(doctor.wanted),
         "summary": summary_of(doctor),
-        "latest_ms": max((each.at_ms for each in doctor.looked.values()), default=None),
+        "latest_ms": max((each.at_ms for each in doctor.results.values()), default=None),
     }
 
 
 def rows_of(doctor: DoctorRunner) -> list[CheckRow]:
     """Return the checks, worst verdict first and otherwise in run order."""
-    rows = [CheckRow(name, doctor.looked.get(name), name == doctor.current) for name in NAMES]
-    return sorted(rows, key=lambda row: -1 if row.looked is None else VERDICTS.index(row.looked.verdict), reverse=True)
+    rows = [CheckRow(name, doctor.results.get(name), name == doctor.current) for name in NAMES]
+    return sorted(rows, key=lambda row: -1 if row.result is None else VERDICTS.index(row.result.verdict), reverse=True)
 
 
 def summary_of(doctor: DoctorRunner) -> str:
     """Summarize the run in one sentence, which screen readers announce."""
     if doctor.running:
         return f"Running {count(len(doctor.wanted), 'check')}."
-    verdicts = [each.verdict for each in doctor.looked.values()]
+    verdicts = [each.verdict for each in doctor.results.values()]
     counts = [f"{verdicts.count(verdict)} {verdict}" for verdict in reversed(VERDICTS)]
     return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
 
