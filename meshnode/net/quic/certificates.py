@@ -61,14 +61,14 @@ def spki_digest(public_key: ed25519.Ed25519PublicKey | ec.EllipticCurvePublicKey
     return blake3_256(public_key.public_bytes(Encoding.DER, PublicFormat.SubjectPublicKeyInfo))
 
 
-def self_signed(tls_key: TlsKey, binding: bytes | None) -> x509.Certificate:
+def self_signed(tls_key: TlsKey, binding: bytes | None, *, serial: int | None = None) -> x509.Certificate:
     """Return a self-signed certificate with the binding as a non-critical extension."""
     builder = (
         x509.CertificateBuilder()
         .subject_name(_NAME)
         .issuer_name(_NAME)
         .public_key(tls_key.public_key())
-        .serial_number(x509.random_serial_number())
+        .serial_number(serial or x509.random_serial_number())
         .not_valid_before(_FROM)
         .not_valid_after(_UNTIL)
     )
