@@ -17,7 +17,6 @@ from meshnode.control import connection as connections
 from meshnode.control.connection import Connection
 from meshnode.control.web import page_context
 from meshnode.control.web.guard import CSP, HEADERS, RequestFacts, refusal_of
-from meshnode.control.web.pages import mesh
 from meshnode.control.web.sessions import SESSION_IDLE_S, SESSIONS, TICKET_S, TICKETS, SessionStore
 
 PORT = 4711
@@ -259,7 +258,7 @@ def test_disconnect_during_a_form_logs_no_error(
         finally:
             left.set()
 
-    monkeypatch.setattr(mesh, "read_form", form_of)
+    monkeypatch.setattr("meshnode.control.web.dashboard.read_form", form_of)
     with Served(node := MeshInMemory([peer(0)])) as served:
         with half_a_form(Desk(served, node)):
             assert asked.wait(10)
