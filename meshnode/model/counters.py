@@ -6,7 +6,8 @@ Each object has one writing thread. Readers on other threads see valid numbers, 
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
+from itertools import accumulate
 from typing import Final, TypeAlias
 
 Labels: TypeAlias = tuple[str, ...]
@@ -53,14 +54,4 @@ class Histogram:
 
     def read(self) -> tuple[list[int], float]:
         """Return the cumulative bucket counts, ending with the total count, and the sum of all measurements."""
-        upto, total = [], 0
-        for count in list(self._counts):
-            total += count
-            upto.append(total)
-        return upto, self._sum
-
-
-def merged(counts: Counts, found: Mapping[Labels, int]) -> None:
-    """Add the counters in `found` to `counts`."""
-    for labels, number in found.items():
-        counts.add(*labels, number=number)
+        return list(accumulate(self._counts[:])), self._sum

@@ -10,11 +10,9 @@ from urllib.parse import parse_qsl
 
 from starlette.requests import Request
 from starlette.responses import HTMLResponse, Response
-from starlette.routing import BaseRoute
 
 from meshnode.api.interface import Operations
-from meshnode.api.views.common import Status, TableView
-from meshnode.api.views.members import MemberView
+from meshnode.api.views.common import Status
 from meshnode.control.web.doctor_runner import DoctorRunner
 from meshnode.control.web.event_counter import EventCounter
 from meshnode.control.web.invites import Invites
@@ -32,6 +30,9 @@ SHARE: Final = 10  # a read is cached for this multiple of its duration
 T = TypeVar("T")
 Query = Mapping[str, str]
 Context = Mapping[str, Any]
+Form = Mapping[str, str]
+Action = Callable[["Web", Request, Form], Awaitable[Response]]
+Resource = Callable[["Web", Request], Awaitable[Response]]
 
 
 class CachedQuery(Generic[T]):
@@ -46,7 +47,7 @@ class CachedQuery(Generic[T]):
         self._lock = asyncio.Lock()
         self._kept: tuple[float, T] | None = None  # (expiry time, result)
 
-    async def now(self) -> T:
+    async def __call__(self) -> T:
         """Return the cached result, refreshing it if it has expired."""
         async with self._lock:
             began_s = self._now_s()
@@ -68,19 +69,11 @@ class SharedReads:
         self._operations = operations
         self._now_s = now_s
         self._lock = asyncio.Lock()
-        self._status = CachedQuery(operations.status, now_s)
-        self._tables = CachedQuery(operations.tables, now_s)
-        self._members = CachedQuery(operations.members, now_s)
+        self.status = CachedQuery(operations.status, now_s)
+        self.tables = CachedQuery(operations.tables, now_s)
+        self.members = CachedQuery(operations.members, now_s)
         self._throughput = Throughput()
         self._arrivals = EventCounter()
-
-    async def status(self) -> Status:
-        """Return the node's status."""
-        return await self._status.now()
-
-    async def tables(self) -> list[TableView]:
-        """Return the registered tables."""
-        return await self._tables.now()
 
     def came(self, newest: int) -> int:
         """Return how many events arrived recently, given the newest log position."""
@@ -88,13 +81,9 @@ class SharedReads:
 
     def invalidate(self) -> None:
         """Discard the cached results after an action."""
-        self._status.invalidate()
-        self._tables.invalidate()
-        self._members.invalidate()
-
-    async def members(self) -> list[MemberView]:
-        """Return current and retired members."""
-        return await self._members.now()
+        self.status.invalidate()
+        self.tables.invalidate()
+        self.members.invalidate()
 
     async def throughput(self) -> Throughput:
         """Return each connection's traffic rate between the last two samples."""
@@ -136,7 +125,8 @@ class Page:
     path: str = ""
     fragments: Sequence[Fragment] = ()
     context: Callable[[Web, Query], Awaitable[Context]] | None = None  # variables rendered only on page load
-    routes: Callable[[Web], Sequence[BaseRoute]] = field(default=lambda _web: ())
+    actions: Mapping[str, Action] = field(default_factory=dict)  # each is a POST to `/NAME/KEY`
+    resources: Mapping[str, Resource] = field(default_factory=dict)  # further GET handlers, by path
     count: Callable[[Status], int] = field(default=lambda _status: 0)  # navigation badge; hidden if 0
     urgent: bool = False  # highlight the badge
     under: str = ""  # the parent navigation entry of a detail page

@@ -252,13 +252,10 @@ class DialPlan:
         # A duplicate is not a failure, because the other link is or was alive (profile §7.5).
         target.failures += code is not CloseCode.DUPLICATE
         lasting = code in PERSISTENT_FAILURES
-        base, cap = self._bounds(lasting)
+        policy = self._policy
+        base, cap = (policy.lasting_s, policy.lasting_cap_s) if lasting else (policy.base_s, policy.cap_s)
         bound = min(cap, base * 2.0 ** min(max(target.failures - 1, 0), 16))
         target.due = now + bound * (0.5 + self._random() / 2 if lasting else self._random())
-
-    def _bounds(self, lasting: bool) -> tuple[float, float]:
-        policy = self._policy
-        return (policy.lasting_s, policy.lasting_cap_s) if lasting else (policy.base_s, policy.cap_s)
 
     # --- scheduling
 
@@ -297,17 +294,17 @@ class DialPlan:
         """Summarize links and attempts once for all targets, since up to 256 are checked on every change."""
         taken = set(self._linked)
         fixed, others = set[Address](), set[Address]()
-        unheard = 0
+        unannounced = 0
         for name, target in self._targets.items():
             if target.active_attempts and not self._likely_online(name, target):
-                unheard += target.active_attempts
+                unannounced += target.active_attempts
             if target.dialing:
                 site = self._site_at(name)
                 taken |= set() if site is None else {site}
                 (fixed if target.fixed else others).update(target.addresses())
         scarce = self._max_links < sum(isinstance(name, bytes) for name in self._targets)
         nearest = ring_neighbours(self._own_site, taken)
-        full = unheard >= self._policy.unheard_at_once
+        full = unannounced >= self._policy.unannounced_at_once
         return _Occupancy(frozenset(taken), nearest, frozenset(fixed), frozenset(others), scarce, full)
 
     def _in_order(self, now: float, usage: _Occupancy) -> list[bytes | Address]:

@@ -10,7 +10,7 @@ import asyncio
 import logging
 import secrets
 from collections.abc import Coroutine
-from typing import Any, Protocol
+from typing import Any
 
 import msgspec
 
@@ -25,35 +25,23 @@ from meshnode.features.pairing.nearby_handshake import (
 )
 from meshnode.features.pairing.nearby_protocol import CodeComparison
 from meshnode.features.pairing.pairing_jobs import PairingJobs
+from meshnode.features.replication.network import Network
 from meshnode.home.interfaces import reachable_addresses
 from meshnode.home.network_settings import NetworkSettings
 from meshnode.model.site import short_text, site_text
 from meshnode.net.quic.endpoint import Admission, Endpoint, EndpointIdentity, Link
 from meshnode.runtime.storage import Storage, wall_ms
 from meshnode.util.log_events import LogEvent, log_event
+from meshnode.util.tasks import cancel_and_wait
 from meshnode.wire.pairing_code import NO_MESH, NONCE_BYTES, NearbyParties, Party
 
 logger = logging.getLogger("meshnode.nearby")
 
 
-class Around(Protocol):
-    """The part of the node's network that nearby pairing uses."""
-
-    @property
-    def port(self) -> int:
-        """The node's `ssp/1` port."""
-
-    def announce_nearby(self, port: int) -> str:
-        """Announce the pairing port over mDNS, or stop if it is 0. Return `on`, or why announcing is impossible."""
-
-    async def joined(self) -> None:
-        """Handle a newly stored vouch."""
-
-
 class PairingMode:
     """One period of being open to pairing. `changed` is called whenever `view` changes."""
 
-    def __init__(self, settings: NetworkSettings, founder: bytes, network: Around, storage: Storage) -> None:
+    def __init__(self, settings: NetworkSettings, founder: bytes, network: Network, storage: Storage) -> None:
         self.view = NearbyView(state="closed")
         self._settings = settings
         self._founder = founder
@@ -61,7 +49,7 @@ class PairingMode:
         self._jobs = PairingJobs(storage)
         self._changed = storage.changed.ring
         self._endpoint: Endpoint | None = None
-        self._visits: set[asyncio.Task[None]] = set()  # bounded by the endpoint's handshake limit, plus the expiry task
+        self._handshakes: set[asyncio.Task[None]] = set()  # bounded by the endpoint's limit, plus the expiry task
         self._compared = False  # a guest has claimed the comparison
         self._closing: asyncio.Task[None] | None = None
         self._answer: asyncio.Future[bool] | None = None
@@ -76,7 +64,6 @@ class PairingMode:
             identity=EndpointIdentity.create(NO_MESH, self._settings.key, wall_ms()),
             admit=lambda _site, _key, _alpn: Admission.UNKNOWN,
             on_link=self._on_link,
-            on_notice=lambda _kind, _site, _text: None,
             config=endpoint_config(),
         )
         port = self._endpoint.port
@@ -95,9 +82,9 @@ class PairingMode:
 
     async def close(self, reason: str) -> None:
         """Stop accepting guests. Idempotent."""
-        await self._end_visits()
+        await self._cancel_handshakes()
         agreed = self.view.state == "agreed"
-        await self._shut("closed", reason)
+        await self._close_endpoint("closed", reason)
         if self._closing is not None:
             await self._closing
         if agreed:
@@ -121,8 +108,8 @@ class PairingMode:
 
     def _begin(self, work: Coroutine[Any, Any, None]) -> asyncio.Task[None]:
         task = asyncio.get_running_loop().create_task(work)
-        self._visits.add(task)
-        task.add_done_callback(self._visits.discard)
+        self._handshakes.add(task)
+        task.add_done_callback(self._handshakes.discard)
         return task
 
     def _claim_comparison(self, link: Link) -> bool:
@@ -135,16 +122,16 @@ class PairingMode:
 
     async def _host(self, handshake: Coroutine[Any, Any, HostResult]) -> None:
         try:
-            visit = await handshake
+            result = await handshake
         except MeshError as error:
-            visit = HostResult("", True, reason=str(error))
+            result = HostResult("", True, reason=str(error))
         except Exception:
             log_event(logger, logging.ERROR, LogEvent.FAULT, trace=True, work="nearby pairing")
-            visit = HostResult("", True, reason="internal error: see the node's log")
-        if visit.joined:
+            result = HostResult("", True, reason="internal error: see the node's log")
+        if result.joined:
             await self._network.joined()
-        if visit.compared:
-            await self._shut("joined" if visit.joined else "closed", visit.reason)
+        if result.compared:
+            await self._close_endpoint("joined" if result.joined else "closed", result.reason)
 
     async def _ask(self, link: Link, comparison: CodeComparison) -> bool:
         who = CandidateView(
@@ -161,16 +148,13 @@ class PairingMode:
             self._begin(self._end())
 
     async def _end(self) -> None:
-        await self._end_visits()
-        await self._shut("closed", "no device connected in time")
+        await self._cancel_handshakes()
+        await self._close_endpoint("closed", "no device connected in time")
 
-    async def _end_visits(self) -> None:
-        visits = self._visits - {asyncio.current_task()}
-        for visit in visits:
-            visit.cancel()
-        await asyncio.gather(*visits, return_exceptions=True)
+    async def _cancel_handshakes(self) -> None:
+        await cancel_and_wait(*(self._handshakes - {asyncio.current_task()}))
 
-    async def _shut(self, state: str, reason: str) -> None:
+    async def _close_endpoint(self, state: str, reason: str) -> None:
         if self._expiry is not None:
             self._expiry.cancel()
         endpoint, self._endpoint = self._endpoint, None

@@ -7,8 +7,9 @@ its state and retried with jittered exponential backoff.
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable
-from contextlib import suppress
+import random
+from collections.abc import AsyncIterator, Callable
+from contextlib import asynccontextmanager
 
 from meshnode.errors import MalformedError, TransportError
 from meshnode.limits import RESOLVES_AT_ONCE
@@ -28,6 +29,7 @@ from meshnode.net.mdns.announcement_status import AnnouncementStatus, SeenAnnoun
 from meshnode.net.mdns.multicast import Paths, multicast_paths
 from meshnode.net.mdns.responder import Resolved, Responder, Service
 from meshnode.net.mdns.timing import DiscoveryState, DiscoveryTiming
+from meshnode.util.notifier import ChangeNotifier
 
 ONLY_LOOPBACK = "only loopback can multicast: only nodes on this machine can be discovered"
 UNHEARD = (
@@ -50,12 +52,12 @@ class Discovery:
         service: Service | None,
         *,
         open_attestation: OpenAttestation,
-        on_sighting: Callable[[DiscoveredSite], None],
-        on_gone: Callable[[bytes], None],
-        on_notice: Callable[[str, bytes | None, str], None],
-        random: Callable[[], float],
-        on_network: Callable[[], None] | None = None,
-        on_over: Callable[[str], None] | None = None,
+        on_sighting: Callable[[DiscoveredSite], None] = lambda _sighting: None,
+        on_gone: Callable[[bytes], None] = lambda _site: None,
+        on_notice: Callable[[str, bytes | None, str], None] = lambda _kind, _site, _text: None,
+        random: Callable[[], float] = random.random,
+        on_network: Callable[[], None] = lambda: None,
+        on_over: Callable[[str], None] = lambda _kind: None,
         scan: Callable[[], Selection] = selection,
         guard: WifiGuard | None = None,
         responder: Callable[[Paths, Callable[[str, bool], None], int], Responder] = Responder,
@@ -102,6 +104,16 @@ class Discovery:
             task.cancel()
             await asyncio.wait({task})
 
+    @asynccontextmanager
+    async def running(self, *, enabled: bool = True) -> AsyncIterator[None]:
+        """Run within the context, if `enabled`."""
+        if enabled:
+            self.start()
+        try:
+            yield
+        finally:
+            await self.stop()
+
     def update(self, service: Service) -> None:
         """Replace the announced service."""
         self._service = service
@@ -129,8 +141,8 @@ class Discovery:
         )
         for name, why in self._blocked.reasons.items():
             problem = problem.replace(f"{name}: {why}", name)  # avoid repeating the reason
-        quiet = (f"disabled on {name}: {why}" for name, why in self._blocked.reasons.items())
-        return DiscoveryState(self._working, "; ".join(filter(None, (*quiet, problem))))
+        blocked = (f"disabled on {name}: {why}" for name, why in self._blocked.reasons.items())
+        return DiscoveryState(self._working, "; ".join(filter(None, (*blocked, problem))))
 
     @property
     def listening(self) -> frozenset[str]:
@@ -182,9 +194,7 @@ class Discovery:
 
     async def _wait(self, seconds: float) -> None:
         """Sleep until woken, for at most `seconds`."""
-        with suppress(TimeoutError):
-            async with asyncio.timeout(seconds):
-                await self._wakeup.wait()
+        await ChangeNotifier.wait(self._wakeup, seconds)
         self._wakeup.clear()
 
     async def _session(self) -> None:
@@ -213,13 +223,13 @@ class Discovery:
         while True:
             await self._wait(self._timing.rescan_s)
             used = self.selection.used
-            quiet = await self._scan_network()
-            self._goodbye = not quiet.moved
+            blocked = await self._scan_network()
+            self._goodbye = not blocked.moved
             other = self.selection.used != used
             # Retry interfaces that failed, since a new IPv6 address is tentative at first.
             if (other or paths.refused) and multicast_paths(self.selection).hosts != paths.hosts:
                 return
-            self._blocked = quiet
+            self._blocked = blocked
             self._stale = self._stale or other
             if other:  # a cable may have been unplugged or plugged in
                 self._set_state(True, _reach_problem(paths, self.selection))
@@ -243,13 +253,13 @@ class Discovery:
     async def _scan_network(self) -> BlockedInterfaces:
         """Update the selection, report a network change, and return the interfaces that the policy blocks."""
         before, found = self.selection, self._scan()
-        quiet = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
-        self.selection = found.without(quiet.reasons)
+        blocked = BlockedInterfaces() if self._guard is None else await self._check_policy(self._guard, found)
+        self.selection = found.without(blocked.reasons)
         same = before.used == self.selection.used and before.networks == self.selection.networks
-        if self._scanned and not same and self._on_network is not None:
+        if self._scanned and not same:
             self._on_network()
         self._scanned = True
-        return quiet
+        return blocked
 
     async def _check_policy(self, guard: WifiGuard, found: Selection) -> BlockedInterfaces:
         self._awaited_tool = guard.tool
@@ -272,7 +282,7 @@ class Discovery:
         previous, self._working, self._problem = self._problem, working, reason
         if reason and reason != previous:
             self._on_notice(DISCOVERY_NOTICE, None, reason)
-        elif previous and not reason and self._on_over is not None:
+        elif previous and not reason:
             self._on_over(DISCOVERY_NOTICE)
 
     # --- incoming announcements

@@ -34,7 +34,7 @@ class Connection:
     ) -> None:
         self.quic = quic
         self.opened_by_us = opened_by_us
-        self._address = address
+        self.address = address  # the peer's; it can change through migration (RFC 9000 §9)
         self.sink: Sink | None = None
         self.ending: CloseInfo | None = None
         self.connection_ids: set[bytes] = set()
@@ -47,7 +47,7 @@ class Connection:
         self._config = config
         self._loop = asyncio.get_running_loop()
         self.begun = self._loop.time()
-        self.pulse = Keepalive(quic, self._wake, config.keep_alive_s)
+        self.keepalive = Keepalive(quic, self._wake, config.keep_alive_s)
         self._driver = Driver(quic, send=owner.send_all, wake=self._wake, broken=self.abandon)
         self._deadline: asyncio.TimerHandle | None = None
         self._moves_from = 0.0  # earliest time to report another address change
@@ -58,16 +58,11 @@ class Connection:
         self._chunks: dict[int, list[bytes]] = {}
         self._control_backlog = bytearray()  # outgoing bytes, held until the client opens the control stream
 
-    @property
-    def address(self) -> Address:
-        """The peer's address, which can change through migration (RFC 9000 §9)."""
-        return self._address
-
     # --- Called by the endpoint.
 
     def receive_untrusted(self, data: bytes, address: Address) -> None:
         """Receive one datagram. The caller must call `settle` afterwards."""
-        self.pulse.heard()
+        self.keepalive.record_received()
         if not self._handshaken:
             self._early_bytes += len(data)
             if self._early_bytes > self._config.handshake_bytes:
@@ -118,7 +113,7 @@ class Connection:
         self.sink = sink
         self.usable = True
         self.cancel_deadline()
-        self.pulse.start()
+        self.keepalive.start()
 
     def close_now(self, code: CloseCode, reason: str) -> None:
         """Close and transmit immediately, for when the socket is about to close."""
@@ -208,7 +203,7 @@ class Connection:
                 else:
                     self._owner.on_handshake_untrusted(self, self.quic.peer_certificates, event.alpn_protocol or "")
             case events.PingAcknowledged():
-                self.pulse.answered(event.uid)
+                self.keepalive.answered(event.uid)
             case events.ConnectionIdIssued():
                 self._owner.learn(self, event.connection_id)
             case events.ConnectionIdRetired():
@@ -230,8 +225,8 @@ class Connection:
     def _check_migration(self) -> None:
         """Report a validated change of peer address, at most once per LINK_MOVE_S."""
         address = self.quic.proven_address
-        if address is not None and address != self._address and self._loop.time() >= self._moves_from:
-            self._address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
+        if address is not None and address != self.address and self._loop.time() >= self._moves_from:
+            self.address, self._moves_from = address, self._loop.time() + LINK_MOVE_S
             if self.ending is None and self.sink is not None:
                 self.sink.moved()
 
@@ -247,7 +242,7 @@ class Connection:
             self._asked_for_ack = False
         elif not self._asked_for_ack:  # ack-only packets are not acknowledged unless a PING is added
             self._asked_for_ack = True
-            self.pulse.send_keepalive()
+            self.keepalive.send_keepalive()
 
     def _write(self, stream_id: int, data: bytes) -> None:
         if self.ending is not None or self.quic.ending is not None:
@@ -284,7 +279,7 @@ class Connection:
             return
         self.ending = ending
         self.cancel_deadline()
-        self.pulse.stop()
+        self.keepalive.stop()
         self._chunks.clear()
         self._control_backlog.clear()
         if self.sink is not None:

@@ -16,7 +16,8 @@ from collections.abc import Callable, Sequence
 
 from meshnode.errors import TransportError
 from meshnode.limits import HANDSHAKE_S
-from meshnode.net.host.resolver import HostResolver, named_host
+from meshnode.net.host.addresses import Address as HostAddress
+from meshnode.net.host.resolver import HostResolver
 from meshnode.net.udp.segmentation import Datagram, Segmentation, bursts, segment_size, split_datagrams_untrusted
 from meshnode.net.udp.source_address import Address, SourceAddresses
 
@@ -90,7 +91,7 @@ async def resolve(
         elif family == socket.AF_INET and dual:
             addresses.append((_MAPPED + ip, ip_port, 0, 0))
     if not addresses:
-        raise TransportError(f"{named_host(host, port)}: no address that this socket can reach")
+        raise TransportError(f"{HostAddress(host, port).text()}: no address that this socket can reach")
     return list(dict.fromkeys(addresses))
 
 
@@ -122,7 +123,7 @@ class DatagramSocket:
         self._fallback: asyncio.DatagramTransport | None = None
         self._sources: SourceAddresses | None = None
         self._segmentation = Segmentation(sock)
-        self._unfragmented = forbid_fragments(sock)
+        self.unfragmented = forbid_fragments(sock)  # oversized datagrams are dropped rather than fragmented
         self._closed = False
 
     async def start(self, *, readiness: bool = True) -> None:
@@ -146,11 +147,6 @@ class DatagramSocket:
     def raw(self) -> socket.socket:
         """The underlying socket."""
         return self._sock
-
-    @property
-    def unfragmented(self) -> bool:
-        """Whether oversized datagrams are dropped rather than fragmented."""
-        return self._unfragmented
 
     def send(self, data: bytes, address: Address) -> bool:
         """Send one datagram. Return False only if it is too large for the interface.

@@ -2,19 +2,18 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Final
 
 from starlette.requests import Request
 from starlette.responses import Response
-from starlette.routing import BaseRoute, Route
 
 from meshnode.api.views.doctor import FAIL, PASS, VERDICTS, WARN
 from meshnode.control.web.display.texts import count
 from meshnode.control.web.doctor_runner import NAMES, CheckResult, DoctorRunner
 from meshnode.control.web.live import RefreshTrigger
-from meshnode.control.web.page_context import Context, Fragment, Page, Query, Web, action_response, read_form
+from meshnode.control.web.page_context import Context, Form, Fragment, Page, Query, Web, action_response
 
 _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each check
     "node": ("Mesh", "/"),
@@ -30,7 +29,6 @@ _SEE: Final[Mapping[str, tuple[str, str]]] = {  # the related page for each chec
 }
 _SYNC: Final = frozenset({"links", "streams", "held"})  # checks that offer a "Request sync" button
 _BADGES: Final = {PASS: "good", WARN: "warn", FAIL: "bad"}
-_ONES: Final = {PASS: "pass", WARN: "warn", FAIL: "fail"}
 
 
 @dataclass(frozen=True, slots=True)
@@ -38,7 +36,7 @@ class CheckRow:
     """One check in the list."""
 
     name: str
-    looked: CheckResult | None  # None until it has run
+    result: CheckResult | None  # None until it has run
     current: bool  # running now
 
     @property
@@ -46,7 +44,7 @@ class CheckRow:
         """The badge's colour class and label."""
         if self.current:
             return "idle", "running"
-        return ("idle", "pending") if self.looked is None else (_BADGES[self.looked.verdict], self.looked.verdict)
+        return ("idle", "pending") if self.result is None else (_BADGES[self.result.verdict], self.result.verdict)
 
     @property
     def see(self) -> tuple[str, str] | None:
@@ -60,7 +58,7 @@ class CheckRow:
 
     @property
     def _fine(self) -> bool:
-        return self.looked is None or self.looked.verdict == PASS
+        return self.result is None or self.result.verdict == PASS
 
 
 async def _checks(web: Web, _query: Query) -> Context:
@@ -75,35 +73,31 @@ async def _checks(web: Web, _query: Query) -> Context:
         "done": doctor.done,
         "of": len(doctor.wanted),
         "summary": summary_of(doctor),
-        "latest_ms": max((each.at_ms for each in doctor.looked.values()), default=None),
+        "latest_ms": max((each.at_ms for each in doctor.results.values()), default=None),
     }
 
 
 def rows_of(doctor: DoctorRunner) -> list[CheckRow]:
     """Return the checks, worst verdict first and otherwise in run order."""
-    rows = [CheckRow(name, doctor.looked.get(name), name == doctor.current) for name in NAMES]
-    return sorted(rows, key=lambda row: -1 if row.looked is None else VERDICTS.index(row.looked.verdict), reverse=True)
+    rows = [CheckRow(name, doctor.results.get(name), name == doctor.current) for name in NAMES]
+    return sorted(rows, key=lambda row: -1 if row.result is None else VERDICTS.index(row.result.verdict), reverse=True)
 
 
 def summary_of(doctor: DoctorRunner) -> str:
     """Summarize the run in one sentence, which screen readers announce."""
     if doctor.running:
         return f"Running {count(len(doctor.wanted), 'check')}."
-    verdicts = [each.verdict for each in doctor.looked.values()]
-    counts = [f"{verdicts.count(verdict)} {_ONES[verdict]}" for verdict in reversed(VERDICTS)]
+    verdicts = [each.verdict for each in doctor.results.values()]
+    counts = [f"{verdicts.count(verdict)} {verdict}" for verdict in reversed(VERDICTS)]
     return f"{count(len(verdicts), 'check')}: {', '.join(counts)}."
 
 
-def _routes(web: Web) -> Sequence[BaseRoute]:
-    async def run(request: Request) -> Response:
-        form = await read_form(request)
-        name = form.get("check", "")
-        if not web.doctor.begin([name] if name else []):
-            return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
-        text = f"Running the {name} check again." if name else "Running all checks again."
-        return action_response(web, request, f"{text} Results appear here.", back="/doctor")
-
-    return [Route("/doctor/run", run, methods=["POST"])]
+async def _run(web: Web, request: Request, form: Form) -> Response:
+    name = form.get("check", "")
+    if not web.doctor.begin([name] if name else []):
+        return action_response(web, request, "Checks are already running. Results appear here.", back="/doctor")
+    text = f"Running the {name} check again." if name else "Running all checks again."
+    return action_response(web, request, f"{text} Results appear here.", back="/doctor")
 
 
 PAGE: Final = Page(
@@ -111,5 +105,5 @@ PAGE: Final = Page(
     "Doctor",
     "r",
     fragments=(Fragment("doctor", frozenset({RefreshTrigger.CHECKS, RefreshTrigger.COARSE}), _checks),),
-    routes=_routes,
+    actions={"run": _run},
 )
